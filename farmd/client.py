@@ -402,6 +402,7 @@ class Client:
         """The `module.toml` of a ready module for the node behind this socket."""
         body = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
         body |= {"image": wanted.image} if wanted.image else {}
+        body |= {"to": wanted.to} if wanted.to else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
 

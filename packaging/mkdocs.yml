@@ -13,6 +13,7 @@ nav:
   - Services:
       - how-to/sync-files.md
       - how-to/deploy.md
+      - how-to/proxy.md
       - how-to/django.md
       - how-to/wordpress.md
       - how-to/caddy.md

@@ -40,26 +40,28 @@ class TrialClients:
         return [Votes(bad.bit_count(), seen.bit_count()) for bad, seen in zip(self._bad, self._seen, strict=True)]
 
 
-def judge_canary(own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, list[Votes]]]) -> CanaryData:
-    """Compare the canary's votes with those of all peers together. Both are by group."""
+def judge_canary(
+    own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, list[Votes]]], voter: str = "client"
+) -> CanaryData:
+    """Compare the canary's votes with those of all peers together. Both are by group. `voter` is for the words."""
     found = CanaryData(clients=0, is_conclusive=False, failure="", slowness="")
     own_errors, other_errors = Votes(), Votes()
     for group, votes in own.items():
         theirs = pooled(peer[group] for peer in peers if group in peer)
         found["clients"] += _clients(votes)
         found["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(theirs) >= FEW_CLIENTS
-        if unlikely := [symptom for symptom in ERRORS if _is_no_chance(votes[symptom], theirs[symptom])]:
-            found["failure"] = _comparison(unlikely[0], votes[unlikely[0]], theirs[unlikely[0]])
+        if unlikely := [symptom for symptom in ERRORS if is_no_chance(votes[symptom], theirs[symptom])]:
+            found["failure"] = _comparison(unlikely[0], votes[unlikely[0]], theirs[unlikely[0]], voter)
         # Hangs; and errors for most of a few clients, which need less proof.
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], RELAPSE, only_failures=True):
-            found["failure"] = _text(evidence, theirs)
+            found["failure"] = _text(evidence, theirs, voter)
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], PROOF):
-            found["slowness"] = _text(evidence, theirs)
+            found["slowness"] = _text(evidence, theirs, voter)
         shown = _shown_errors(votes, theirs)
         own_errors, other_errors = _sum(own_errors, votes[shown]), _sum(other_errors, theirs[shown])
     found["own_failed"], found["own_judged"] = own_errors
     found["others_failed"], found["others_judged"] = other_errors
-    found["summary"] = _summary(own_errors, other_errors, is_conclusive=found["is_conclusive"])
+    found["summary"] = _summary(own_errors, other_errors, voter, is_conclusive=found["is_conclusive"])
     return found
 
 
@@ -72,8 +74,8 @@ def _clients(votes: Sequence[Votes]) -> int:
     return max(of_symptom.total for of_symptom in votes)
 
 
-def _is_no_chance(own: Votes, others: Votes) -> bool:
-    """Return whether a draw from all clients would hardly ever give the canary so many of the failed ones."""
+def is_no_chance(own: Votes, others: Votes) -> bool:
+    """Return whether a draw from all votes would hardly ever give one side so many of the bad ones."""
     if own.fraction <= others.fraction:
         return False
     both = _sum(own, others)
@@ -99,20 +101,20 @@ def _shown_errors(own: Sequence[Votes], others: Sequence[Votes]) -> Symptom:
     return max(ERRORS, key=lambda symptom: (own[symptom].bad, others[symptom].bad, own[symptom].total))
 
 
-def _summary(own: Votes, others: Votes, *, is_conclusive: bool) -> str:
-    numbers = _comparison(Symptom.ERROR, own, others)
+def _summary(own: Votes, others: Votes, voter: str, *, is_conclusive: bool) -> str:
+    numbers = _comparison(Symptom.ERROR, own, others, voter)
     if not is_conclusive:
         return f"{numbers}: too little traffic to judge the release"
     return f"{numbers}: that may be chance" if own.fraction > others.fraction else numbers
 
 
-def _text(evidence: Evidence, others: Sequence[Votes]) -> str:
+def _text(evidence: Evidence, others: Sequence[Votes], voter: str) -> str:
     symptom = evidence.criterion.symptom
-    return _comparison(symptom, evidence.votes, others[symptom])
+    return _comparison(symptom, evidence.votes, others[symptom], voter)
 
 
-def _comparison(symptom: Symptom, own: Votes, others: Votes) -> str:
-    here = f"{own.bad} of its {own.total} client{'' if own.total == 1 else 's'}{_percent(own)}"
+def _comparison(symptom: Symptom, own: Votes, others: Votes, voter: str) -> str:
+    here = f"{own.bad} of its {own.total} {voter}{'' if own.total == 1 else 's'}{_percent(own)}"
     return f"{here} {symptom.text}, against {others.bad} of {others.total}{_percent(others)} on the other nodes"
 
 

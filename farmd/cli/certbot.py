@@ -21,6 +21,7 @@ from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.output import note, say
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import LossOption
+from farmd.config.module.sharing import CERTBOT_CHALLENGES, certbot_module
 from farmd.findings.catalogue.tools import (
     CERTBOT_FAILED,
     CERTBOT_MISSING,
@@ -34,8 +35,8 @@ from farmd.model.sync import CONSOLE_LINK
 from farmd.operations.progress import run, wait
 from farmd.operations.sync import sync
 
-_CHALLENGES = "challenges"
-"""The directory of the HTTP-01 tokens, below certbot's own."""
+_PROXIES_S = 3.0
+"""Each farmd looks for new tokens once a second, and hands them to its HAProxy."""
 _HOOK = "farmctl certbot --hook"
 _OWN_AUTHENTICATOR = re.compile(r"-a$|--authenticator|--dns-|--manual-auth-hook")
 _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
@@ -82,7 +83,7 @@ def certbot(
     # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
     session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
     if status:
-        raise CERTBOT_FAILED.error(status=status, folder=folder / _CHALLENGES)
+        raise CERTBOT_FAILED.error(status=status, folder=folder / CERTBOT_CHALLENGES)
     if console and not (folder / CONSOLE_LINK).is_symlink():
         raise CERTIFICATE_NOT_RENEWED.error()
 
@@ -104,7 +105,6 @@ def _directory(session: Session) -> Path | None:
 def _add_module(session: Session, yes: bool) -> None:
     from farmd.cli.module.install import terminal_operator
     from farmd.config.farm import reader
-    from farmd.config.module.sharing import certbot_module
     from farmd.config.toml_text import tables
     from farmd.operations.module_add import NewModule, add_module
 
@@ -118,7 +118,7 @@ def _add_module(session: Session, yes: bool) -> None:
     names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
     name = next(one for one in names if one not in taken)
     say(text := certbot_module(installed[0], config.shared))
-    if "reload_command" not in tables(text)["shared"][0]:
+    if "reload_command" not in tables(text)["shared"][0] and not config.proxied:
         note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
     if not yes:
         operator.agree("Add this module?", default=True)
@@ -135,10 +135,12 @@ def _run_hook(session: Session, hook: str) -> None:
         if hook == "deploy":
             _link_console(folder)
         else:
-            _set_token(folder / _CHALLENGES, is_there=hook == "auth")
+            _set_token(folder / CERTBOT_CHALLENGES, is_there=hook == "auth")
     if hook == "deploy" or os.environ.get("CERTBOT_REMAINING_CHALLENGES", "0") == "0":
         # A node that died in an earlier renewal has changes left. They must not keep the certificate from renewal.
         run(sync(session, "publish", [str(folder)], accept=["overwrite"], note=f"certbot: {hook}"))
+        if hook == "auth" and session.client().status().data.get("proxies"):
+            time.sleep(_PROXIES_S)
 
 
 def _set_token(folder: Path, *, is_there: bool) -> None:

@@ -253,7 +253,7 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
     catalogue = (await visit.get("/v1/catalogue")).data
     if ready not in catalogue["modules"]:
         raise NO_SUCH_TEMPLATE.error(template=ready)
-    names = ("vip", "service", "ports", "with")
+    names = ("vip", "service", "ports", "with", "to")
     asked = {name: given[name].strip() for name in names if given.get(name)}
     asked["directories"] = given.get("directories", "").replace("\r", "")
     values: dict[str, Any] = {

@@ -35,6 +35,7 @@ from farmd.daemon.mirrors.registers import Registers, keys_of
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.rolling import RollingNode
 from farmd.daemon.modules.shared_paths import SharedPaths
 from farmd.daemon.network.balancing import LoadBalancing
@@ -50,6 +51,7 @@ from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
+from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
 from farmd.daemon.network.setup import write_ahead
@@ -121,11 +123,12 @@ class LocalFarm:
         ledger = None
         kept = None
         clients = ClientSockets(config, self._hash_key)
+        daemon.add(proxies := NodeProxies(config, engine, emit))
         if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
             daemon.add(kept := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))
             self._census.count_streams = kept.count_streams
-            daemon.add(traffic := TrafficMonitor(config, balancing, clients))
+            daemon.add(traffic := TrafficMonitor(config, balancing, clients, proxies))
             ledger = traffic.ledger
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
         daemon.add(CloneMonitor(configs, emit))
@@ -134,7 +137,9 @@ class LocalFarm:
         if config.profile is Profile.AVAILABLE and config.gateway is not None:
             gateway = GatewayMonitor(config.gateway, lambda: self._interfaces()[0], config, engine, lockout)
             daemon.add(gateway)
-        self._modules = ModuleManager(config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys)
+        self._modules = ModuleManager(
+            config, engine, self._eligibility, self._weights, daemon, nodes, filter_, keys, proxies
+        )
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
         if config.me.role is Role.NODE:
@@ -148,6 +153,7 @@ class LocalFarm:
                     balancing,
                     clients,
                     kept,
+                    ProxiedTurn(config, proxies, nodes),
                     nodes,
                     emit,
                 )

@@ -18,6 +18,7 @@ from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.model.unavailability import Unavailability
 
 if TYPE_CHECKING:
+    from farmd.diagnosis.proxied import ProxiedRequests
     from farmd.model.answers import FarmStatus, MemberData, MirrorData, ModuleData, ProblemData, RuleData
 
 _IN_VIEW = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED, MemberState.UNHEARD)
@@ -59,6 +60,15 @@ def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Se
             yield Serving(name, primaries, not replicas, standbys, {}, replicas)
 
 
+def proxied_requests(name: str, statuses: Mapping[str, FarmStatus]) -> ProxiedRequests | None:
+    """Return what the proxies have counted for a service; None if it is behind none."""
+    if not any(proxy["application"] == name for status in statuses.values() for proxy in status.get("proxies", ())):
+        return None
+    from farmd.diagnosis.proxied import ProxiedRequests  # Most clusters have no proxy.
+
+    return ProxiedRequests(name, statuses)
+
+
 def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
     """Return whether a problem is a failed probe of this rule."""
     values = problem.get("values", {})
@@ -73,7 +83,7 @@ def _of_group(
     pair = view.get("pairs", {}).get(name)
     members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
     running = [one for one in members if _runs(name, one, view, statuses.get(one["name"]))]
-    clients = ServiceClients(name, statuses)
+    clients = proxied_requests(name, statuses) or ServiceClients(name, statuses)
     if not running and clients.are_served:
         running = [one for one in members if _is_last_resort(name, one, modules.get(one["name"]))]
     elif clients.all_fail and all("traffic" in statuses.get(one["name"], ()) for one in running):

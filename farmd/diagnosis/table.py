@@ -9,6 +9,7 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from farmd.diagnosis.cluster import view_of
+from farmd.diagnosis.serving import proxied_requests
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict
 from farmd.diagnosis.wording import ProblemCause
 from farmd.findings.catalogue.balancing import FEW_CLIENTS_GET_ERRORS, NODE_SLOW, SHARE_RETURNING
@@ -18,7 +19,7 @@ from farmd.model.nodes import MemberState, Role
 from farmd.traffic.rates import TrafficRates, rates_of
 
 if TYPE_CHECKING:
-    from farmd.model.answers import FarmStatus, MemberData, ServiceTrafficData
+    from farmd.model.answers import FarmStatus, MemberData
 
 
 class NodeStanding(StrEnum):
@@ -69,12 +70,7 @@ def service_table(
     groups = {rule["group"] for rule in view_of(statuses)["rules"]}
     rows = []
     for service in services:
-        measured = {
-            node: [traffic for traffic in status["traffic"] if traffic["service"] == service.name]
-            for node, status in statuses.items()
-            if "traffic" in status and service.name in groups
-        }
-        whole = rates_of([part for parts in measured.values() for part in parts]) if measured else None
+        measured, whole = _traffic(statuses, service.name, has_rules=service.name in groups)
         own = [cause for cause in causes if service.name in cause.services]
         own += [cause for cause in causes if not cause.services and cause.impact is not Impact.WARNING]
         faults = (cause.code for cause in own if cause.impact in (Impact.DOWN, Impact.AT_RISK))
@@ -84,11 +80,25 @@ def service_table(
     return rows
 
 
+def _traffic(
+    statuses: Mapping[str, FarmStatus], service: str, *, has_rules: bool
+) -> tuple[dict[str, TrafficRates], TrafficRates | None]:
+    """Return a service's traffic on each node where it is measured, and on all of those together."""
+    if proxied := proxied_requests(service, statuses):
+        return {node: proxied.rates([node]) for node in proxied.nodes}, proxied.rates(proxied.nodes)
+    parts = {}
+    for node, status in statuses.items():
+        if "traffic" in status and has_rules:
+            parts[node] = [traffic for traffic in status["traffic"] if traffic["service"] == service]
+    whole = rates_of([part for own in parts.values() for part in own]) if parts else None
+    return {node: rates_of(own) for node, own in parts.items()}, whole
+
+
 def _node_rows(
     statuses: Mapping[str, FarmStatus],
     service: ServiceVerdict,
     causes: Sequence[ProblemCause],
-    measured: dict[str, list[ServiceTrafficData]],
+    measured: Mapping[str, TrafficRates],
     whole: TrafficRates | None,
 ) -> Iterator[NodeRow]:
     view = view_of(statuses)
@@ -103,7 +113,7 @@ def _node_rows(
     for member in members:
         node = member["name"]
         own = [cause for cause in causes if node in cause.nodes]
-        rates = rates_of(measured[node]) if node in measured else None
+        rates = measured.get(node)
         yield NodeRow(
             node,
             _standing(statuses.get(node), service, member, own, is_pair=bool(pair)),

@@ -11,6 +11,7 @@ from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
+from farmd.model.proxy import ProxyData
 from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
 from farmd.model.sync import SyncData
@@ -565,6 +566,7 @@ class FarmStatus(TypedDict):
     """What clients of each rule find on the answering node."""
     traffic: NotRequired[list[ServiceTrafficData]]
     """The last ten seconds of each service that has had traffic here lately. Missing on a node without a filter."""
+    proxies: NotRequired[list[ProxyData]]
     rolling: NotRequired[list[RollingData]]
     balancing: NotRequired[list[BalancingData]]
     weight_limits: NotRequired[list[WeightLimitData]]

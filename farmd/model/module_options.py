@@ -21,6 +21,8 @@ class ReadyOptions:
     """Mode `mirror`: what both nodes should have."""
     image: str = ""
     """Mode `mirror`: the size of an image for the first directory, such as `20G`."""
+    to: str = ""
+    """A proxy: the application's module and port, such as `shop:8000`."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -136,6 +136,9 @@ def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operat
             pair = tables(plan["text"])
             operator.offer_mirror_port(pair.get("nodes", ()), pair.get("mirror_port", MIRROR_PORT))
             patient_client(cluster).compare_configuration(module=name, module_toml=plan["text"], ask_all=True)
+        if is_managed(config) and wanted.to:  # Each node needs HAProxy, and the ports.
+            text = read_text(draft / MODULE_FILE)
+            patient_client(cluster).compare_configuration(module=name, module_toml=text, ask_all=True)
         if not current.is_dir():
             yield from _propose(plan, wanted, operator)
         elif difference := _difference(current, draft):

@@ -6,7 +6,7 @@ from contextlib import contextmanager
 
 from farmd.config import edit
 from farmd.lab.crowd import PageView
-from farmd.lab.plan import LabPlan
+from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
 from farmd.lab.site import MODULE, ReferenceSite
 from tests.lab.conftest import lab_name
 from tests.servers.bytecode import install_on_all
@@ -17,10 +17,10 @@ MODULE_FILE = f"/etc/farmd/modules/{MODULE}/module.toml"
 
 
 @contextmanager
-def site_servers(packages: tuple[str, ...] = ()) -> Iterator[ReferenceSite]:
+def site_servers(packages: tuple[str, ...] = (), debian: int = DEFAULT_DEBIAN) -> Iterator[ReferenceSite]:
     """Three servers that run the site and have the newest package. `form` makes them a farm."""
     package = newest_package()
-    lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages))
+    lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages, debian=(debian,)))
     try:
         lab.up()
         install_on_all(lab, package)

@@ -27,6 +27,7 @@ _DAEMON = COMMON | {
     *("access", "client", "revisions", "registers", "joining", "filter", "host", "install", "metrics", "modules"),
     *("stories", "cluster.protocol", "cluster.engine", "channel", "trees", "mirror.datapath", "sync", "balancing"),
     "blocking",
+    "proxy",
     "mirror.connection",  # For the calls to an agent.
 }
 _RUNTIME = _DAEMON | {"daemon.policy", "daemon.runtime"}
@@ -61,6 +62,7 @@ MAY_IMPORT: dict[str, set[str]] = {
     "sync": COMMON | {"channel", "client", "trees", "host", "operations"},
     "checks": COMMON | {"host"},
     "modules": COMMON | {"host", "checks"},
+    "proxy": COMMON | {"host", "checks", "balancing"},
     "mirrord": {"registers"},  # An alias for release a8d736c1.
     "access": COMMON,
     "stories": COMMON,

@@ -109,6 +109,8 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         if module.pair and module.pair.nodes:
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
+        if module.proxy:
+            offer({node: _examine_for_peers(session, node, module.proxy.port, nodes) for node in nodes}, yes=yes)
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
         ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in rules]
         vips = [str(one.vip) for one in rules]
@@ -127,6 +129,16 @@ def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vi
         is_here = session.client().status().node == node
         client = replace(session, node=None if is_here else node).client()
         data: FirewallData = client.firewall(ports, peer=peer, opens=opens, vips=vips).data
+        return data
+
+    return examine
+
+
+def _examine_for_peers(session: Session, node: str, port: int, peers: Sequence[str]) -> Examine:
+    def examine(opens: bool) -> FirewallData:
+        found = [_examine_on(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
+        data = max(found, key=lambda each: len(each["closed"])).copy()
+        data["closed"] = [opening for each in found for opening in each["closed"]]
         return data
 
     return examine

@@ -72,6 +72,9 @@ AccessLogOption = Annotated[
         help="Ready module on all nodes: an access log in which farmd looks for HTTP errors; repeatable",
     ),
 ]
+ToOption = Annotated[
+    str, typer.Option("--to", metavar="MODULE:PORT", help="Ready module proxy: the application behind it")
+]
 ImageOption = Annotated[
     str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep the data in an image, e.g. 20G")
 ]
@@ -160,6 +163,7 @@ def add(
     name: Annotated[str, typer.Option("--name", help="The module's name  [default: that of SOURCE]")] = "",
     config: ConfigOption = DEFAULT_CONFIG,
     affinity: AffinityOption = None,
+    to: ToOption = "",
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
@@ -180,7 +184,7 @@ def add(
         show_ready(session)
         return
     wanted = ReadyOptions(
-        spellings.address(vip) or vip, service, tuple(port or ()), other, tuple(directory or ()), image
+        spellings.address(vip) or vip, service, tuple(port or ()), other, tuple(directory or ()), image, to
     )
     request = NewModule(
         source, name, wanted, parse_settings(settings or []), tuple(access_log or ()), parse_affinity(affinity)

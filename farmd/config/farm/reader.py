@@ -65,10 +65,11 @@ def parse(
     if modules:
         from farmd.config.module.folder import Merge, circles
         from farmd.config.module.pair import pair_problems, with_nodes
+        from farmd.config.module.proxying import behind_proxies, proxy_problems
 
-        if circle := tuple(circles(modules)):
-            raise ConfigError(circle)
-        modules = with_nodes(file, modules)
+        if problems := (*circles(modules), *proxy_problems(modules)):
+            raise ConfigError(problems)
+        modules = behind_proxies(with_nodes(file, modules))
         merge = Merge(file, modules)
         found = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
         if problems := (*merge.problems(found), *pair_problems(file, modules)):

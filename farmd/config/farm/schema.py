@@ -288,12 +288,15 @@ def _network(value: object) -> str:
         raise refuse(f"is {shown(text)}, which {error}", hint, trimmed(text)) from None
 
 
+NetworkText = Annotated[str, PlainValidator(_network)]
+
+
 class LimitsTable(Table):
     """`client_limits` of a rule or module: what one client may use on each node."""
 
     connections: Annotated[int, Field(ge=0, le=100_000)] = 0
     connections_per_second: Annotated[int, Field(ge=0, le=100_000)] = 0
-    exempt: Annotated[list[Annotated[str, PlainValidator(_network)]], Field(max_length=MAX_EXEMPT)] = []
+    exempt: Annotated[list[NetworkText], Field(max_length=MAX_EXEMPT)] = []
     dry_run: bool = False
 
     def value(self) -> ConnectionLimits:

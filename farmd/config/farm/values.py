@@ -38,7 +38,7 @@ BEATS_PER_LEASE = range(5, 21)
 """A renewal may take three heartbeats, and the protocol's other waits are made for a lease of five or more."""
 MOST_SLACK = 3
 """See `Timing.slack`."""
-_HTTPS_PORTS = (443, 8443)
+HTTPS_PORTS = (443, 8443)
 _MS_NS = 1_000_000
 
 
@@ -339,7 +339,7 @@ class ApplicationsConfig:
     def https_rules(self) -> tuple[Rule, ...]:
         """The rules for HTTPS. TLS hides the protocol, so the port tells it, or a check that asks for a page there."""
         checks = (check for module in self.modules for check in module.checks)
-        ports = {*_HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
+        ports = {*HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
         single = (rule for rule in self.rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1)
         return tuple(rule for rule in single if rule.port in ports)
 
@@ -347,6 +347,12 @@ class ApplicationsConfig:
     def shared_vips(self) -> tuple[Address, ...]:
         """The VIPs that the cluster announces as a whole. A floating one is announced by its owner."""
         return _AddressTuple(vip for vip in self.vips if vip not in self.floating_vips)
+
+    @cached_property
+    def proxied(self) -> Mapping[int, tuple[int, ...]]:
+        """By group, the ports at which an application gets requests from the proxies of all nodes."""
+        ports = {module.name: module.proxied_ports for module in self.modules if module.proxied_ports}
+        return {group.index: ports[group.name] for group in self.groups if group.name in ports}
 
     @property
     def single(self) -> frozenset[str]:

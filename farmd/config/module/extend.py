@@ -33,6 +33,8 @@ def extended(text: str, plan: str, file: Path) -> str:
     # They start after the others: appending keeps the comments in the list.
     edits += [Append(("services",), unit) for unit in new.services if not _has_unit(old, unit)]
     edits += _new_in_shared(old, new)
+    if old.proxy and new.proxy and new.proxy.lines and not old.proxy.lines and len(new.rules) > len(old.rules):
+        edits.append(Set(("proxy", "lines"), new.proxy.lines))  # The redirect to a new HTTPS port.
     handshakes = {check.target for check in new.checks if check.speaks == TLS}
     for i, table in enumerate(values_of(text).get("check", ())):
         if table.get("tcp") in handshakes and "speaks" not in table:
@@ -79,6 +81,8 @@ def inherited_affinity(farm_toml: str, module: ModuleConfig) -> Affinity | None:
 def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:
     if old.pair or new.pair:  # A plan assumes a new mirror.
         return False
+    if old.proxy and new.proxy:
+        return (old.proxy.module, old.proxy.port) == (new.proxy.module, new.proxy.port)
     if new.floating:  # It names no service: only its checks say what it is for.
         return old.floating and {one.target for one in new.checks} <= {one.target for one in old.checks}
     return all(_has_unit(old, unit) for unit in new.services[-1:])  # Those before it are its backends.
@@ -112,7 +116,7 @@ def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) ->
         if not any(_covers(one, rule) for one in old.rules):
             ports.add(rule.ports[0])
             yield Append(("rule",), table | {"vip": str(rule.vip)} if set(old.vips) - {rule.vip} else table)
-    checks = [one for one in new.checks if one.kind is not CheckKind.SERVICE]
+    checks = [] if new.proxy else [one for one in new.checks if one.kind is not CheckKind.SERVICE]
     # A check of a site's certificate stops nothing, so it does not replace one of the site.
     sites = {(one.host or one.endpoint()[0], one.endpoint()[1], not one.certificate_s) for one in old.checks}
     for check, table in zip(checks, planned.get("check", ()), strict=True):

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from farmd.base.errors import ConfigError
+from farmd.config.module.proxying import with_haproxy
 from farmd.config.module.values import (
     CHECK_KEYS,
     Balance,
@@ -39,7 +40,7 @@ from farmd.config.positions import EntryPart, ValidationError
 from farmd.config.shared_paths import release_errors, shared_errors, with_releases
 from farmd.config.text_file import decode
 from farmd.config.toml_text import config_error, read_text
-from farmd.model.rules import ports_text
+from farmd.model.rules import Protocol, ports_text
 
 if TYPE_CHECKING:
     from farmd.config.module.schema import CheckTable, ModuleFile, OcfTable
@@ -77,7 +78,8 @@ def parse_module(text: str, path: FilePath) -> ModuleConfig:
     file = read_shape(ModuleFile, text, path)
     if found := [*_validation_errors(file)]:
         raise config_error(found, text, path)
-    return _module(file, path.parent)
+    module = _module(file, path.parent)
+    return with_haproxy(module) if module.proxy else module
 
 
 def plain_module(data: bytes) -> bytes:
@@ -139,6 +141,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         access_logs=file.access_log,
         move_connections=file.move_connections,
         client_limits=file.client_limits.value() if file.client_limits else None,
+        proxy=file.proxy.value() if file.proxy else None,
     )
 
 
@@ -275,6 +278,7 @@ def _validation_errors(file: ModuleFile) -> Iterator[ValidationError]:
     yield from _pair_errors(file)
     yield from _light_errors(file)
     yield from _balance_errors(file)
+    yield from _proxy_errors(file)
     yield from _check_errors(file)
     yield from _agent_errors(file)
     yield from _rule_errors(file)
@@ -372,6 +376,18 @@ def _balance_errors(file: ModuleFile) -> Iterator[ValidationError]:
         if is_set and file.mode is not ModuleMode.FARM:
             step = "Remove it: one node has all clients."
             yield ValidationError((key,), f'"{key}" means nothing in mode "{file.mode}"', step)
+
+
+def _proxy_errors(file: ModuleFile) -> Iterator[ValidationError]:
+    if file.proxy is None:
+        return
+    if file.mode is not ModuleMode.FARM:
+        yield ValidationError(("mode",), "a proxy runs on all nodes", 'Remove "mode".')
+    if not file.rule:
+        yield ValidationError(("proxy",), "the proxy has no port", "Add [[vip]], and a [[rule]] with port = 80.")
+    for i, rule in enumerate(file.rule):
+        if rule.protocol is not Protocol.TCP or len(rule.port) > 1:
+            yield ValidationError(("rule", i), "a proxy serves single TCP ports", "Write a rule for each port.")
 
 
 def _agent_errors(file: ModuleFile) -> Iterator[ValidationError]:

@@ -17,6 +17,7 @@ from farmd.config.farm.schema import (
     FilePath,
     LimitsTable,
     Name,
+    NetworkText,
     OneAddress,
     SharedTable,
     Table,
@@ -32,6 +33,7 @@ from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.values import (
     MAX_PRIORITY,
     MIRROR_PORT,
+    PROXY_TIMEOUT_S,
     AllFail,
     Balance,
     BootPolicy,
@@ -40,6 +42,7 @@ from farmd.config.module.values import (
     ModuleAction,
     ModuleMode,
     MoveConnections,
+    ProxySettings,
 )
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
 from farmd.model.rules import MAX_VIPS, Affinity, Protocol
@@ -48,6 +51,7 @@ MAX_CHECKS = 100
 MAX_SERVICES = 32
 MAX_ROUTES = 256
 MAX_ACCESS_LOGS = 16
+MAX_PROXY_LIST = 1000
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
 TAKEOVERS = ("auto", "manual")
@@ -291,6 +295,45 @@ class ReleaseTable(Table):
         return ReleaseCommands(str(Path(self.path)), self.user, *commands, self.timeout)
 
 
+def _proxy_target(value: object) -> tuple[str, int]:
+    found = re.fullmatch(r"([\w-]+):([0-9]{1,5})", value, re.ASCII) if isinstance(value, str) else None
+    if found is None or not 0 < int(found[2]) < 65536:
+        raise refuse(f"is {shown(value)}, not a module and a port", 'Write one such as "shop:8000".', trimmed(value))
+    return found[1], int(found[2])
+
+
+def _certificate(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"/.*[^/\s]/?", value) or not value.isprintable():
+        hint = 'Write one such as "/etc/ssl/shop.pem" or "/etc/letsencrypt/live/example.com".'
+        raise refuse(f"is {shown(value)}, not an absolute path", hint, trimmed(value))
+    return value
+
+
+def _cookie(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"[\w-]{0,64}", value, re.ASCII):
+        raise refuse(f"is {shown(value)}, not the name of a cookie", 'Write one such as "node".', trimmed(value))
+    return value
+
+
+CertificatePath = Annotated[str, PlainValidator(_certificate)]
+
+
+class ProxyTable(Table):
+    """`[proxy]`: the module runs HAProxy before another one."""
+
+    to: Annotated[tuple[str, int], PlainValidator(_proxy_target)]
+    certificates: Annotated[list[CertificatePath], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
+    trusted_proxies: Annotated[list[NetworkText], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
+    cookie: Annotated[str, PlainValidator(_cookie)] = ""
+    timeout: Annotated[float, _timeout(1)] = PROXY_TIMEOUT_S
+    lines: str = ""
+
+    def value(self) -> ProxySettings:
+        """What it says."""
+        lists = (tuple(self.certificates), tuple(self.trusted_proxies))
+        return ProxySettings(*self.to, *lists, self.cookie, self.timeout, self.lines)
+
+
 class ModuleFile(Table):
     """All of `module.toml`."""
 
@@ -331,6 +374,7 @@ class ModuleFile(Table):
     failback: Annotated[bool | tuple[str, ...], PlainValidator(_failback)] = False
     failback_delay: Duration = 0.0
     client_limits: LimitsTable | None = None
+    proxy: ProxyTable | None = None
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])

@@ -10,6 +10,8 @@ from farmd.config.shared_paths import SharedPath
 
 WEB_ROOT = "/var/www"
 CERTBOT_FOLDER = "/etc/letsencrypt"
+CERTBOT_CHALLENGES = "challenges"
+"""The directory of the HTTP-01 tokens, below certbot's own."""
 SCRIPTS = "/usr/lib/farmd"
 _LOCAL = (".git", ".hg", ".svn", "__pycache__")
 """Programs write there even when they only read the site, as `git status` does."""

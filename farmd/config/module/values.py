@@ -25,6 +25,8 @@ MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
 """As in VRRP."""
+PROXY_TIMEOUT_S = 60.0
+"""As nginx waits for its application."""
 
 
 class ModuleMode(StrEnum):
@@ -331,6 +333,21 @@ class PairConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class ProxySettings:
+    """`[proxy]`: the module is a HAProxy before `port` of another `module`."""
+
+    module: str
+    port: int
+    certificates: tuple[str, ...] = ()
+    """Without any, those of certbot."""
+    trusted_proxies: tuple[str, ...] = ()
+    cookie: str = ""
+    timeout_s: float = PROXY_TIMEOUT_S
+    lines: str = ""
+    """In HAProxy's language."""
+
+
+@dataclass(frozen=True, slots=True)
 class ModuleConfig:
     """A valid module. Invariant: every rule's VIP is in `vips`; names of checks are unique within their kind."""
 
@@ -383,6 +400,9 @@ class ModuleConfig:
     """Where its application logs the status of each HTTP request."""
     move_connections: MoveConnections = MoveConnections.HTTP
     client_limits: ConnectionLimits | None = None
+    proxy: ProxySettings | None = None
+    proxied_ports: tuple[int, ...] = ()
+    """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:
@@ -443,7 +463,7 @@ class ModuleConfig:
     @property
     def has_group(self) -> bool:
         """Whether nodes agree on who has it: on who serves its clients, or on where a job runs that must run once."""
-        return bool(self.rules) or self.mode is ModuleMode.LIGHT
+        return bool(self.rules or self.proxied_ports) or self.mode is ModuleMode.LIGHT
 
     @property
     def summary(self) -> str:

@@ -12,12 +12,14 @@ from collections.abc import Iterator
 from dataclasses import asdict, replace
 
 from farmd.config.durations import UNITS
+from farmd.config.module.proxying import without_haproxy
 from farmd.config.module.reader import usual_agent_name, usual_check
 from farmd.config.module.schema import TAKEOVERS
 from farmd.config.module.sharing import with_shared
 from farmd.config.module.values import (
     CHECK_KEYS,
     MIRROR_PORT,
+    PROXY_TIMEOUT_S,
     AllFail,
     Balance,
     BootPolicy,
@@ -32,6 +34,7 @@ from farmd.config.module.values import (
     MoveConnections,
     OcfAgent,
     PairConfig,
+    ProxySettings,
     Safeguards,
     agent_checks,
     service_checks,
@@ -64,7 +67,9 @@ balance = "load"                        # a slow or failing node gets fewer clie
 
 def render_module(module: ModuleConfig) -> str:
     """A `module.toml` that means the same, without what is the default."""
+    module = without_haproxy(module) if module.proxy else module
     lines = [*_settings(module)]
+    lines += ["", "[proxy]", *_proxy(module.proxy)] if module.proxy else []
     if module.client_limits is not None:
         lines += ["", "[client_limits]"]
         lines += [f"{key} = {json.dumps(value)}" for key, value in asdict(module.client_limits).items() if value]
@@ -133,6 +138,19 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "standby_timeout": (_duration(pair.standby_timeout_s), _duration(0)),
         "disk_timeout": (_duration(pair.disk_timeout_s), _duration(0)),
     }
+
+
+def _proxy(proxy: ProxySettings) -> Iterator[str]:
+    for name, value, default in (
+        ("to", f"{proxy.module}:{proxy.port}", ""),
+        ("certificates", list(proxy.certificates), []),
+        ("trusted_proxies", list(proxy.trusted_proxies), []),
+        ("cookie", proxy.cookie, ""),
+        ("timeout", _duration(proxy.timeout_s), _duration(PROXY_TIMEOUT_S)),
+        ("lines", proxy.lines, ""),
+    ):
+        if value != default:
+            yield f"{name} = {inline(value)}"
 
 
 def _settings(module: ModuleConfig) -> Iterator[str]:

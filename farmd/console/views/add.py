@@ -17,7 +17,7 @@ from farmd.model.forecast import GONE_MS, MOVED_MS
 
 _KINDS = {"farm": ("serves", "serves", "serves"), "mirror": ("serves", "ready", ""), "light": ("serves", "", "")}
 """Modes, with what three servers would do."""
-_OPTION = re.compile(r"--(service|port|with|directory)( (UNIT|NODE|PATH|\d+/tcp))?")
+_OPTION = re.compile(r"--(service|port|with|directory|to\b)( (UNIT|NODE|PATH|\d+/tcp))?")
 
 
 def found(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:

@@ -44,6 +44,7 @@ from farmd.host.vips import setup, unfiltered
 from farmd.joining import founding, frames, network
 from farmd.mirror.datapath.replica_state import has_generation
 from farmd.modules import memory
+from farmd.proxy.plan import proxy_faults
 
 _SYSTEMD_S = 2.0
 """How long a change waits for systemd to say whether it knows a unit."""
@@ -71,6 +72,7 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     yield from unsafe_moves(config, now)
     yield from address_faults(config)
     yield from taken_port(config, now)
+    yield from proxy_faults(config, now)
     yield from [*routed_nodes(config, now)] or lacking_flood(config, now)
     yield from silent_gateway(config, now)
 

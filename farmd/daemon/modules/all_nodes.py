@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from farmd.base.net.tcp_probe import refusal
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import AllFail
+from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.eligibility import MODULE
 from farmd.daemon.policy.health import unserved
 from farmd.daemon.policy.snapshot import Snapshot
@@ -19,7 +20,7 @@ from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.host.net.listeners import listeners
 from farmd.model.events import EventType
 from farmd.model.nodes import MAX_WEIGHT, NodeId
-from farmd.model.rules import Protocol, Rule, with_listeners
+from farmd.model.rules import NO_RULE, Affinity, Protocol, Rule, with_listeners
 from farmd.model.unavailability import Unavailability
 from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
@@ -44,6 +45,7 @@ class AllNodes(Placement, Controller):
         engine: EngineSupervisor,
         eligibility: Eligibility,
         weights: OwnWeights,
+        proxies: NodeProxies,
     ) -> None:
         super().__init__()
         self._config = config
@@ -53,6 +55,10 @@ class AllNodes(Placement, Controller):
         self._weights = weights
         self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
         self._rules = [rule for rule in with_listeners(config.rules) if rule.group == self._group]
+        for port in supervisor.config.proxied_ports:
+            own = config.me.addresses[0]
+            self._rules.append(Rule(NO_RULE, "", own, Protocol.TCP, port, Affinity.CLIENT_IP, self._group))
+        self._proxies = proxies
         self._spreads = supervisor.config.when_all_fail is AllFail.KEEP and len(config.nodes) > 1
         self._turns = RestartTurns(config.me.id)
         self._turn = Turn.WAIT
@@ -76,6 +82,10 @@ class AllNodes(Placement, Controller):
     def serves_unwell(self) -> bool:
         """See `Placement`."""
         return self._has_share and self._eligibility.is_last_resort(self._group)
+
+    async def before_start(self) -> None:
+        """See `Placement`."""
+        await self._proxies.before_start(self._supervisor.config.name)
 
     def note_health(self) -> None:
         """Say whether failing checks leave this node a last resort, before the engine hears that they fail."""

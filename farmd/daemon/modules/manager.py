@@ -28,6 +28,7 @@ from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.modules.status import DecisionLog, data_of, module_findings
 from farmd.daemon.modules.trial import StandbyTrial
 from farmd.daemon.network.local_routes import LocalRoutes
+from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.context import DaemonContext
@@ -105,6 +106,7 @@ class ModuleManager(Controller):
         nodes: ClusterNodes,
         filter_: Filter | None,
         keys: Path,
+        proxies: NodeProxies,
     ) -> None:
         """`keys` is the folder with the keys of the farm's mirrors."""
         super().__init__()
@@ -114,6 +116,7 @@ class ModuleManager(Controller):
         self._early = {module.name for module in config.modules if not is_in_force(config, module)}
         """Modules whose VIPs or rules are not in force yet. farmd neither starts nor stops them by itself."""
         self.mirrors = next((controller for controller in daemon.controllers if isinstance(controller, Mirrors)), None)
+        self._proxies = proxies
         self._trials: dict[str, StandbyTrial] = {}
         self._pairs: dict[str, PrimaryStandby] = {}
         self._agents: dict[str, OcfAgents] = {}
@@ -198,7 +201,7 @@ class ModuleManager(Controller):
         if has_owner:
             return SingleInstance(config, supervisor, self._engine, eligibility, emit, self._agents.get(name))
         if name not in self._early and any(group.name == name for group in config.groups):
-            return AllNodes(config, supervisor, self._engine, eligibility, weights)
+            return AllNodes(config, supervisor, self._engine, eligibility, weights, self._proxies)
         return Placement()
 
     def _link_followers(self) -> None:
@@ -213,7 +216,7 @@ class ModuleManager(Controller):
     def serving_shared_files(self) -> list[str]:
         """Return the modules that run on all nodes, and those with shared paths of their own."""
         configs = (one.config for name, one in self.supervisors.items() if name not in self._early)
-        return [one.name for one in configs if one.shared or not one.has_one_owner]
+        return [one.name for one in configs if one.shared or not (one.has_one_owner or one.proxy)]
 
     def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
         """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""

@@ -42,12 +42,14 @@ from farmd.findings.catalogue.module_commands import (
     NO_ROOM_FOR_IMAGE,
 )
 from farmd.findings.catalogue.modules import NO_AUTOMATIC_FAILOVER, NO_AUTOMATIC_FAILOVER_FROM
+from farmd.findings.catalogue.proxy import TARGET_WITHOUT_PROXY
 from farmd.findings.finding import Finding
 from farmd.host import datafolders
 from farmd.joining.caller import PORT
 from farmd.model.answers import DirectoriesData, PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.modules import catalogue, website
+from farmd.proxy import plan as proxy_plan
 from farmd.revisions.change_lock import has_majority
 from farmd.revisions.files import AUTHORITY
 
@@ -73,6 +75,10 @@ class OtherData:
 
 async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
     """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
+    if name == proxy_plan.TEMPLATE:
+        return await asyncio.to_thread(proxy_plan.plan, wanted, config)
+    if wanted.to:
+        raise TARGET_WITHOUT_PROXY.error(module=name)
     if wanted.other:
         refuse_unfit_standby(config, wanted.other)
     ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}

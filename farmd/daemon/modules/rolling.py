@@ -16,6 +16,7 @@ from farmd.base.errors import FarmError
 from farmd.client import roll_path
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules.manager import ModuleManager
+from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.requests import RollBody, ScriptBody, StageBody
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.client_sockets import ClientSockets
@@ -84,6 +85,7 @@ class RollingNode(Controller):
         balancing: LoadBalancing | None,
         clients: ClientSockets,
         kept: KeptConnections | None,
+        proxied: ProxiedTurn,
         nodes: ClusterNodes,
         emit: EmitEvent,
     ) -> None:
@@ -107,6 +109,7 @@ class RollingNode(Controller):
         self._modules = modules
         self._balancing = balancing
         self._kept = kept
+        self._proxied = proxied
         self._clients = clients
         self._nodes = nodes
         self._script: asyncio.Task[str] | None = None
@@ -139,6 +142,7 @@ class RollingNode(Controller):
             self._note_turn(has_begun=lease.stage is RollStage.OUT)
         if lease.ident != before.ident:
             self._script = None
+            self._proxied.measure(())
             if self._balancing is not None:
                 self._balancing.measure(())
         self._lease = lease
@@ -177,8 +181,11 @@ class RollingNode(Controller):
 
     def _groups(self) -> dict[str, int]:
         config = self._config
-        used = sorted({rule.group for rule in config.rules}.intersection(shared_groups(config)))
+        used = sorted({*config.proxied, *(rule.group for rule in config.rules)}.intersection(shared_groups(config)))
         return {name: group for group in used if (name := config.groups[group].name) in self._lease.concerned}
+
+    def _is_all_proxied(self) -> bool:
+        return bool(groups := set(self._groups().values())) and groups <= self._config.proxied.keys()
 
     def _vacated(self, now: Snapshot) -> list[int]:
         """Return the groups whose new clients are with other nodes."""
@@ -244,7 +251,7 @@ class RollingNode(Controller):
         groups = self._groups().values()
         connections: int | None = 0
         if lease.stage is RollStage.DRAINING and (vacated := self._vacated(now)):
-            connections = await asyncio.to_thread(self._clients.count, vacated) if self._config.filters else None
+            connections = await self._count(now, vacated)
         return RollData(
             stage=lease.stage,
             groups=[group_standing(now, group) for group in groups],
@@ -256,6 +263,13 @@ class RollingNode(Controller):
             script_runs=self._script_runs(),
             script_failure=self._script.result() if self._script is not None and self._script.done() else None,
         )
+
+    async def _count(self, now: Snapshot, groups: list[int]) -> int | None:
+        """Return the connections and the proxies' requests that are left; None behind a balancer outside."""
+        requests = await self._proxied.waiting(now, groups)
+        if not any(rule.group in groups for rule in self._config.rules):
+            return requests
+        return requests + await asyncio.to_thread(self._clients.count, groups) if self._config.filters else None
 
     async def _renew(self, request: Request, body: NoBody) -> Operation:
         """Keep the lease."""
@@ -281,6 +295,7 @@ class RollingNode(Controller):
         await self._eligibility.flush(now.report, *self._groups().values())
         if body.cuts:
             await asyncio.to_thread(self._clients.end_all, self._vacated(now))
+            await asyncio.to_thread(self._proxied.end_all, self._vacated(now))
         return Operation(accepted=True, text=f"{self._config.me.name} is in the stage {body.stage}")
 
     async def _end(self, request: Request, body: NoBody) -> Operation:
@@ -308,9 +323,12 @@ class RollingNode(Controller):
     async def _measure(self, request: Request, body: NoBody) -> Operation:
         """Begin to count what this node's clients get."""
         self._held(request)
-        if self._balancing is None:
+        groups = self._groups().values()
+        if self._balancing is not None:
+            self._balancing.measure(groups)
+        elif not self._is_all_proxied():
             raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
-        self._balancing.measure(self._groups().values())
+        self._proxied.measure(groups)
         return Operation(accepted=True, text="the traffic is measured")
 
     async def _votes(self, request: Request) -> dict[str, list[Votes]]:
@@ -322,10 +340,15 @@ class RollingNode(Controller):
 
     async def _judge(self, request: Request) -> CanaryData:
         """Compare this node with those that answer. They count later, so a fault of all is not the canary's."""
+        self._held(request)
+        if self._is_all_proxied():
+            return await self._proxied.judge(self._groups().values())
         own = await self._votes(request)
         answers = await self._nodes.call_all("GET", f"{roll_path(self._lease.ident)}/votes", within_s=_PEERS_S)
         said = (one.data for node in self._nodes.others if not isinstance(one := answers[node], FarmError))
-        verdict = judge_canary(own, [{name: [Votes(*each) for each in one[name]] for name in one} for one in said])
+        peers = [{name: [Votes(*each) for each in one[name]] for name in one} for one in said]
+        own_requests, other_requests = await self._proxied.votes(self._groups().values())
+        verdict = judge_canary(own | own_requests, [*peers, other_requests])
         trials = self._balancing.trial.items() if self._balancing else ()
         verdict["without_statuses"] = without_statuses({self._config.groups[at].name: trial for at, trial in trials})
         return verdict

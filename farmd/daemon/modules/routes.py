@@ -98,13 +98,14 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         with_: str = "",
         directories: str = "",
         image: str = "",
+        to: str = "",
     ) -> PlanData:
         """What adding a ready module would write. An empty field means: use what is found on this node."""
         try:
             ip_address(vip)
         except ValueError:
             raise NOT_A_VIP.error(vip=repr(vip)) from None
-        wanted = ReadyOptions(vip, service, _ports(ports), with_, _lines(directories), image)
+        wanted = ReadyOptions(vip, service, _ports(ports), with_, _lines(directories), image, to)
         return await module_plan.plan(module, wanted, config, nodes)
 
     async def plan_change(

@@ -7,6 +7,7 @@ The web server is asked first to say goodbye itself. `farmd.balancing.leaving` d
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass, field
@@ -31,7 +32,7 @@ from farmd.host.net.sockets import Connection
 from farmd.model.events import EventType
 from farmd.model.unavailability import Unavailability
 
-_GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy"})
+_GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy", "farm-proxy"})
 """At a reload these finish their requests, close idle connections, and send GOAWAY in HTTP/2."""
 _GOODBYE_S = 1.0
 """The time that a goodbye gets before any reset, and before the next goodbye."""
@@ -186,7 +187,7 @@ class KeptConnections(Controller):
         module = self._modules[group]
         if module is None or module.move_connections is MoveConnections.NONE or not systemd.present():
             return []
-        return [unit for unit in module.services if unit.removesuffix(".service") in _GRACEFUL_SERVERS]
+        return [unit for unit in module.services if re.split(r"@|\.service$", unit)[0] in _GRACEFUL_SERVERS]
 
     async def _say_goodbye(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
         """Reload the web server, once for each connection: a reload leaves old workers while they have streams."""

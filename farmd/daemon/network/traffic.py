@@ -21,6 +21,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.busiest import SAMPLE_S, busiest_clients
 from farmd.daemon.network.client_sockets import ClientSockets
+from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
@@ -43,7 +44,9 @@ class TrafficMonitor(Controller):
     name = "traffic"
     every_s = 1.0
 
-    def __init__(self, config: FarmConfig, balancing: LoadBalancing, sockets: ClientSockets) -> None:
+    def __init__(
+        self, config: FarmConfig, balancing: LoadBalancing, sockets: ClientSockets, proxies: NodeProxies
+    ) -> None:
         super().__init__()
         self.routes = (
             ApiRoute("/v1/traffic/history", "TrafficHistory", self._history),
@@ -51,6 +54,7 @@ class TrafficMonitor(Controller):
         )
         self._config = config
         self._balancing = balancing
+        self._proxies = proxies
         self._groups = {group.name: group.index for group in config.groups}
         self._services = {rule.index: config.groups[rule.group].name for rule in config.rules}
         self._file = StateFile(config.run_dir / "traffic.json", list(map(TrafficRecorder, STEPS_S)), _decode, _encode)
@@ -71,8 +75,9 @@ class TrafficMonitor(Controller):
 
     async def step(self) -> StepResult:
         """Take a reading."""
-        errors = self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
-        requests = self._balancing.logged_requests()
+        requests, errors = self._proxies.statuses()
+        errors += self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
+        requests += self._balancing.logged_requests()
         rules = self._meter.totals(self._services)
         counts = self.ledger.add(boot_ns() / 1e9, rules, errors - self._logged_errors, requests - self._logged_requests)
         self._logged_errors = errors

@@ -17,7 +17,8 @@ def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     owners = {one.name for one in config.modules if one.name == module or path in (each.path for each in one.shared)}
     shared = {config.groups[group].name for group in shared_groups(config)}
     if path and not owners & shared:  # Any of them may serve these files.
-        return owners | shared | {one.name for one in config.modules if not one.has_one_owner}
+        everywhere = shared | {module.name for module in config.modules if not module.has_one_owner}
+        return owners | (everywhere - {module.name for module in config.modules if module.proxy})
     return owners | {
         one.name
         for one in config.modules

@@ -8,7 +8,7 @@ import json
 import os
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
@@ -40,6 +40,7 @@ from farmd.findings.catalogue.api import (
 from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
 from farmd.joining.caller import PORT, unreachable
 from farmd.model.callers import AccessRole, Caller
+from farmd.model.nodes import NodeId
 from farmd.revisions.files import AUTHORITY
 
 ANSWER_S = 5.0
@@ -129,9 +130,15 @@ class ClusterNodes(Controller):
         return data
 
     async def call_all(
-        self, method: str, path: str, body: Mapping[str, Any] | None = None, *, within_s: float = ANSWER_S
+        self,
+        method: str,
+        path: str,
+        body: Mapping[str, Any] | None = None,
+        *,
+        within_s: float = ANSWER_S,
+        only: Collection[NodeId] | None = None,
     ) -> dict[str, Answer[Any] | FarmError]:
-        """`call` for every member at once, this node included; by name."""
+        """`call` for every member at once, this node included, or `only` for some; by name."""
 
         async def one(node: str) -> Answer[Any] | FarmError:
             try:
@@ -139,7 +146,7 @@ class ClusterNodes(Controller):
             except FarmError as error:
                 return error
 
-        names = [member.name for member in self._config.members]
+        names = [member.name for member in self._config.members if only is None or member.id in only]
         return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
 
     async def _forward(self, request: Request) -> Response:

@@ -2,7 +2,8 @@
 """The ports that this server needs, and for whom.
 
 The cluster's own ports are for the networks that this server is in, not for the members alone: a server that joins
-must reach all members before any of them knows it. A mirror's port is for its other node.
+must reach all members before any of them knows it. A mirror's port is for its other node, and that of an
+application behind proxies for the other nodes.
 """
 
 from __future__ import annotations
@@ -37,6 +38,8 @@ def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:
             found += [one for peer in module.pair.nodes for one in for_peer(config, peer, module.pair.port)]
+        for port in module.proxied_ports if config.me.role is Role.NODE else ():
+            found += [opening for node in config.nodes for opening in for_peer(config, node.name, port)]
     return list(dict.fromkeys(found))
 
 
@@ -65,7 +68,7 @@ def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, 
             yield from (one for one in checks if one.interface not in names[vip])
 
 
-def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "replication") -> list[Opening]:
+def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "other nodes") -> list[Opening]:
     """A TCP port for one member. Empty if `peer` is this server, or no member."""
     others = (ip_network(one.addresses[0]) for one in config.members if one.name == peer and one != config.me)
     return [

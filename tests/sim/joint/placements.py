@@ -21,6 +21,7 @@ from farmd.daemon.modules import all_nodes, light, manager, shared_paths
 from farmd.daemon.modules.fence import ApplicationGroups
 from farmd.daemon.modules.job_freezer import JobFreezer
 from farmd.daemon.network.local_routes import LocalRoutes
+from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.weights import OwnWeights
 from farmd.modules import checking
@@ -141,8 +142,9 @@ class _Daemon:
         context = SimpleNamespace(emit=partial(server.tell, "farmd"), events=events, controllers=[], launcher=None)
         self.eligibility = Eligibility(server.config, engine)
         weights = OwnWeights(server.config, engine, self.eligibility)
+        proxies = NodeProxies(server.config, engine, context.emit)
         self.modules = manager.ModuleManager(
-            server.config, engine, self.eligibility, weights, context, None, None, _FOLDER
+            server.config, engine, self.eligibility, weights, context, None, None, _FOLDER, proxies
         )
         self.paths = shared_paths.SharedPaths(server.config, KeyRing.new(), engine, self.eligibility, context)
         self._controllers = self.eligibility, weights, self.modules, self.paths

@@ -576,7 +576,9 @@ async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_prim
     mirrors.status.return_value = IN_SYNC
     keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
-    host = ModuleManager(farms.config(), engine, MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(
+        farms.config(), engine, MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path(), MagicMock()
+    )
     host.supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
     listed, _ = await asyncio.gather(host.modules(), module._step())
@@ -586,7 +588,9 @@ async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_prim
 def test_a_node_that_asks_for_a_handover_gives_a_cause_so_that_it_is_no_order() -> None:
     nodes, keeper, daemon = AsyncMock(), MagicMock(), MagicMock()
     asyncio.run(module_with(FakeAgent(), keeper, AsyncMock(), nodes)._ask_for_handover())
-    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), daemon, AsyncMock(), None, Path())
+    host = ModuleManager(
+        farms.config(), AsyncMock(), MagicMock(), MagicMock(), daemon, AsyncMock(), None, Path(), MagicMock()
+    )
     host.supervisors, host._pairs = {"heavy": keeper}, {"heavy": AsyncMock()}
 
     asyncio.run(host.command("heavy", "swap", nodes.call.call_args.args[3]["cause"]))
@@ -633,7 +637,9 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
 
 def test_prim_is_refused_while_the_module_is_stopped() -> None:
     keeper, pair = MagicMock(), AsyncMock()
-    host = ModuleManager(farms.config(), AsyncMock(), MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path())
+    host = ModuleManager(
+        farms.config(), AsyncMock(), MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path(), MagicMock()
+    )
     host.supervisors, host._pairs, keeper.machine.wanted = {"db": keeper}, {"db": pair}, False
     with raises_variant(MODULE_IS_STOPPED, module="db", me="node1"):
         asyncio.run(host.command("db", "prim", ""))

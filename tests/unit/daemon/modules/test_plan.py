@@ -33,6 +33,7 @@ from farmd.findings.catalogue.module_commands import (
     MIRROR_PORT_CLOSED,
 )
 from farmd.host import datafolders
+from farmd.model.module_options import ReadyOptions
 from farmd.model.nodes import Role
 from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
@@ -186,4 +187,4 @@ async def test_a_witness_is_refused_as_the_second_server_with_the_reason() -> No
     *nodes, third = farms.config().members
     config = replace(farms.config(), members=(*nodes, replace(third, role=Role.WITNESS)))
     with raises_kind(INVALID_STANDBY, cause="a witness only votes, and keeps no replica", remedy="Name node2"):
-        await plan.plan("postgresql", AsyncMock(other="node3"), config, AsyncMock())
+        await plan.plan("postgresql", ReadyOptions(other="node3"), config, AsyncMock())

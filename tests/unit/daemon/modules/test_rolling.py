@@ -45,7 +45,7 @@ async def test_a_lease_excludes_others_outlasts_farmd_and_lapses(tmp_path, monke
         modules = Mock(supervisors={}, serving_shared_files=list)
         weights = Mock(ceiling=lambda _, weight: weight)
         return rolling.RollingNode(
-            config, engine, eligibility, weights, modules, None, Mock(), None, Mock(), Mock()
+            config, engine, eligibility, weights, modules, None, Mock(), None, Mock(), Mock(), Mock()
         ), eligibility
 
     node, eligibility = start_farmd()

@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a `[proxy]` table means for its own module, and for the application behind it. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from urllib.parse import urlsplit
+
+from farmd.base.errors import Problem
+from farmd.base.phrases import listed
+from farmd.config.farm.values import HTTPS_PORTS, THIS_NODE
+from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, ModuleRule, service_checks
+from farmd.model.rules import Protocol, at_port
+
+UNIT_PREFIX = "farm-proxy@"
+ALIVE_PATH = "/.farmd/alive"
+"""HAProxy answers it itself, and only for its own node."""
+_ALIVE_CHECK = "haproxy"
+
+
+def with_haproxy(module: ModuleConfig) -> ModuleConfig:
+    """Return a proxy's module with the unit that runs HAProxy, and with its checks."""
+    rule = min(module.rules, key=lambda rule: rule.ports[0] in HTTPS_PORTS)
+    scheme = "https" if rule.ports[0] in HTTPS_PORTS else "http"
+    unit = UNIT_PREFIX + module.name
+    alive = ModuleCheck(CheckKind.HTTP, _ALIVE_CHECK, f"{scheme}://{at_port(rule.vip, rule.ports[0])}{ALIVE_PATH}")
+    checks = (replace(service_checks([unit])[0], name=_ALIVE_CHECK), alive)
+    return replace(module, services=(*module.services, unit), checks=(*checks, *module.checks))
+
+
+def without_haproxy(module: ModuleConfig) -> ModuleConfig:
+    """Undo `with_haproxy`."""
+    return replace(module, services=module.services[:-1], checks=module.checks[2:])
+
+
+def proxy_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
+    """Yield the proxies whose application does not exist, or does not run on all nodes."""
+    fit = [module.name for module in modules if not module.has_one_owner and not module.proxy]
+    for module in modules:
+        if module.proxy and module.proxy.module not in fit:
+            cause = f'"to" names {module.proxy.module}, but no such application runs on all nodes'
+            step = f"Name {listed(fit)}, or add" if fit else "Add"
+            step += f" the application's module first. To remove that, remove {module.name} before it."
+            yield Problem(str(module.file), 0, 0, cause, step)
+
+
+def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
+    """Return the modules as they are in force. The files stay as they are, so an application outlives its proxy."""
+    found = {module.name: module for module in modules}
+    for module in modules:
+        if module.proxy:
+            found[module.proxy.module] = _behind(found[module.proxy.module], module.proxy.port, module.rules)
+    return list(found.values())
+
+
+def _behind(application: ModuleConfig, port: int, proxy_rules: Sequence[ModuleRule]) -> ModuleConfig:
+    """Close the application's port at its VIPs, and give the proxy the ports that it serves."""
+    taken = {(rule.vip, rule.ports) for rule in proxy_rules}
+    rules = []
+    for rule in application.rules:
+        is_replaced = (rule.vip, rule.ports) in taken or rule.ports == range(port, port + 1)
+        if not is_replaced or rule.protocol is not Protocol.TCP:
+            rules.append(rule)
+    fronts = {(str(rule.vip), rule.ports[0]) for rule in proxy_rules}
+    checks = []
+    for check in application.checks:
+        # Through the proxy, another node would answer for a broken one. A certificate is the proxy's, though.
+        is_in_front = check.endpoint() in fronts and check.certificate_s is None
+        checks.append(_asking(check, port) if is_in_front else check)
+    if all(check.endpoint()[1] != port for check in checks):
+        checks.append(ModuleCheck(CheckKind.TCP, f"proxied-port-{port}", f"{THIS_NODE}:{port}"))
+    ports = (*application.proxied_ports, port)
+    return replace(application, rules=tuple(rules), checks=tuple(checks), proxied_ports=ports)
+
+
+def _asking(check: ModuleCheck, port: int) -> ModuleCheck:
+    """Return the check for what the proxy would pass on: the same page, in plain HTTP at the application's port."""
+    host = check.endpoint()[0]
+    place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    if check.kind is not CheckKind.HTTP:
+        return replace(check, target=place, speaks="")
+    is_redirect = check.status is not None and 300 <= check.status < 400
+    url = urlsplit(check.target)._replace(scheme="http", netloc=place).geturl()
+    return replace(check, target=url, status=None if is_redirect else check.status)

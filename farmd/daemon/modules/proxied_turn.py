@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a rolling operation needs to know of an application that gets its requests from the proxies of all nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping
+
+from farmd.balancing.canary import judge_canary
+from farmd.balancing.tallies import Symptom, Votes
+from farmd.base.errors import FarmError
+from farmd.config.farm.values import FarmConfig
+from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.policy.snapshot import Snapshot
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.rolling import CANARY_UNMEASURED
+from farmd.host.net import sockets
+from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxyList, RequestCounts
+from farmd.model.rolling import CanaryData
+
+_PEERS_S = 2.0
+
+_GroupVotes = dict[str, list[Votes]]
+
+
+class ProxiedTurn:
+    """Its methods take any groups, and pass over those without a proxy."""
+
+    def __init__(self, config: FarmConfig, proxies: NodeProxies, nodes: ClusterNodes) -> None:
+        self._config = config
+        self._nodes = nodes
+        self.measure = proxies.measure
+
+    async def waiting(self, now: Snapshot, groups: Collection[int]) -> int:
+        """Return how many requests this node still has. A proxy that may send more counts as one."""
+        if not (names := self._names(groups)):
+            return 0
+        config = self._config
+        asked = {node.id: node.name for node in config.nodes if node.id in now.report.heard}
+        answers = await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S, only=asked)
+        fronts = {module.name for module in config.modules if module.proxy and module.proxy.module in names}
+        count = 0
+        for node, name in asked.items():
+            answer = answers[name]
+            if isinstance(answer, FarmError):
+                count += any(now.serves(node, group.index) for group in config.groups if group.name in fronts)
+                continue
+            for _, data in _about(answer.data, names):
+                if data["node"] == config.me.name:
+                    count += max(data["waiting"], data["gets_requests"])
+        return count
+
+    def end_all(self, groups: Collection[int]) -> None:
+        """Reset the proxies' connections to this node, so that streams go on at another one. Blocks."""
+        for group in groups:
+            for port in self._config.proxied.get(group, ()):
+                found = sockets.connections(self._config.me.addresses[:1], range(port, port + 1))
+                sockets.end(connection for connection in found if not connection.lingering)
+
+    async def votes(self, groups: Collection[int]) -> tuple[_GroupVotes, _GroupVotes]:
+        """Return how the requests have fared since `measure`, on this node and on the others. Raises Refused."""
+        if not (names := self._names(groups)):
+            return {}, {}
+        own: dict[str, RequestCounts] = {}
+        others: dict[str, RequestCounts] = {}
+        for answer in (await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S)).values():
+            for name, data in () if isinstance(answer, FarmError) else _about(answer.data, names):
+                side = own if data["node"] == self._config.me.name else others
+                if "trial" in data:
+                    side[name] = side.get(name, NO_REQUESTS) + RequestCounts(**data["trial"])
+        if not own:
+            raise CANARY_UNMEASURED.error(me=self._config.me.name)
+        return _as_votes(own), _as_votes(others)
+
+    async def judge(self, groups: Collection[int]) -> CanaryData:
+        """Compare this node's requests with those of the others. Raises Refused."""
+        own, others = await self.votes(groups)
+        return judge_canary(own, [others], "request")
+
+    def _names(self, groups: Collection[int]) -> set[str]:
+        return {self._config.groups[group].name for group in groups if group in self._config.proxied}
+
+
+def _about(answer: ProxyList, applications: Collection[str]) -> Iterator[tuple[str, ProxiedNodeData]]:
+    for proxy in answer["proxies"]:
+        if proxy["application"] in applications:
+            yield from ((proxy["application"], data) for data in proxy["nodes"])
+
+
+def _as_votes(by_group: Mapping[str, RequestCounts]) -> _GroupVotes:
+    found = {}
+    for name, counts in by_group.items():
+        found[name] = [Votes()] * len(Symptom)
+        found[name][Symptom.ERROR] = Votes(counts.failed, counts.ended)
+    return found

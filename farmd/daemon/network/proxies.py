@@ -1,0 +1,270 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the servers of this node's HAProxies as the view has them: the shell around `farmd.proxy`."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from dataclasses import asdict
+from math import inf
+from time import monotonic
+from typing import Any
+
+from farmd.base.errors import FarmError, reason
+from farmd.base.waiting import to_next
+from farmd.config.farm.values import FarmConfig
+from farmd.config.module.proxying import UNIT_PREFIX
+from farmd.config.module.values import ModuleConfig
+from farmd.daemon.policy.health import is_in_force
+from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
+from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.routes import ApiRoute
+from farmd.findings.catalogue.proxy import PROXY_OUTDATED
+from farmd.host import systemd
+from farmd.model.events import EventType
+from farmd.model.nodes import NodeId, Role
+from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, ProxyData, ProxyList, RequestCounts
+from farmd.model.view import View
+from farmd.proxy import files, runtime
+from farmd.proxy.hangs import HangWatch
+from farmd.proxy.routing import RECENT_S, NodeOutliers, route
+from farmd.proxy.runtime import ProxyReading
+from farmd.proxy.template import REQUESTS, ProxySite
+
+_BUSY_S = 0.25
+_VIEW_S = 2.0
+_FILES_S = 1.0
+_REJECTED_S = 10.0
+"""The pause after HAProxy has rejected the files."""
+_TOLD_AFTER_S = 10.0
+"""By then the module's own checks have noticed what is wrong on the node itself."""
+
+
+class ModuleProxy:
+    """One module's HAProxy. Its files always say what its process was told, so a reload or a restart loses nothing."""
+
+    def __init__(self, config: FarmConfig, module: ModuleConfig, emit: EmitEvent) -> None:
+        self.site = ProxySite.of(config, module)
+        application = next(other for other in config.modules if other.name == self.site.settings.module)
+        self.group = next(group.index for group in config.groups if group.name == application.name)
+        self.outliers = NodeOutliers()
+        self.hangs = HangWatch(self.site, application)
+        self.trial: Mapping[NodeId, RequestCounts] | None = None
+        """The totals when a canary began."""
+        self.outdated = ""
+        """Why HAProxy lacks its newest settings."""
+        self._me = config.me.name
+        self._names = {node.id: node.name for node in config.nodes}
+        self._emit = emit
+        self._view: View | None = None
+        self._weights = dict(config.weights[self.group])
+        self._routing = route(self._weights, (), self.site.me, has_canary=False)
+        self._reading: ProxyReading | None = None
+        self._is_running = False
+        self._files: files.ProxyFiles | None = None
+        self._files_due_s = -inf
+        self._installed: object = None
+        self._reloaded = ""
+        self._down_since_s: dict[NodeId, float] = {}
+
+    def follow(self, view: View | None) -> None:
+        """Take a view, if there is one. Without one, the servers stay as they are."""
+        if view is None or view == self._view:
+            return
+        lost = self._view.members - view.members if self._view else frozenset()
+        self._view = view
+        weights = {node: view.weight(self.group, node) for node in self._names}
+        for node, weight in weights.items():
+            if not weight:
+                self.outliers.forgive(node, monotonic())
+        self._weights = weights
+        self.hangs.lost |= lost & self._names.keys()
+
+    async def step(self) -> bool:
+        """Read HAProxy, and tell it what has changed. Returns whether it has requests."""
+        is_busy = False
+        self._is_running = False
+        with suppress(OSError):  # Its module's checks look after a HAProxy that does not answer.
+            is_busy = self._count(await runtime.read(self.site))
+            self._is_running = True
+        self._route()
+        if self._files is None or monotonic() >= self._files_due_s:
+            self._files = await asyncio.to_thread(files.find, self.site)
+            self._files_due_s = monotonic() + _FILES_S
+        if self._is_running and (reading := self._reading):
+            commands = list(runtime.commands_for(self.site, reading, self._routing, self._files.challenges))
+            await runtime.ask(self.site, commands)
+            await self.hangs.repeat_waiting()
+            await self._keep_files(reading.digest)
+            if commands:  # A reload may have come between, and a roll waits for the truth.
+                self._count(await runtime.read(self.site))
+        return is_busy
+
+    async def install(self) -> None:
+        """Write the files. Raises FarmError and OSError."""
+        self._route()
+        self._files = found = await asyncio.to_thread(files.find, self.site)
+        await asyncio.to_thread(files.install, self.site, found, self._routing, self._me)
+        self._installed = (found, self._routing)
+
+    def data(self) -> ProxyData | None:
+        """Return what it has counted; None if it does not run."""
+        if self._reading is None or not self._is_running:
+            return None
+        now_s = monotonic()
+        from_s, recent = self.outliers.since(now_s - RECENT_S)
+        nodes = []
+        for node, server in self._reading.servers[REQUESTS].items():
+            if node not in self._names:
+                continue
+            data = ProxiedNodeData(
+                node=self._names[node],
+                standing=self._state(node, now_s),
+                gets_requests=not server.is_disabled,
+                waiting=server.waiting,
+                response_mean_seconds=server.response_mean_s,
+                recent=asdict(recent.get(node, NO_REQUESTS)),
+            )
+            if self.trial is not None:
+                data["trial"] = asdict(self.outliers.totals[node] - self.trial.get(node, NO_REQUESTS))
+            nodes.append(data)
+        seconds = round(max(now_s - from_s, 1.0), 3)
+        return ProxyData(module=self.site.module, application=self.site.settings.module, seconds=seconds, nodes=nodes)
+
+    def _count(self, reading: ProxyReading) -> bool:
+        now_s = monotonic()
+        before = self._reading or reading  # What it has counted before farmd began has no time.
+        self._reading = reading
+        servers = reading.servers[REQUESTS]
+        news = {}
+        for node in servers:
+            news[node] = reading.counts(node) - (before.counts(node) if before.pid == reading.pid else NO_REQUESTS)
+        self.outliers.add(now_s, news, {node: server.waiting for node, server in servers.items()})
+        self.hangs.observe(now_s, servers, [node for node, weight in self._weights.items() if weight])
+        self._down_since_s = {node: self._down_since_s.get(node, now_s) for node in servers if servers[node].is_down}
+        return any(server.waiting for server in servers.values()) or any(new.ended for new in news.values())
+
+    def _route(self) -> None:
+        before = self._routing
+        ejected = dict.fromkeys([*self.hangs.since_s, *self.outliers.ejected(monotonic())])
+        self._routing = route(self._weights, ejected, self.site.me, has_canary=self.trial is not None)
+        for node in ejected.keys() & before.weights.keys() - self._routing.weights.keys():
+            application = self.site.settings.module
+            why = "it answers nothing" if node in self.hangs.since_s else "it fails requests that other nodes answer"
+            text = f"the proxy on {self._me} leaves out {application} on {self._names[node]}, because {why}"
+            self._emit("proxy.ejected", text, {"group": application, "member": self._names[node]})
+
+    def _state(self, node: NodeId, now_s: float) -> ProxiedState:
+        if not self._weights[node]:
+            return ProxiedState.OUT
+        if now_s - self._down_since_s.get(node, now_s) > _TOLD_AFTER_S:
+            return ProxiedState.UNREACHABLE
+        if now_s - self.hangs.since_s.get(node, now_s) > _TOLD_AFTER_S / 5:
+            return ProxiedState.HANGS
+        if failures := self.outliers.failures(node, now_s):
+            return ProxiedState.FAILS if now_s < failures.ejected_until_s + RECENT_S else ProxiedState.FLAKY
+        return ProxiedState.UP
+
+    async def _keep_files(self, running_digest: str) -> None:
+        """Write what has changed, and have HAProxy load new settings or certificates."""
+        assert self._files is not None
+        if self._installed != (self._files, self._routing):
+            try:
+                await self.install()
+            except (FarmError, OSError) as error:
+                self.outdated = error.cause if isinstance(error, FarmError) else reason(error)
+                self._installed = (self._files, self._routing)
+                self._files_due_s = monotonic() + _REJECTED_S
+                self._reloaded = self._files.digest
+                return
+        if running_digest == self._files.digest:
+            self.outdated = self._reloaded = ""
+        # Only once: if a new port is taken, HAProxy closes the old ones for seconds while it tries.
+        elif self._reloaded != self._files.digest and await systemd.begin_reload([UNIT_PREFIX + self.site.module]):
+            self._reloaded = self._files.digest
+            self.outdated = "its reload has failed"
+
+
+class NodeProxies(Controller):
+    """All proxies of this node."""
+
+    name = "proxies"
+    tolerates = (FarmError, OSError, RuntimeError)  # HAProxy restarts, or no thread can be started.
+
+    def __init__(self, config: FarmConfig, engine: EngineSupervisor, emit: EmitEvent) -> None:
+        super().__init__(emit)
+        self.routes = (ApiRoute("/v1/proxies", "ProxyList", self._list),)
+        self._engine = engine
+        self._lock = asyncio.Lock()
+        self._view_due_s = -inf
+        self._proxies: dict[str, ModuleProxy] = {}
+        groups = {group.name for group in config.groups}
+        for module in config.modules if config.me.role is Role.NODE else ():
+            if module.proxy and is_in_force(config, module) and module.proxy.module in groups:
+                self._proxies[module.name] = ModuleProxy(config, module, emit)
+                self._proxies[module.name].hangs.on_change = self.wake
+
+    def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
+        """Follow a new view at once."""
+        if kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED):
+            self._view_due_s = -inf
+            self.wake()
+
+    async def step(self) -> StepResult:
+        """Bring each HAProxy up to date."""
+        if not self._proxies:
+            return StepResult(again_s=UNTIL_WOKEN)
+        async with self._lock:
+            await self._follow_view()
+            are_busy = [await proxy.step() for proxy in self._proxies.values()]
+        outdated = {name: proxy.outdated for name, proxy in self._proxies.items() if proxy.outdated}
+        findings = [PROXY_OUTDATED(module=name, cause=cause) for name, cause in outdated.items()]
+        return StepResult(findings, self._data(), to_next(_BUSY_S if any(are_busy) else 1.0))
+
+    def after_run(self) -> None:
+        """End the probes."""
+        for proxy in self._proxies.values():
+            proxy.hangs.close()
+
+    async def before_start(self, module: str) -> None:
+        """Write the files of a module's HAProxy, if it has one. Raises FarmError and OSError."""
+        if module in self._proxies:
+            async with self._lock:
+                await self._follow_view()
+                await self._proxies[module].install()
+
+    def measure(self, groups: Collection[int]) -> None:
+        """Begin to count for a canary in these groups, and keep it to its share. Without any, end that."""
+        for proxy in self._proxies.values():
+            proxy.trial = proxy.outliers.totals if proxy.group in groups else None
+        self.wake()
+
+    def statuses(self) -> tuple[Counter[str], Counter[str]]:
+        """Return the requests and the errors that the clients of each proxy have seen so far, as a log would."""
+        requests = Counter[str]()
+        errors = Counter[str]()
+        for name, proxy in self._proxies.items():
+            total = sum(proxy.outliers.totals.values(), NO_REQUESTS)
+            requests[name] = total.answered + total.lost
+            errors[name] = total.lost
+        return requests, errors
+
+    async def _follow_view(self) -> None:
+        if monotonic() < self._view_due_s:
+            return
+        self._view_due_s = monotonic() + _VIEW_S
+        with suppress(FarmError):
+            report = await self._engine.report()
+            for proxy in self._proxies.values() if self._engine.goes_by_our_config(report) else ():
+                proxy.follow(report.view)
+
+    async def _list(self) -> ProxyList:
+        """Each proxy's servers and counts, as they are now."""
+        self._view_due_s = -inf
+        await self.poll()
+        return ProxyList(proxies=self._data())
+
+    def _data(self) -> list[ProxyData]:
+        return [data for proxy in self._proxies.values() if (data := proxy.data())]

@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings and refusals about a module's HAProxy, and about what it sees of the application."""
+
+from farmd.base.errors import BadRequest
+from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS, NODE_FAILS_CLIENTS
+from farmd.findings.finding import Severity, error, refusal
+
+HAPROXY_MISSING = refusal(
+    "haproxy-missing",
+    "HAProxy",
+    "it is not installed on {me}",
+    "Install it on every node, with `apt install haproxy` or `dnf install haproxy`",
+    runbook="proxy",
+)
+HAPROXY_REJECTS = refusal(
+    "proxy-settings-invalid",
+    "module {module}",
+    "HAProxy on {me} rejects its settings: {cause}",
+    "Correct `lines` or `certificates` in its [proxy] table",
+    runbook="proxy",
+)
+PROXY_LACKS_CERTIFICATE = HAPROXY_REJECTS.variant(
+    text="it serves HTTPS, but {me} has no certificate of certbot",
+    remedy="Begin with --port 80, and get one with `farmctl cluster certbot -d NAME`. Or set `certificates`",
+)
+PROXY_PORT_TAKEN = refusal(
+    "proxy-port-taken",
+    "module {module}",
+    "{program} listens on port {port} of {me} already",
+    "Let it listen on another port, such as 8080, on every node. Or give the proxy other ports with --port",
+    runbook="proxy",
+)
+PROXY_TARGET_INVALID = refusal(
+    "proxy-target-invalid",
+    "--to",
+    "{module} needs the application's module and port{to:?, and {to} is not that}",
+    "Write shop:8000 in --to, for example",
+    raises=BadRequest,
+)
+TARGET_WITHOUT_PROXY = PROXY_TARGET_INVALID.variant(text="{module} is not a proxy", remedy="Leave --to out")
+PROXY_TARGET_SILENT = PROXY_TARGET_INVALID.variant(
+    text="nothing listens on port {port} at {address}, where the other nodes would reach {me}",
+    remedy="Start the application, and let it listen on all addresses. 127.0.0.1 is not enough",
+)
+
+PROXY_OUTDATED = error(
+    "proxy-outdated",
+    "the HAProxy of {module} runs with old settings or certificates: {cause}",
+    "Mend that, and farmd loads the new ones. `journalctl -u farm-proxy@{module}` has HAProxy's log",
+    runbook="proxy",
+    after_s=10.0,
+    logged_as="proxy.outdated",
+)
+APPLICATION_UNREACHABLE = error(
+    "application-unreachable",
+    "the {many:?proxies}{one:?proxy} on {proxies} cannot connect to {group} on {server}",
+    "Run `farmctl node firewall --open` on {server}, and see that the application listens on all addresses there",
+    runbook="proxy",
+    varying=("proxies", "many", "one"),
+)
+REQUESTS_REPEATED = NODE_FAILS_CLIENTS.variant(
+    text="{group} on {server} fails requests that other nodes answer{repeated:?: {repeated} in the last seconds}. "
+    "The proxies repeat a GET, but not a POST{is_out:?; they leave it out, and try it again each minute at the latest}",
+    remedy="Read the application's error log on {server}",
+    runbook="proxy",
+    varying=("repeated", "is_out"),
+)
+FEW_REQUESTS_REPEATED = REQUESTS_REPEATED.variant(severity=Severity.WARNING)
+APPLICATION_HANGS = REQUESTS_REPEATED.variant(
+    text="{group} on {server} answers nothing, so the proxies leave it out until it does",
+    remedy="Look at the load of {server}, and at the application's log. It may have too few workers",
+)
+REQUESTS_FAIL = CLIENTS_GET_ERRORS.variant(
+    text="{failed} of the last {requests} requests to {group} have failed, and repeats on other nodes did not help",
+    varying=("failed", "requests"),
+)

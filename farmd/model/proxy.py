@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a node's HAProxy has counted, and how it treats each node's application."""
+
+from __future__ import annotations
+
+from dataclasses import astuple, dataclass
+from enum import StrEnum
+from typing import NotRequired, TypedDict
+
+
+@dataclass(frozen=True, slots=True)
+class RequestCounts:
+    """The requests that a proxy has sent to one node. A repeated one counts on both nodes."""
+
+    answered: int = 0
+    """With a status below 500."""
+    repeated: int = 0
+    """They have failed, and have gone to another node."""
+    lost: int = 0
+    """They have failed, and the client has seen that."""
+    bytes_in: int = 0
+    bytes_out: int = 0
+
+    @property
+    def failed(self) -> int:
+        """Whether the client has seen that or not."""
+        return self.repeated + self.lost
+
+    @property
+    def ended(self) -> int:
+        """Well or badly."""
+        return self.answered + self.failed
+
+    def __add__(self, other: RequestCounts) -> RequestCounts:
+        return RequestCounts(*(own + theirs for own, theirs in zip(astuple(self), astuple(other), strict=True)))
+
+    def __sub__(self, other: RequestCounts) -> RequestCounts:
+        return RequestCounts(*(own - theirs for own, theirs in zip(astuple(self), astuple(other), strict=True)))
+
+
+NO_REQUESTS = RequestCounts()
+
+
+class ProxiedState(StrEnum):
+    """What one proxy makes of one node's application."""
+
+    UP = "up"
+    OUT = "out"
+    """The cluster gives it no clients."""
+    FLAKY = "flaky"
+    """It fails a few requests that other nodes then answer."""
+    FAILS = "fails"
+    HANGS = "hangs"
+    UNREACHABLE = "unreachable"
+
+
+class ProxiedNodeData(TypedDict):
+    """One node's application, as the answering node's proxy sees it."""
+
+    node: str
+    standing: str
+    """A `ProxiedState`."""
+    gets_requests: bool
+    waiting: int
+    """Requests under way now, without WebSockets and event streams."""
+    response_mean_seconds: float
+    """Of its last 1,024 requests."""
+    recent: dict[str, int]
+    """The `RequestCounts` within the proxy's `seconds`."""
+    trial: NotRequired[dict[str, int]]
+    """The same since a canary began."""
+
+
+class ProxyData(TypedDict):
+    """A module's HAProxy that runs on the answering node."""
+
+    module: str
+    application: str
+    seconds: float
+    nodes: list[ProxiedNodeData]
+
+
+class ProxyList(TypedDict):
+    """kind ProxyList: the answering node's proxies, after they have been told of its newest view."""
+
+    proxies: list[ProxyData]

@@ -1,0 +1,132 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Finds the nodes that answer nothing, and has HAProxy repeat the GETs that wait there.
+
+A timeout could do that only by failing every slow page, too. So a silent node is asked for a page. If that hangs while
+another node answers, farmd resets HAProxy's connections for those GETs, and HAProxy takes that for a failure.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from time import monotonic
+from urllib.parse import urlsplit
+
+from farmd.base.errors import FarmError
+from farmd.base.tasks import Tasks
+from farmd.checks.http import HttpCheck
+from farmd.checks.probe import CheckFailed
+from farmd.config.module.values import CheckKind, ModuleConfig
+from farmd.host.net import sockets
+from farmd.model.nodes import NodeId
+from farmd.model.rules import at_port
+from farmd.proxy import runtime
+from farmd.proxy.runtime import ServerReading
+from farmd.proxy.template import ProxySite
+
+_SILENCE_S = 0.45
+_HANGS_S = 1.0
+_PEER_S = 0.5
+"""Clearly less, so that a page which is slow everywhere proves nothing."""
+
+
+@dataclass(slots=True)
+class _Silence:
+    """A node has requests, and none of them has ended."""
+
+    since_s: float
+    ended: int
+    probed_at_begun: int = -1
+    """Only a new request is a reason for another probe. A download may take hours."""
+
+
+class HangWatch:
+    """Watches the nodes behind one proxy."""
+
+    def __init__(self, site: ProxySite, application: ModuleConfig) -> None:
+        self.since_s: dict[NodeId, float] = {}
+        """The nodes that hang."""
+        self.lost: set[NodeId] = set()
+        """Those that have left the view, and to which HAProxy may still have connections."""
+        self.on_change: Callable[[], None] = lambda: None
+        self._site = site
+        pages = [check for check in application.checks if check.kind is CheckKind.HTTP]
+        pages = [check for check in pages if check.endpoint()[1] == site.settings.port]
+        # A check with a site's name is likelier to reach the application behind a web server.
+        self._page = max(pages, key=lambda check: bool(check.host), default=None)
+        self._serving: Sequence[NodeId] = ()
+        self._silences: dict[NodeId, _Silence] = {}
+        self._probed: set[NodeId] = set()
+        self._stuck: set[NodeId] = set()
+        self._tasks = Tasks()
+
+    def observe(self, now_s: float, servers: Mapping[NodeId, ServerReading], serving: Sequence[NodeId]) -> None:
+        """Begin to probe the nodes that have become silent. `serving` are those that the view gives clients."""
+        self._serving = serving
+        for node in servers.keys() & self._site.addresses.keys():
+            server = servers[node]
+            silence = self._silences.get(node)
+            if not server.waiting:
+                self._silences.pop(node, None)
+            elif silence is None or silence.ended != server.counts.ended:
+                self._silences[node] = _Silence(now_s, server.counts.ended)
+            elif node in self._probed or silence.probed_at_begun == server.begun:
+                continue
+            elif now_s - silence.since_s >= _SILENCE_S:
+                silence.probed_at_begun = server.begun
+                self._probed.add(node)
+                self._tasks.start(self._probe(node))
+
+    async def repeat_waiting(self) -> None:
+        """Call this once HAProxy has been told to leave those nodes out. Raises OSError."""
+        while self.lost:  # Nothing will come from there, so streams and POSTs end, too.
+            await asyncio.to_thread(self._reset, self.lost.pop(), None)
+        while self._stuck:
+            node = self._stuck.pop()
+            await asyncio.to_thread(self._reset, node, await runtime.repeatable_ports(self._site, node))
+
+    def close(self) -> None:
+        """End all probes."""
+        self._tasks.cancel()
+
+    async def _probe(self, node: NodeId) -> None:
+        try:
+            if await self._answers(node, _HANGS_S) or not await self._another_answers(node):
+                return
+            self.since_s[node] = monotonic()
+            self._stuck.add(node)
+            self.on_change()
+            while node in self._serving:
+                await asyncio.sleep(_HANGS_S)
+                if await self._answers(node, 2 * _HANGS_S):
+                    break
+        finally:
+            self._probed.discard(node)
+            if self.since_s.pop(node, None) is not None:
+                self.on_change()
+
+    async def _another_answers(self, silent: NodeId) -> bool:
+        others = [node for node in self._serving if node != silent and node not in self._probed]
+        return bool(others) and await self._answers(others[0], _PEER_S)
+
+    async def _answers(self, node: NodeId, within_s: float) -> bool:
+        """Return False only if the page hangs. HAProxy notices an error by itself."""
+        place = at_port(self._site.addresses[node], self._site.settings.port)
+        url = urlsplit(self._page.target if self._page else "/")._replace(scheme="http", netloc=place).geturl()
+        try:
+            async with asyncio.timeout(within_s):
+                with suppress(CheckFailed):
+                    await HttpCheck(url, host=self._page.host if self._page else "").poll()
+        except TimeoutError:
+            return False
+        return True
+
+    def _reset(self, node: NodeId, local_ports: set[int] | None) -> None:
+        """Reset the connections to a node's application: those from these ports, or all."""
+        remote = (self._site.addresses[node], self._site.settings.port)
+        with suppress(FarmError):  # Then they wait for HAProxy's timeout.
+            found = sockets.connections([self._site.addresses[self._site.me]])
+            to_node = [each for each in found if (each.client, each.cport) == remote and not each.lingering]
+            sockets.end(each for each in to_node if local_ports is None or each.vport in local_ports)

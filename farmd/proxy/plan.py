@@ -1,0 +1,81 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What `farmctl module add proxy` writes, and what each node tests before a proxy is added or changed. It blocks."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from ipaddress import ip_address
+from pathlib import Path
+
+from farmd.base.errors import FarmError
+from farmd.base.phrases import some_of
+from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
+from farmd.config.module.proxying import UNIT_PREFIX
+from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_INVALID, PROXY_TARGET_SILENT
+from farmd.host.cgroups import paths_by_id
+from farmd.host.net.listeners import Listener, listeners
+from farmd.model.answers import PlanData
+from farmd.model.module_options import ReadyOptions
+from farmd.model.rules import Address, Affinity, Protocol
+from farmd.proxy import files
+from farmd.proxy.routing import route
+from farmd.proxy.template import ProxySite
+
+TEMPLATE = "proxy"
+_REDIRECT = "http-request redirect scheme https code 301 unless { req.hdr(x-forwarded-proto) https }"
+
+
+def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
+    """Return the module. It has port 443 if there is a certificate. Raises BadRequest."""
+    target = re.fullmatch(r"([\w-]+):([1-9][0-9]{0,4})", wanted.to, re.ASCII)
+    if target is None:
+        raise PROXY_TARGET_INVALID.error(module=TEMPLATE, to=wanted.to and repr(wanted.to[:60]))
+    application, port = target[1], int(target[2])
+    if _listener(config.me.addresses[0], port) is None:
+        raise PROXY_TARGET_SILENT.error(port=port, address=config.me.addresses[0], me=config.me.name)
+    certificates = [folder.name for folder in files.certbot_certificates()]
+    ports = wanted.ports or (("80/tcp", "443/tcp") if certificates else ("80/tcp",))
+    numbers = [int(text.partition("/")[0]) for text in ports]
+    lines = [f"# HAProxy on every node, before {application}", "", "[proxy]", f'to = "{wanted.to}"']
+    lines += [f"lines = '''\n{_REDIRECT}\n'''"] if {80, 443} <= set(numbers) else []
+    lines += ["", "[[vip]]", f'address = "{ip_address(wanted.vip)}"']
+    for number, text in zip(numbers, ports, strict=True):
+        lines += ["", "[[rule]]", f"port = {number}", f'affinity = "{Affinity.CLIENT_IP_PORT}"']
+        lines += ['protocol = "udp"'] if text.endswith("/udp") else []
+    notes = [
+        f"the proxies send requests to port {port} of the nodes in plain HTTP, so that hop is not encrypted. "
+        "That port is not served at the VIP",
+        "a visitor's requests may reach any node. If sessions live on one node, add `cookie` to the [proxy] table",
+    ]
+    if not set(numbers).intersection(HTTPS_PORTS):
+        notes.append("for HTTPS, run `farmctl cluster certbot -d NAME`, and then this command again")
+    elif certificates:
+        notes.append(f"HTTPS uses certbot's certificates for {some_of(certificates)}, and loads renewed ones by itself")
+    return PlanData(text="\n".join(lines) + "\n", notes=notes)
+
+
+def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
+    """Yield why a proxy that is new or changed in `config` could not run on this node."""
+    before = {module.name: module for module in now.modules if module.proxy}
+    for module in config.modules if config.me in config.nodes else ():
+        old = before.get(module.name)
+        if not module.proxy or (old and (old.proxy, old.rules) == (module.proxy, module.rules)):
+            continue
+        site = ProxySite.of(config, module)
+        try:
+            routing = route(dict.fromkeys(site.addresses, 1), (), site.me, has_canary=False)
+            files.check(site, files.find(site), routing, config.me.name)
+        except FarmError as error:
+            yield error
+        for host, port in site.binds:
+            if (other := _listener(ip_address(host), port)) is not None:
+                unit = Path(paths_by_id(["system.slice"]).get(other.cgroup, "")).name.removesuffix(".service")
+                if unit != UNIT_PREFIX + module.name:
+                    program = unit or "another program"
+                    yield PROXY_PORT_TAKEN.error(module=module.name, program=program, port=port, me=config.me.name)
+
+
+def _listener(address: Address, port: int) -> Listener | None:
+    takers = (each for each in listeners(Protocol.TCP) if each.takes(Protocol.TCP, address, range(port, port + 1)))
+    return next(takers, None)

@@ -1,0 +1,151 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads and steers a running HAProxy by its runtime API. Everything raises OSError if that does not answer."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+
+from farmd.model.nodes import NodeId
+from farmd.model.proxy import NO_REQUESTS, RequestCounts
+from farmd.proxy import template
+from farmd.proxy.routing import ProxyRouting
+from farmd.proxy.template import CHALLENGES, FIRST_CHOICES, NO_ADDRESS, REQUESTS, SOCKET, STREAMS, ProxySite
+
+_ANSWER_S = 2.0
+_COMMANDS_AT_ONCE = 50
+"""A line of commands must fit into one of HAProxy's buffers."""
+_MOST_STREAMS = 500
+_GOOD_STATUSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx")
+_FIRST_GET = re.compile(
+    r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? meth=[012] status=-1 ", re.DOTALL
+)
+"""In `show sess ID`: no repeat yet, its local port, the method OPTIONS, GET or HEAD, and no answer yet."""
+
+
+@dataclass(frozen=True, slots=True)
+class ServerReading:
+    """One server of one backend."""
+
+    address: str
+    weight: int
+    is_disabled: bool
+    is_down: bool
+    """HAProxy's own check fails."""
+    waiting: int
+    begun: int
+    counts: RequestCounts
+    response_mean_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class ProxyReading:
+    """HAProxy at one moment. Its counts begin anew with each `pid`."""
+
+    pid: int
+    digest: str
+    servers: Mapping[str, Mapping[NodeId, ServerReading]]
+    """By backend, those that have an address."""
+    maps: Mapping[str, Mapping[str, str]]
+
+    def counts(self, node: NodeId) -> RequestCounts:
+        """Return those of a node in both backends."""
+        return sum((servers[node].counts for servers in self.servers.values() if node in servers), NO_REQUESTS)
+
+
+async def read(site: ProxySite) -> ProxyReading:
+    """Return the counters, and all that `commands_for` may change."""
+    questions = ["show info", "show stat -1 4 -1", f"show map {FIRST_CHOICES}", f"show map {CHALLENGES}"]
+    # An empty line ends each answer, so an empty answer is one newline.
+    answers = re.findall(r"((?:.+\n)*)\n", await ask(site, questions))
+    try:
+        info, stat, *maps = answers[: len(questions)]
+        facts = dict(re.findall(r"^(Pid|description): (.*)", info, re.MULTILINE))
+        entries = [dict(line.split()[1:3] for line in text.splitlines()) for text in maps]
+        by_name = dict(zip((FIRST_CHOICES, CHALLENGES), entries, strict=True))
+        return ProxyReading(int(facts["Pid"]), facts.get("description", ""), _servers(stat), by_name)
+    except (LookupError, ValueError) as error:  # It has ended in mid-answer.
+        raise OSError(f"HAProxy's answer is incomplete: {error!r}") from error
+
+
+def _servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
+    head, *lines = stat.splitlines()
+    columns = head.removeprefix("# ").split(",")
+    found: dict[str, dict[NodeId, ServerReading]] = {REQUESTS: {}, STREAMS: {}}
+    for line in lines:
+        if line.partition(",")[0] in found and f",{NO_ADDRESS}:" not in line:
+            row = dict(zip(columns, line.split(","), strict=False))
+            found[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _server(row)
+    return found
+
+
+def _server(row: Mapping[str, str]) -> ServerReading:
+    def total(*columns: str) -> int:
+        return sum(int(row[column] or 0) for column in columns)
+
+    counts = RequestCounts(
+        answered=total(*_GOOD_STATUSES),
+        repeated=total("wredis"),
+        lost=total("hrsp_5xx", "econ", "eresp"),
+        bytes_in=total("bin"),
+        bytes_out=total("bout"),
+    )
+    return ServerReading(
+        address=row["addr"].rpartition(":")[0].strip("[]"),
+        weight=total("uweight"),
+        is_disabled=row["status"].startswith("MAINT"),
+        is_down=row["status"].startswith("DOWN"),
+        waiting=total("scur"),
+        begun=total("stot"),
+        counts=counts,
+        response_mean_s=total("rtime") / 1000,
+    )
+
+
+def commands_for(
+    site: ProxySite, reading: ProxyReading, routing: ProxyRouting, challenges: Mapping[str, str]
+) -> Iterator[str]:
+    """Yield the commands that make HAProxy what it should be. Servers come before others go, so one is always there."""
+    for backend, servers in reading.servers.items():
+        for node, address in site.addresses.items():
+            server = servers.get(node)
+            name = f"{backend}/{template.server_name(node)}"
+            if server is None or server.address != str(address):
+                yield f"set server {name} addr {address}"
+            if node in routing.weights and (server is None or server.weight != routing.weights[node]):
+                yield f"set server {name} weight {routing.weights[node]}"
+    enabled = {node for node, server in reading.servers[REQUESTS].items() if not server.is_disabled}
+    for node in routing.weights.keys() - enabled:
+        yield f"set server {REQUESTS}/{template.server_name(node)} state ready"
+    for name, entries in ((FIRST_CHOICES, template.first_choices(routing)), (CHALLENGES, challenges)):
+        present = reading.maps[name]
+        yield from (f"del map {name} {key}" for key in present.keys() - entries.keys())
+        for key, value in entries.items():
+            if present.get(key) != value:
+                yield f"{'set' if key in present else 'add'} map {name} {key} {value}"
+    for node in enabled - routing.weights.keys():
+        yield f"set server {REQUESTS}/{template.server_name(node)} state maint"
+
+
+async def repeatable_ports(site: ProxySite, node: NodeId) -> set[int]:
+    """Return the local ports of the requests that wait for a node's answer, and that HAProxy would repeat."""
+    at_node = f" be={REQUESTS} srv={template.server_name(node)} "
+    streams = [line.partition(":")[0] for line in (await ask(site, ["show sess"])).splitlines() if at_node in line]
+    details = await ask(site, [f"show sess {stream}" for stream in streams[:_MOST_STREAMS]])
+    return {int(found[1]) for stream in details.split("\n\n") if (found := _FIRST_GET.search(stream))}
+
+
+async def ask(site: ProxySite, commands: Sequence[str]) -> str:
+    """Return what HAProxy answers to these commands."""
+    answers = []
+    for first in range(0, len(commands), _COMMANDS_AT_ONCE):
+        async with asyncio.timeout(_ANSWER_S):
+            reader, writer = await asyncio.open_unix_connection(site.folder / SOCKET)
+            try:
+                writer.write(";".join(commands[first : first + _COMMANDS_AT_ONCE]).encode() + b"\n")
+                answers.append(await reader.read())
+            finally:
+                writer.close()
+    return b"".join(answers).decode(errors="replace")

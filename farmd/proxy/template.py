@@ -1,0 +1,214 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The files of one HAProxy, for versions 2.6 to 3.0. Pure.
+
+No path that a person has named stands in them. Their other values are numbers, addresses and validated names.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
+from farmd.config.module.proxying import ALIVE_PATH
+from farmd.config.module.values import ModuleConfig, ProxySettings
+from farmd.model.nodes import NodeId
+from farmd.model.rules import Address
+from farmd.proxy.routing import DRAWS, ProxyRouting
+
+CONFIG_FILE = "haproxy.cfg"
+FIRST_CHOICES = "first-choices.map"
+CHALLENGES = "challenges.map"
+SOCKET = "admin.sock"
+REQUESTS = "application"
+STREAMS = "streams"
+"""The two backends. Among the requests, WebSockets and event streams would make an idle node look busy."""
+NO_ADDRESS = "0.0.0.0"
+_OWN_REQUESTS = 3
+"""With so many requests under way, the own node counts as busy. Few applications have fewer workers."""
+_SLOTS = 16
+"""Servers come in blocks of so many, by the nodes' numbers. So a node that joins needs no reload."""
+_LEAST_CLIENT_TIMEOUT_MS = 75_000
+_ACME = "/.well-known/acme-challenge/"
+
+_TEXT = """\
+# farmd writes this file. Change it with `farmctl module edit {module}`.
+global
+    description {digest}
+    default-path config
+    user haproxy
+    group haproxy
+    stats socket "{socket}" mode 600 level admin
+    log stderr format short daemon notice err
+    ssl-default-bind-options ssl-min-ver TLSv1.2
+    hard-stop-after 1h
+
+defaults
+    mode http
+    log global
+    option httplog
+    option dontlog-normal
+    option log-separate-errors
+    timeout http-request 10s
+    timeout http-keep-alive {client_timeout_ms}
+    timeout client {client_timeout_ms}
+    timeout connect 1s
+    timeout server {timeout_ms}
+    timeout tunnel 1h
+    balance leastconn
+    retries 1
+    option redispatch 1
+    retry-on conn-failure empty-response junk-response response-timeout 500 502 503 504
+    http-reuse always
+    # Idle connections are closed before the application closes them, which a POST could cross.
+    default-server source {own_address} pool-purge-delay 500ms{cookie}
+
+backend {requests}
+    stick-table type integer size 1 store http_fail_rate(1s)
+    # Repeats that fail, too, may be five a second and a fifth of all requests.
+    http-request set-var(txn.futile) int(0),table_http_fail_rate({requests}),sub(5),mul(5)
+    http-request set-var(txn.repeats) bool(1) if METH_GET || METH_OPTIONS
+    http-request unset-var(txn.repeats) if {{ be_sess_rate,sub(txn.futile) lt 0 }}
+    http-request disable-l7-retry unless {{ var(txn.repeats) -m found }}
+    http-request track-sc2 int(0) if {{ var(txn.repeats) -m found }}
+    use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_requests} }}
+    use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
+{request_servers}
+
+backend {streams}
+    timeout server 1h
+    http-request disable-l7-retry unless METH_GET
+    use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
+{stream_servers}
+
+frontend site
+{binds}
+    http-request return status 200 if {{ path {alive} }} {{ src_is_local }}
+    acl is_challenge path_beg {acme}
+    http-request set-var(txn.proof) path,field(4,/),map({challenges}) if is_challenge
+    http-request return content-type text/plain lf-string %[var(txn.proof)] if {{ var(txn.proof) -m found }}
+{forwarded}
+    http-request set-header X-Forwarded-For %[src]
+    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){unless_cookie}
+    default_backend {requests}
+{frontend_lines}
+    use_backend {streams} if {{ req.hdr(upgrade) -m found }} || {{ req.hdr(accept) -m beg text/event-stream }}
+{sections}
+"""
+_SECTION = re.compile(r"^[ \t]*(backend|listen|frontend|global|defaults|userlist|resolvers|cache|http-errors)\b", re.M)
+_FORGEABLE = ("Forwarded", "X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto")
+
+
+@dataclass(frozen=True, slots=True)
+class ProxySite:
+    """What one node's HAProxy serves. It takes a reload to change that, except for `addresses`."""
+
+    module: str
+    settings: ProxySettings
+    binds: Sequence[tuple[str, int]]
+    me: NodeId
+    addresses: Mapping[NodeId, Address]
+    folder: Path
+
+    @classmethod
+    def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
+        """Return that of a module with a `[proxy]` table."""
+        assert module.proxy is not None
+        binds = sorted({(config.reached(str(rule.vip)), rule.ports[0]) for rule in module.rules})
+        addresses = {node.id: node.addresses[0] for node in config.nodes}
+        return cls(module.name, module.proxy, binds, config.me.id, addresses, config.run_dir / "proxy" / module.name)
+
+    @property
+    def has_tls(self) -> bool:
+        """Whether it needs certificates."""
+        return any(port in HTTPS_PORTS for _, port in self.binds)
+
+    @property
+    def slots(self) -> list[NodeId]:
+        """The numbers for which there is a server."""
+        return [NodeId(number) for number in range(_SLOTS * (max(self.addresses) // _SLOTS + 1))]
+
+
+def server_name(node: NodeId) -> str:
+    """Return what HAProxy, its log and the cookie call a node. It is the same in all proxies."""
+    return f"id{node}"
+
+
+def first_choices(routing: ProxyRouting) -> dict[str, str]:
+    """Return the entries of `FIRST_CHOICES`."""
+    return {str(draw): "any" if node is None else server_name(node) for draw, node in routing.first_choices.items()}
+
+
+def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence[str], digest: str) -> str:
+    """Return `CONFIG_FILE`. `certificates` are names in its folder. Without `routing`, all servers are left out."""
+    settings = site.settings
+    crt = "".join(f" crt {name}" for name in certificates)
+    binds = []
+    for host, port in site.binds:
+        tls = f" ssl{crt} alpn h2,http/1.1" if port in HTTPS_PORTS else ""
+        binds.append(f"    bind {host}:{port}{tls}")
+    cookie = ""
+    if settings.cookie:
+        cookie = f"\n    cookie {settings.cookie} insert indirect nocache httponly attr SameSite=Lax"
+        cookie += " secure" if site.has_tls else ""
+    section = _SECTION.search(settings.lines)
+    frontend_end = section.start() if section else len(settings.lines)
+    return _TEXT.format(
+        module=site.module,
+        digest=digest,
+        socket=site.folder / SOCKET,
+        timeout_ms=round(1000 * settings.timeout_s),
+        client_timeout_ms=max(round(1000 * settings.timeout_s), _LEAST_CLIENT_TIMEOUT_MS),
+        own_address=f"{site.addresses[site.me]}:",
+        cookie=cookie,
+        unless_cookie=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
+        requests=REQUESTS,
+        streams=STREAMS,
+        own=server_name(site.me),
+        own_requests=_OWN_REQUESTS,
+        request_servers=_servers(site, routing, REQUESTS),
+        stream_servers=_servers(site, routing, STREAMS),
+        binds="\n".join(binds),
+        alive=ALIVE_PATH,
+        acme=_ACME,
+        challenges=CHALLENGES,
+        forwarded="\n".join(f"    {line}" for line in _forwarded(settings.trusted_proxies)),
+        draws=DRAWS,
+        first_choices=FIRST_CHOICES,
+        frontend_lines=settings.lines[:frontend_end],
+        sections=settings.lines[frontend_end:],
+    )
+
+
+def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
+    """The checks only connect: a page that fails or hangs on all nodes must not take them all out."""
+    lines = []
+    for node in site.slots:
+        name = server_name(node)
+        address = site.addresses.get(node, NO_ADDRESS) if routing else NO_ADDRESS
+        words = ["server", name, f"{address}:{site.settings.port}"]
+        words += ["check inter 1s fall 2 rise 1"] if backend == REQUESTS else [f"track {REQUESTS}/{name}"]
+        words += [f"cookie {name}"] if site.settings.cookie else []
+        if routing and node in routing.weights:
+            words.append(f"weight {routing.weights[node]}")
+        elif backend == REQUESTS:
+            words.append("disabled")
+        lines.append("    " + " ".join(words))
+    return "\n".join(lines)
+
+
+def _forwarded(trusted_proxies: Sequence[str]) -> list[str]:
+    """Return the rules by which `src` becomes the client's address, and no stranger's word on it gets through."""
+    lines = []
+    unless = ""
+    if trusted_proxies:
+        lines += [f"acl is_trusted src {network}" for network in trusted_proxies]
+        unless = " unless is_trusted"
+    lines += [f"http-request del-header {header}{unless}" for header in _FORGEABLE]
+    scheme = "%[ssl_fc,iif(https,http)]"
+    lines.append(f"http-request set-header X-Forwarded-Proto {scheme} unless {{ req.hdr(x-forwarded-proto) -m found }}")
+    for place in (-1, -2) if trusted_proxies else ():  # One trusted proxy may stand behind another.
+        lines.append(f"http-request set-src req.hdr_ip(x-forwarded-for,{place}) if is_trusted")
+    return lines

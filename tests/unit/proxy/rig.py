@@ -1,0 +1,169 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The installed HAProxy on loopback, under the shipped controller, before three applications that a test can break."""
+
+import asyncio
+import os
+import signal
+import subprocess
+import tempfile
+from collections import Counter
+from contextlib import asynccontextmanager, closing, suppress
+from dataclasses import dataclass, field, replace
+from ipaddress import ip_address
+from pathlib import Path
+from unittest.mock import patch
+
+from farmd.base.net import tls
+from farmd.config.module.proxying import behind_proxies
+from farmd.config.module.reader import parse_module
+from farmd.daemon.network.proxies import NodeProxies
+from farmd.lab.pool import read_head
+from farmd.model.events import EventType
+from farmd.model.rules import Group, Rule
+from farmd.model.view import weights_table
+from farmd.proxy import files
+from tests.unit import farms
+from tests.unit.fake_engine import FakeEngine
+from tests.unit.waiting import in_background, until
+
+NETWORK = f"127.{os.getpid() // 256 % 250 + 1}.{os.getpid() % 256}"
+VIP = f"{NETWORK}.100"
+PORT, TLS_PORT, APPLICATION_PORT = 18080, 8443, 18000
+NODES = ("node1", "node2", "node3")
+
+
+def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES):
+    """A cluster whose group 0 is the application's."""
+    rules = "".join(f"[[rule]]\nport = {port}\n" for port in ports)
+    text = f'[proxy]\nto = "shop:{APPLICATION_PORT}"\n{settings}\n[[vip]]\naddress = "192.0.2.100"\n{rules}'
+    proxy = parse_module(text, Path("/modules/proxy/module.toml"))
+    proxy = replace(proxy, vips=(ip_address(VIP),), rules=tuple(replace(r, vip=ip_address(VIP)) for r in proxy.rules))
+    shop = parse_module('services = ["shop"]', Path("/modules/shop/module.toml"))
+    config = farms.config(folder)
+    members = [replace(node, addresses=(ip_address(f"{NETWORK}.{node.id + 1}"),)) for node in config.members]
+    return replace(
+        config,
+        me=members[0],
+        members=tuple(member for member in members if member.name in nodes),
+        modules=tuple(behind_proxies([proxy, shop])),
+        vips=proxy.vips,
+        groups=(Group(0, "shop"), Group(1, "proxy")),
+        rules=tuple(Rule(1, "web", rule.vip, rule.protocol, rule.ports[0], rule.affinity, 1) for rule in proxy.rules),
+    )
+
+
+@dataclass
+class Application:
+    """Its answers name their node. /broken fails everywhere, and /slow waits for `slow_may_end`."""
+
+    name: str
+    status: int = 200
+    seen: list = field(default_factory=list)
+    runs: asyncio.Event = field(default_factory=asyncio.Event)
+    slow_may_end: asyncio.Event = field(default_factory=asyncio.Event)
+
+    async def serve(self, reader, writer):
+        with closing(writer), suppress(OSError, EOFError, asyncio.CancelledError):
+            while True:
+                line, headers = await read_head(reader)
+                method, path, _ = line.split()
+                if headers.get("user-agent") != "farmd":
+                    self.seen.append((method, path, headers))
+                await self.runs.wait()
+                if path == "/slow":
+                    await self.slow_may_end.wait()
+                status = 500 if path == "/broken" else self.status
+                writer.write(f"HTTP/1.1 {status} X\r\nNode: {self.name}\r\nContent-Length: 0\r\n\r\n".encode())
+
+
+@dataclass
+class Reply:
+    status: int
+    headers: dict
+    body: str
+
+    @property
+    def node(self):
+        return self.headers.get("node")
+
+
+class ProxyRig:
+    def __init__(self, folder):
+        self.folder = folder
+        self.applications = {name: Application(name) for name in NODES}
+        self.listeners = {}
+        self.engine = FakeEngine()
+        self.events = []
+        self.reloads = 0
+
+    @asynccontextmanager
+    async def farmd(self, *arguments, **more):
+        """One life of the daemon. HAProxy outlives it."""
+        config = proxy_config(self.folder, *arguments, **more)
+        self.proxies = NodeProxies(config, self.engine, lambda kind, *_: self.events.append(kind))
+        if not hasattr(self, "haproxy"):
+            await self.proxies.before_start("proxy")
+            self.haproxy = subprocess.Popen(  # noqa: ASYNC220
+                [files.HAPROXY, "-W", "-db", "-f", self.folder / "proxy/proxy/haproxy.cfg"], start_new_session=True
+            )
+        async with in_background(self.proxies.run()):
+            await until(lambda: self.proxies._data() or self.haproxy.poll() is not None)
+            assert self.haproxy.poll() is None
+            yield self
+
+    async def reload(self, *_):
+        self.reloads += 1
+        self.haproxy.send_signal(signal.SIGUSR2)
+        return True
+
+    async def give(self, weights, members=farms.NODES):
+        """A new view, with these weights of the application. Returns when the proxy has it."""
+        view = farms.view(frozenset(members))
+        table = weights_table(dict(zip(farms.NODES, weights, strict=True)))
+        self.engine.report.return_value = farms.report(replace(view, weights=(table, view.weights[1])))
+        self.proxies.on_event(EventType.VIEW_STARTED, {})
+        await self.proxies._list()
+
+    async def of(self, node):
+        """What the proxy says of a node now."""
+        (proxy,) = (await self.proxies._list())["proxies"]
+        return next(data for data in proxy["nodes"] if data["node"] == node)
+
+    async def ask(self, method="GET", path="/page", *lines, source="127.0.0.1", port=PORT):
+        context = tls.unchecked() if port == TLS_PORT else None
+        reader, writer = await asyncio.open_connection(VIP, port, local_addr=(source, 0), ssl=context)
+        with closing(writer):
+            head = (f"{method} {path} HTTP/1.1", "Host: shop", "Connection: close", "Content-Length: 0", *lines)
+            writer.write(("\r\n".join(head) + "\r\n\r\n").encode())
+            first, headers = await read_head(reader)
+            body = await reader.readexactly(int(headers.get("content-length", 0)))
+            if context:
+                headers["certificate"] = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+            return Reply(int(first.split()[1]), headers, body.decode())
+
+    async def nodes_of(self, count, *request):
+        """Who answers so many requests, one after the other."""
+        return Counter([(await self.ask(*request)).node for _ in range(count)])
+
+    def seen(self, method, path):
+        """How often each node's application has got this request."""
+        each = self.applications.items()
+        return Counter(name for name, application in each for seen in application.seen if seen[:2] == (method, path))
+
+
+@asynccontextmanager
+async def proxy_rig():
+    with tempfile.TemporaryDirectory() as folder:  # The path of a socket must be short.
+        rig = ProxyRig(Path(folder))
+        for number, (name, application) in enumerate(rig.applications.items(), 1):
+            application.runs.set()
+            rig.listeners[name] = await asyncio.start_server(application.serve, f"{NETWORK}.{number}", APPLICATION_PORT)
+        try:
+            with patch("farmd.host.systemd.begin_reload", rig.reload):
+                yield rig
+        finally:
+            for listener in rig.listeners.values():
+                listener.close()
+            if hasattr(rig, "haproxy"):
+                os.killpg(rig.haproxy.pid, signal.SIGKILL)
+                rig.haproxy.wait()
