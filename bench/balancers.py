@@ -13,8 +13,10 @@ slow, frozen, errors    One node's application has the fault, from the second of
 tls-slow, ...           The same with TLS and keep-alive. HAProxy ends TLS, and speaks plain HTTP to the nodes.
 cost                    wrk against nginx. All hosts share the cores, so the rate shows a request's whole cost.
 meter                   The same, with farmd's measuring on and off.
+proxy                   HAProxy on every node beside one in front: four faults, 80 % load, the cost, and a pulled cable
+                        beside keepalived. It takes twelve minutes, runs only if it is named alone, and is stored apart.
 
-All cases take twelve minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
+All other cases take twelve minutes, and only a run of all is stored. Exits 0 if farmd reaches the goal in each.
 """
 
 from __future__ import annotations
@@ -30,8 +32,9 @@ from itertools import cycle
 from pathlib import Path
 from typing import Any
 
-from bench import haproxy, kept_connections
+from bench import haproxy, kept_connections, proxied
 from bench.cost.meter import cost_of_measuring
+from bench.failover.vrrp import KEEPALIVED
 from bench.report import percentile, publish
 from farmd.lab import load, netns
 from farmd.lab.crowd import PLAIN, TLS_KEEP_ALIVE, Crowd, VisitPattern
@@ -67,6 +70,8 @@ def main() -> int:
         "--column", action="append", choices=kept_connections.COLUMNS, help="of the reference site's table, only this"
     )
     given = parser.parse_args()
+    if given.cases == ["proxy"]:
+        return compare_proxies()
     cases = [case for word in given.cases for case in (kept_connections.CASES if word == "kept" else [word])]
     if unknown := set(cases) - set(CASES):
         parser.error(f"there is no case {', '.join(sorted(unknown))}; choose from kept, {', '.join(CASES)}")
@@ -80,7 +85,19 @@ def main() -> int:
         method = {"haproxy": haproxy.version(), "rate": RATE, "requests": REQUESTS}
         method |= {"kept_rate": kept_connections.RATE, "kept_requests": kept_connections.REQUESTS}
         print(f"written to {publish('balancers', method | found)}")
-    missed = list(missed_goals(found))
+    return _exit_status(list(missed_goals(found)))
+
+
+def compare_proxies() -> int:
+    """Run the case `proxy`."""
+    netns.require_tools(load.WRK | KEEPALIVED | {"haproxy": "haproxy"})
+    found = proxied.compare()
+    method = {"haproxy": haproxy.version(), "rate": kept_connections.RATE, "requests": kept_connections.REQUESTS}
+    print(f"written to {publish('proxy', method | {'busy_rate': proxied.BUSY_RATE} | found)}")
+    return _exit_status(list(proxied.missed_goals(found)))
+
+
+def _exit_status(missed: list[str]) -> int:
     print(f"goals missed: {'; '.join(missed) or 'none'}")
     return 1 if missed else 0
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benches that `make figures` runs, with options that fit them into about 50 minutes on two cores."""
+"""The benches that `make figures` runs, with options that fit them into about 75 minutes on two cores."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ SUITE = (
     SuiteEntry("fastest", 210, "bench.failover.fastest --adverts-ms 10 20", _KEEPALIVED),
     SuiteEntry("connections", 45, "bench.failover.connections --connections 1700 --rounds 1"),
     SuiteEntry("balancers", 720, "bench.balancers"),
+    SuiteEntry("proxy", 720, "bench.balancers proxy", _KEEPALIVED),
     SuiteEntry("crawler", 270, "bench.crawler"),
     SuiteEntry("deploy", 330, "bench.files.deploy"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
