@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from farmd.config.mirror.reader import IMAGE_FILE
+from farmd.config.module.proxying import UNIT_PREFIX
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER
 from farmd.model.answers import ModuleData
 
@@ -26,6 +27,9 @@ def advice_after_removal(
     how = "enable --now" if module["mode"] == "mirror" else "start"
     start = f"systemctl {how} {' '.join(module['services'])}"
     stopped = f".\nIts application is stopped on {stopped_on}"
+    if any(unit.startswith(UNIT_PREFIX) for unit in module["services"]):
+        goes_on = "The application behind it runs on, and the VIP has that module's own ports again"
+        return f".\nIts HAProxy is stopped on {stopped_on}. {goes_on}. `farmctl rollback` brings the proxy back"
     if module["mode"] != "mirror":
         by_hand = f".\nTo go on without farmd, run this where it should run: {start}" if module["services"] else ""
         return f"{stopped}. `farmctl rollback` brings the module back{by_hand}"

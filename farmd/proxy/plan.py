@@ -12,7 +12,13 @@ from farmd.base.errors import FarmError
 from farmd.base.phrases import some_of
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
 from farmd.config.module.proxying import UNIT_PREFIX
-from farmd.findings.catalogue.proxy import PROXY_PORT_TAKEN, PROXY_TARGET_INVALID, PROXY_TARGET_SILENT
+from farmd.config.module.values import ModuleConfig, ProxySettings
+from farmd.findings.catalogue.proxy import (
+    PROXY_NEW_TARGET_SILENT,
+    PROXY_PORT_TAKEN,
+    PROXY_TARGET_INVALID,
+    PROXY_TARGET_SILENT,
+)
 from farmd.host.cgroups import paths_by_id
 from farmd.host.net.listeners import Listener, listeners
 from farmd.model.answers import PlanData
@@ -63,6 +69,8 @@ def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
         if not module.proxy or (old and (old.proxy, old.rules) == (module.proxy, module.rules)):
             continue
         site = ProxySite.of(config, module)
+        if old and old.proxy and _leaves_application(config, now, old.proxy, module.proxy):
+            yield PROXY_NEW_TARGET_SILENT.error(port=module.proxy.port, old_port=old.proxy.port, me=config.me.name)
         try:
             routing = route(dict.fromkeys(site.addresses, 1), (), site.me, has_canary=False)
             files.check(site, files.find(site), routing, config.me.name)
@@ -74,6 +82,19 @@ def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
                 if unit != UNIT_PREFIX + module.name:
                     program = unit or "another program"
                     yield PROXY_PORT_TAKEN.error(module=module.name, program=program, port=port, me=config.me.name)
+
+
+def _leaves_application(config: FarmConfig, now: FarmConfig, old: ProxySettings, new: ProxySettings) -> bool:
+    """Whether requests would go from a port that is open to one that is closed, and that this change does not open."""
+    before, after = ({module.name: module for module in each.modules}.get(new.module) for each in (now, config))
+    if not (before and after) or _way_to_run(before) != _way_to_run(after):
+        return False
+    address = config.me.addresses[0]
+    return _listener(address, old.port) is not None and _listener(address, new.port) is None
+
+
+def _way_to_run(module: ModuleConfig) -> object:
+    return module.services, module.environment, module.unit_settings
 
 
 def _listener(address: Address, port: int) -> Listener | None:

@@ -57,6 +57,8 @@ defaults
     timeout connect 1s
     timeout server {timeout_ms}
     timeout tunnel 1h
+    # At a reload, an idle connection gets one more answer. Its next request could cross the goodbye.
+    option idle-close-on-response
     balance leastconn
     retries 1
     option redispatch 1

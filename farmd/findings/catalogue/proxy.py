@@ -23,6 +23,11 @@ PROXY_LACKS_CERTIFICATE = HAPROXY_REJECTS.variant(
     text="it serves HTTPS, but {me} has no certificate of certbot",
     remedy="Begin with --port 80, and get one with `farmctl cluster certbot -d NAME`. Or set `certificates`",
 )
+PROXY_NEW_TARGET_SILENT = HAPROXY_REJECTS.variant(
+    about="the proxy's new `to`",
+    text="nothing listens on port {port} of {me}, so all requests would fail",
+    remedy="Keep port {old_port}, or let the application listen on the new one first",
+)
 PROXY_PORT_TAKEN = refusal(
     "proxy-port-taken",
     "module {module}",

@@ -4,17 +4,19 @@
 import asyncio
 import socket
 import time
+from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from farmd.config.module.proxying import ALIVE_PATH
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_PORT_TAKEN
-from farmd.lab.pool import new_certificate
+from farmd.lab.pool import new_certificate, read_head
 from farmd.proxy import files
 from farmd.proxy.plan import proxy_faults
 from tests.unit import farms
-from tests.unit.proxy.rig import NETWORK, NODES, PORT, TLS_PORT, VIP, proxy_config, proxy_rig
+from tests.unit.proxy.rig import APPLICATION_PORT, NETWORK, NODES, PORT, TLS_PORT, VIP, proxy_config, proxy_rig
 from tests.unit.waiting import until
 
 
@@ -145,6 +147,35 @@ async def test_the_view_reaches_haproxy_without_a_reload_and_outlasts_one_withou
         assert await rig.nodes_of(10) == {"node2": 5, "node3": 5}
         rig.listeners["node2"].close()
         assert {(await rig.ask("POST")).status for _ in range(10)} == {200}
+
+
+async def test_a_reload_gives_an_idle_connection_one_more_answer():
+    async with proxy_rig() as rig, rig.farmd():
+        await rig.give((100, 100, 100))
+        before = rig.proxies._proxies["proxy"]._reading.pid
+        reader, writer = await asyncio.open_connection(VIP, PORT)
+
+        async def ask():
+            writer.write(b"GET /page HTTP/1.1\r\nHost: shop\r\n\r\n")
+            return (await read_head(reader))[1].get("connection")
+
+        with closing(writer):
+            assert await ask() is None
+            await rig.reload()
+            await until(lambda: rig.proxies._proxies["proxy"]._reading.pid != before)
+            assert await ask() == "close"
+
+
+def test_a_change_of_the_target_to_a_closed_port_is_refused(tmp_path):
+    now = proxy_config(tmp_path)
+    proxy, shop = now.modules
+    wrong = replace(now, modules=(replace(proxy, proxy=replace(proxy.proxy, port=APPLICATION_PORT + 1)), shop))
+    assert list(proxy_faults(wrong, now)) == [], "the application is down anyway"
+    with socket.create_server((f"{NETWORK}.1", APPLICATION_PORT)):
+        (fault,) = proxy_faults(wrong, now)
+        assert f"nothing listens on port {APPLICATION_PORT + 1} of node1" in str(fault)
+        with socket.create_server((f"{NETWORK}.1", APPLICATION_PORT + 1)):
+            assert list(proxy_faults(wrong, now)) == []
 
 
 async def test_a_canary_gets_its_share_of_requests_and_a_light_node_less_than_all_of_its_own():
