@@ -28,6 +28,9 @@ STREAMS = "streams"
 NO_ADDRESS = "0.0.0.0"
 _OWN_REQUESTS = 3
 """With so many requests under way, the own node counts as busy. Few applications have fewer workers."""
+_OWN_FILES = 32
+"""The same for a request of a file. A browser asks for many at once, and each costs less than a hop to another node."""
+_FILES = ".css .js .mjs .svg .png .jpg .jpeg .gif .webp .avif .ico .woff .woff2"
 _SLOTS = 16
 """Servers come in blocks of so many, by the nodes' numbers. So a node that joins needs no reload."""
 _LEAST_CLIENT_TIMEOUT_MS = 75_000
@@ -76,6 +79,7 @@ backend {requests}
     http-request disable-l7-retry unless {{ var(txn.repeats) -m found }}
     http-request track-sc2 int(0) if {{ var(txn.repeats) -m found }}
     use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_requests} }}
+    use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_files} }} {{ path_end {files} }}
     use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
 {request_servers}
 
@@ -170,6 +174,8 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         streams=STREAMS,
         own=server_name(site.me),
         own_requests=_OWN_REQUESTS,
+        own_files=_OWN_FILES,
+        files=_FILES,
         request_servers=_servers(site, routing, REQUESTS),
         stream_servers=_servers(site, routing, STREAMS),
         binds="\n".join(binds),

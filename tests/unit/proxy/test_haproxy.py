@@ -149,6 +149,17 @@ async def test_the_view_reaches_haproxy_without_a_reload_and_outlasts_one_withou
         assert {(await rig.ask("POST")).status for _ in range(10)} == {200}
 
 
+async def test_files_stay_on_the_own_node_while_pages_leave_it():
+    async with proxy_rig() as rig, rig.farmd():
+        await rig.give((100, 100, 100))
+        slow = [asyncio.create_task(rig.ask("GET", "/slow")) for _ in range(3)]
+        await until(lambda: rig.seen("GET", "/slow")["node1"] == 3)
+        assert await rig.nodes_of(6, "GET", "/logo.svg?v=2") == {"node1": 6}
+        assert "node1" not in await rig.nodes_of(6)
+        rig.applications["node1"].slow_may_end.set()
+        await asyncio.gather(*slow)
+
+
 async def test_a_reload_gives_an_idle_connection_one_more_answer():
     async with proxy_rig() as rig, rig.farmd():
         await rig.give((100, 100, 100))
