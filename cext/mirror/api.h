@@ -120,6 +120,8 @@ int mirror_go_alone(struct mirror *fs);
 int mirror_refuse(struct mirror *fs);
 // From now on, drops a peer that has held up a program's change for this long without progress. 0: no such limit.
 void mirror_limit_stall(struct mirror *fs, uint32_t stall_ms);
+// Sets the enum mirror_ack_mode for the changes that follow. A change that waits already goes on waiting.
+void mirror_set_ack_mode(struct mirror *fs, int ack_mode);
 // Freezes changes: new ones wait, and this returns when none is under way. The tree then stands still until
 // mirror_thaw or mirror_stop, for example while a resync sends the last changes and attaches the peer.
 void mirror_freeze(struct mirror *fs);

@@ -130,6 +130,12 @@ void stream_push(struct mirror *fs)
 	}
 }
 
+void mirror_set_ack_mode(struct mirror *fs, int ack_mode)
+{
+	HOLD_LOCK(&fs->stream_lock);
+	fs->ack_mode = ack_mode;
+}
+
 static bool must_wait(const struct mirror *fs, enum wait_for wait)
 {
 	bool behind = fs->lag_bytes > fs->config.lag_bytes || fs->lag_frames > LAG_FRAMES;

@@ -74,6 +74,7 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
     try:
         for each in ask_farm.mirrors(server.api_socket):
             yield farm.mirror(each)
+            yield from farm.mirror_link(each)
             if folders := each.get("outside"):
                 yield found("mirror", LINK_LEAVES_MIRROR(mirror=each["name"], folders=folders))
             if each["role"] != "stopped" and (

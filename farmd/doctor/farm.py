@@ -5,9 +5,11 @@ from __future__ import annotations
 
 import errno
 import os
+from collections.abc import Iterator
+from typing import cast
 
 from farmd.base.errors import DaemonUnreachable, FarmError
-from farmd.base.phrases import state_word
+from farmd.base.phrases import in_bytes, state_word
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
 from farmd.doctor.finding import Diagnosis, found, of_error, ok
 from farmd.findings.catalogue.doctor import (
@@ -37,12 +39,14 @@ from farmd.findings.catalogue.doctor import (
 from farmd.findings.catalogue.mirrors import MIRROR_STOPPED
 from farmd.host.firewall.control import FirewallData
 from farmd.host.net.addresses import VIP_HOMES
+from farmd.model.agent_status import AgentStatus
 from farmd.model.answers import MirrorData
 from farmd.model.nodes import ENGINE
 from farmd.model.rules import Address
 
 HEARD = ("up", "draining", "drained")
 _ON_ITS_WAY = ("joining", "left")
+_PAGE_BYTES = 8192
 
 
 def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
@@ -159,3 +163,19 @@ def mirror(status: MirrorData) -> Diagnosis:
     if not status["in_sync"]:
         return found("mirror", MIRROR_ONE_REPLICA(mirror=name, why=status["why"]))
     return ok("mirror", f"mirror {name} is {state_word(status['role']).lower()}, in sync")
+
+
+def mirror_link(status: MirrorData) -> Iterator[Diagnosis]:
+    """What the round trip to the other node costs the application. Nothing if it is not measured."""
+    agent = cast(AgentStatus, status)
+    round_trip_ms = agent.get("peer", {}).get("round_trip_ms")
+    if not round_trip_ms or agent.get("ack") == "async":
+        return
+    per_second = 1000 / round_trip_ms
+    text = f"mirror {status['name']} has a round trip of {round_trip_ms:.2f} ms. "
+    if agent.get("ack") == "barrier":
+        text += f"Each commit waits for one, so a single client gets at most {per_second:,.0f} a second"
+    else:
+        text += f"Each write waits for one, so a process writes at most {in_bytes(round(per_second * _PAGE_BYTES))}/s "
+        text += 'in pages of 8 KiB. With ack = "barrier" only fsync waits, which is enough if each commit has one'
+    yield ok("mirror-link", text)

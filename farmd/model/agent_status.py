@@ -39,6 +39,7 @@ class AgentPeer(TypedDict, total=False):
     old_application: bool
     lacks_arbiter: bool
     unwritable: bool
+    round_trip_ms: float | None
 
 
 class AgentSnapshot(TypedDict):

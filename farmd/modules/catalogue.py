@@ -111,6 +111,9 @@ class ReadyModule:
     """Mode `mirror`: a shell command after which little is left to write when the application ends."""
     mistakes: str = ""
     """Mode `mirror`: a shell command that prints what in the running application's settings would fail a start."""
+    unsynced: str = ""
+    """Mode `mirror`: a shell command that prints the running database's settings by which a commit returns without an
+    fsync, one a line. It fails if it cannot read them."""
     checks: str = ""
     """For a floating VIP before an application that farmd does not start: its `[[check]]` and `[[ocf]]` tables. `{at}`
     stands for the address and port at which a node asks its own instance, and `{vip}` for the VIP."""
@@ -192,6 +195,11 @@ def checkpoint_script(services: Sequence[str]) -> str:
 def validation_script(services: Sequence[str]) -> str:
     """The command that prints why one of these units would not start again; "" if no entry has one."""
     return _script(services, lambda entry: entry.mistakes)
+
+
+def unsynced_script(services: Sequence[str]) -> str:
+    """The command that prints why one of these units does not sync each commit; "" if no entry has one."""
+    return _script(services, lambda entry: entry.unsynced)
 
 
 def is_database(unit: str) -> bool:

@@ -64,6 +64,7 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
         peer=place_of(peer, pair.port),
         arbiter=f"voters:{voters}" if voters else store or "operator",
         keys=str(keys / f"node-{number}"),
+        ack=pair.ack,
     )
     slack = config.timing.slack
     usual = replace(

@@ -178,6 +178,7 @@ def _pair(file: ModuleFile) -> PairConfig:
         default_primary=file.default_primary,
         tries_standby=file.trial == "auto",
         trial_at=file.trial_at,
+        ack=file.ack,
         standby_timeout_s=file.standby_timeout,
         disk_timeout_s=file.disk_timeout,
         image_bytes=file.image,
@@ -298,6 +299,7 @@ PAIR_KEYS = (
     "default_primary",
     "trial",
     "trial_at",
+    "ack",
     "standby_timeout",
     "disk_timeout",
 )

@@ -33,6 +33,7 @@ from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.values import (
     MAX_PRIORITY,
     MIRROR_PORT,
+    MODULE_ACKS,
     PROXY_TIMEOUT_S,
     AllFail,
     Balance,
@@ -365,6 +366,7 @@ class ModuleFile(Table):
     mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
     takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]
     default_primary: str = ""
+    ack: Annotated[str, choice(str, MODULE_ACKS)] = MODULE_ACKS[0]
     standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
     disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
     trial: Annotated[str, choice(str, ("auto", "manual"))] = "manual"

@@ -23,6 +23,8 @@ TLS = "tls"
 """What a `tcp` check speaks if it is not a database's protocol."""
 MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
+MODULE_ACKS = ("strict", "barrier")
+"""A module cannot be `async`: it takes over by itself, which must lose no commit."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
 """As in VRRP."""
 PROXY_TIMEOUT_S = 60.0
@@ -330,6 +332,8 @@ class PairConfig:
     """What the application writes or reads outside `directories`, and does not need on the other node."""
     tries_standby: bool = False
     """The standby tries the application by itself: after each change, and daily."""
+    ack: str = MODULE_ACKS[0]
+    """What waits for the standby: see `farmd.mirror.protocol.acks.AckMode`."""
 
 
 @dataclass(frozen=True, slots=True)

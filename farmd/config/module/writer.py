@@ -19,6 +19,7 @@ from farmd.config.module.sharing import with_shared
 from farmd.config.module.values import (
     CHECK_KEYS,
     MIRROR_PORT,
+    MODULE_ACKS,
     PROXY_TIMEOUT_S,
     AllFail,
     Balance,
@@ -135,6 +136,7 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
         "default_primary": (pair.default_primary, ""),
         "trial": ("auto" if pair.tries_standby else "manual", "manual"),
         "trial_at": (pair.trial_at, ""),
+        "ack": (pair.ack, MODULE_ACKS[0]),
         "standby_timeout": (_duration(pair.standby_timeout_s), _duration(0)),
         "disk_timeout": (_duration(pair.disk_timeout_s), _duration(0)),
     }

@@ -227,7 +227,7 @@ class Mirrors(Controller):
         await self._start(name)
 
     async def update(self, config: MirrorConfig) -> None:
-        """Save `config` if it has changed. A running agent adopts only new addresses and a new arbiter."""
+        """Save `config` if it has changed. `AddressMonitor` says what a running agent adopts of it."""
         old = self._config(config.name)
         first = replace(old.directories[0], image_bytes=config.image_bytes)
         if old != (new := replace(config, directories=(first, *old.directories[1:]))):

@@ -33,6 +33,7 @@ from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.requests import (
     DirectoriesBody,
 )
+from farmd.daemon.modules.syncing import unsynced_settings
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
@@ -116,7 +117,10 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         data["text"] = edit(data["text"], *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
         if not _module_of(found.unit, config):
-            _propose_drills(data, wanted.other, await maybe_too_old(nodes))
+            old, before_ack = await asyncio.gather(maybe_too_old(nodes), maybe_too_old(nodes, needs_minor=8))
+            _propose_drills(data, wanted.other, old)
+            if not before_ack and catalogue.unsynced_script([found.unit]):
+                _propose_ack(data, await unsynced_settings([found.unit]))
     return data
 
 
@@ -129,6 +133,18 @@ def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
         )
     else:
         data["text"] = edit(data["text"], Set(("trial",), "auto"), file=MODULE_FILE)
+
+
+def _propose_ack(data: PlanData, unsynced: Sequence[str] | None) -> None:
+    """Let only commits wait for the standby, if the database is known to sync each."""
+    if unsynced == []:
+        data["text"] = edit(data["text"], Set(("ack",), "barrier"), file=MODULE_FILE)
+        return
+    cause = f"it has {listed(unsynced)}" if unsynced else "farmd cannot read its settings"
+    data["notes"].append(
+        f"each write will wait for the standby, because {cause}. If it syncs each commit, "
+        '`ack = "barrier"` is as safe, and faster'
+    )
 
 
 def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:

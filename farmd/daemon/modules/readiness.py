@@ -23,6 +23,7 @@ from farmd.config.mirror.reader import address
 from farmd.config.module.values import TLS, ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.services import ApplicationCheckpoint
+from farmd.daemon.modules.syncing import unsynced_settings
 from farmd.daemon.network.firewall import is_silence
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -37,6 +38,7 @@ from farmd.findings.catalogue.module_commands import (
     SWITCHOVER_MIRROR_PORT,
 )
 from farmd.findings.catalogue.modules import (
+    COMMITS_NOT_SYNCED,
     DATA_NOT_MIRRORED,
     LINK_NOT_MIRRORED,
     LINKED_DATA_MISSING,
@@ -53,6 +55,7 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.finding import Finding
 from farmd.host import datafolders, systemd
 from farmd.host.net import listeners
+from farmd.mirror.protocol.acks import AckMode
 from farmd.model.answers import ProblemData
 from farmd.model.unavailability import Unavailability
 from farmd.modules import catalogue
@@ -237,7 +240,7 @@ class PairReadiness(Controller):
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         outside = self._not_copied() if self._held else self._not_here(lacking)
         self._validation_error = await self._wrong_settings() if validates and not outside else None
-        self._show(outside or self._validation_error or await self._outdated())
+        self._show(outside or self._validation_error or await self._outdated() or await self._unsynced())
 
     def _show(self, found: Finding | None, lead: str = "") -> None:
         """Put `found` into `status`, after the words `lead`, and into an event if it is new. None ends the problem."""
@@ -281,6 +284,13 @@ class PairReadiness(Controller):
         )
         said = end.output.strip()
         return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
+
+    async def _unsynced(self) -> Finding | None:
+        """Find settings that make `barrier` lose commits, and were changed after the module was added."""
+        pair = self._config.pair
+        if pair and pair.ack == AckMode.BARRIER and (settings := await unsynced_settings(self._config.services)):
+            return COMMITS_NOT_SYNCED(module=self._config.name, settings=settings)
+        return None
 
     async def _outdated(self) -> Finding | None:
         """Find a service whose program file was replaced. Not every update restarts it."""

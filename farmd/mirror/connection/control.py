@@ -6,6 +6,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import socket
+import struct
 from collections.abc import Callable
 
 from farmd.base.errors import reason
@@ -15,6 +17,8 @@ from farmd.channel.framing import HEADER_BYTES, Framing
 MAX_BYTES = 256 * 1024
 """The longest message."""
 _FRAMING = Framing("little", MAX_BYTES)
+_MIN_RTT = struct.Struct("148xI")
+"""`tcpi_min_rtt` of `struct tcp_info`, in microseconds."""
 MESSAGE_NAME = "agent_message"
 """The key under which a message between the two agents has its name, such as "announce".
 
@@ -31,6 +35,14 @@ class Control:
         self._heard = asyncio.Event()
         self.lost: str | None = None
         """Why the connection has ended; None while it is open."""
+
+    @property
+    def round_trip_ms(self) -> float | None:
+        """The shortest round trip that the kernel has seen on this connection lately; None if it is closed."""
+        with contextlib.suppress(OSError, AttributeError, struct.error):
+            info = self._writer.get_extra_info("socket").getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _MIN_RTT.size)
+            return int(_MIN_RTT.unpack(info)[0]) / 1000
+        return None
 
     def say(self, message: Message) -> None:
         """Send a message, after all earlier ones. If the connection breaks, `listen` reports it."""

@@ -222,6 +222,10 @@ class MirrorFileSystem:
         """Treat a peer as lost that has held up a program's change for this long."""
         self._lib.mirror_limit_stall(self._fs, min(stall_ms, 2**32 - 1))
 
+    def set_ack_mode(self, mode: AckMode) -> None:
+        """Set which of the changes that follow wait for the peer."""
+        self._lib.mirror_set_ack_mode(self._fs, _ACK_MODES.index(mode))
+
     def freeze(self) -> None:
         """Freeze changes until `thaw`. On return no change is under way.
 

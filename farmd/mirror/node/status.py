@@ -343,6 +343,7 @@ def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
         "old_application": agent.old_application.might_run_there,
         "lacks_arbiter": bool(agent.failover.peer_fault),
         "unwritable": agent.failover.is_peer_replica_unwritable,
+        "round_trip_ms": agent.peer.control.round_trip_ms if agent.peer.control else None,
     }
 
 

@@ -20,7 +20,7 @@ from farmd.config.mirror.reader import MirrorConfig, as_data, load
 from farmd.findings.catalogue.agent import ARBITER_NOT_CHANGED
 from farmd.mirror.node.agent import Agent
 from farmd.mirror.node.arbitration import arbiters
-from farmd.mirror.protocol.acks import AckGate
+from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.model.generation import BLANK
@@ -35,7 +35,7 @@ _NOT_PRIMARY = (MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.TARGET, M
 
 
 class AddressMonitor:
-    """Reads the node's `mirror.toml` every two seconds, and makes the agent use the addresses and timers in it.
+    """Reads the node's `mirror.toml` every two seconds, and makes the agent use its addresses, timers and `ack`.
 
     Each time it also has `FailoverCheck` send this node's faults to the peer.
     It has the register read when that is due, but only while the peer is connected or this node goes on alone.
@@ -64,6 +64,9 @@ class AddressMonitor:
         else:
             with contextlib.suppress(OSError, FarmError):
                 await self._follow_addresses(new)
+            if new.ack != agent.config.ack:
+                await agent.primary.set_ack_mode(AckMode(new.ack))
+                agent.config = replace(agent.config, ack=new.ack)
             agent.failover.file_fault = self._not_in_force(new)
         agent.failover.notify_peer()
         generation = agent.core.record.generation

@@ -121,7 +121,7 @@ class FailoverCheck:
         hello = self._agent.peer.hello
         if found == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
             lacks = f"does not find generation {mine} at its arbiter. A new arbiter gets one at the next promotion"
-        if is_lacking and self._agent.config.has_module(self._agent.folder):  # farmd gives both nodes one arbiter.
+        if is_lacking and self._is_of_module:  # farmd gives both nodes one arbiter.
             lacks = f"has generation {mine}, but the arbiter has recorded {found}, which is different but not newer"
         self._note(arbiter, lacks if is_lacking else "")
         return register
@@ -181,6 +181,11 @@ class FailoverCheck:
         return self._heard if is_current else FailoverReadiness()
 
     @property
+    def _is_of_module(self) -> bool:
+        """Then farmd gives both nodes one `ack`. They differ only while it changes, which must not stop a failover."""
+        return self._agent.config.has_module(self._agent.folder)
+
+    @property
     def _peer(self) -> str:
         return f"node {self._agent.config.other}"
 
@@ -218,10 +223,10 @@ class FailoverCheck:
             )
         elif fault:
             found.append(f"not ready for the loss of a node: {fault}")
-        if ack and ack != config.ack:
+        if ack and ack != config.ack and not self._is_of_module:
             found.append(
                 f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's setting "
-                "applies. Write the same `ack` into both mirror.toml, then stop and start the node that you changed"
+                "applies. Write the same `ack` into both mirror.toml"
             )
         return ". Also, ".join(found)
 
@@ -272,7 +277,7 @@ class FailoverCheck:
         config, record = self._agent.config, self._agent.core.record
         peer_served_last = any(entry.node == config.other for entry in record.history[-1:])
         if cause := (peer_served_last and self._doubt_by_settings()) or self._doubt_by_arbiters(peer_served_last):
-            kind = MODULE_REPLICA_MAY_BE_STALE if config.has_module(self._agent.folder) else REPLICA_MAY_BE_STALE
+            kind = MODULE_REPLICA_MAY_BE_STALE if self._is_of_module else REPLICA_MAY_BE_STALE
             raise kind.error(cause=cause, peer=self._peer, accept=Accept.STALE.word)
 
     def _doubt_by_settings(self) -> str:
@@ -281,7 +286,7 @@ class FailoverCheck:
         After a restart this goes unnoticed until the peer sends its settings again.
         """
         config, arbiter, ack = self._agent.config, self._heard.arbiter or _OPERATOR, self._heard.ack
-        if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :]:
+        if ack in _STRONGEST_FIRST[_STRONGEST_FIRST.index(AckMode(config.ack)) + 1 :] and not self._is_of_module:
             return f"{self._peer} was primary with ack {ack}, not {config.ack}. Its last writes may be missing here"
         if config.arbiter == _OPERATOR != arbiter:
             return f"{self._peer} may have gone on alone: it asks the arbiter {arbiter}, and this node does not"

@@ -96,6 +96,8 @@ class Mounting:
                 self._fs.await_acks(command.timeout_ms)
             case calls.LimitStall():
                 self._fs.limit_stall(command.stall_ms)
+            case calls.SetAckMode():
+                self._fs.set_ack_mode(command.mode)
             case calls.FreezeChanges():
                 self._find_names()
                 self._fs.freeze()

@@ -14,6 +14,7 @@ from farmd.base.net.codec import FLAT, ROW, SPARSE, WireName
 from farmd.base.net.declared import Declared, DeclaredCall, Reply
 from farmd.base.net.rpc_format import Message
 from farmd.mirror.datapath.filesystem import MountSettings
+from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.resync.log_resync import LogResyncResult
 from farmd.trees.checksum import Difference, PassMode, Reads
 
@@ -81,6 +82,12 @@ class LimitStall(MountingCall[None], name="limit-stall"):
     """Set how long the peer may hold up a program."""
 
     stall_ms: int
+
+
+class SetAckMode(MountingCall[None], name="set-ack-mode"):
+    """Set which changes wait for the peer."""
+
+    mode: AckMode
 
 
 class FreezeChanges(MountingCall[None], name="freeze"):

@@ -82,6 +82,7 @@ class PrimarySide:
         """The path of a directory does not lead to this node's replica."""
         self._gate = AckGate.CLOSED
         self._stall_s = config.stall_s
+        self._ack_mode = AckMode(config.ack)
         self._checkpoint_end: asyncio.Future[None] | None = None
         self._resync_end: asyncio.Future[LogResyncResult] | None = None
         """The data path answers these two commands at once, and reports their end with an event."""
@@ -121,7 +122,7 @@ class PrimarySide:
             mount_point=fuse_point(self._folder),
             binds=tuple((each.name, Path(each.path)) for each in self._config.directories if not each.image_bytes),
             excluded=self._config.exclude,
-            ack=AckMode(self._config.ack),
+            ack=self._ack_mode,
             state=MountState.ALONE if self._gate is AckGate.ALONE else MountState.UNDECIDED,
             peer_ms=int(self._config.peer_timeout_s * 1000),
         )
@@ -135,6 +136,8 @@ class PrimarySide:
             raise
         self._child, self._mounted, self._unmounting = child, True, False
         journal.has_unsynced_data = False  # The data path tracks this from now on.
+        if settings.ack is not self._ack_mode:  # It was changed during the mount.
+            await self.set_ack_mode(self._ack_mode)
         if journal.must_compare_all:
             await self.mark_everything()
         if self._image is not None:
@@ -165,6 +168,11 @@ class PrimarySide:
         """From now on, go on without a peer that holds up a program for this long."""
         self._stall_s = stall_s
         await self._do_if_mounted(calls.LimitStall(stall_ms=round(1000 * stall_s)))
+
+    async def set_ack_mode(self, mode: AckMode) -> None:
+        """From now on, let these changes wait for the peer."""
+        self._ack_mode = mode
+        await self._do_if_mounted(calls.SetAckMode(mode))
 
     async def detach(self) -> None:
         """End the stream to a lost peer. I/O is then suspended until the core decides."""
