@@ -459,8 +459,8 @@ def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> Non
     """Write the settings to `folder`, which is made.
 
     Raises Refused if it has settings already: its record may belong to the only good replica. `replace_it` allows it,
-    for new settings of the same mirror. A running agent adopts a new `listen`, `peer` or `arbiter`; the other settings
-    count from its next start.
+    for new settings of the same mirror. What a running agent does not adopt (`AddressMonitor`) counts from its next
+    start.
     """
     path = folder / FILE
     if path.exists() and not replace_it:

@@ -5,9 +5,9 @@ The log holds states, not operations, and each only once. So it does not matter 
 leaves, nor how often a place changes. It is also harmless to keep something that then does not change. Callers use
 that to keep many things ahead of time, for one sync.
 
-Inodes are known by their numbers, which no rename changes. A file that loses its last name gets one in the *attic*, a
-folder outside of the tree. That costs no copy, and its number stays taken. Where no link can be made, the log gets the
-file's contents.
+Inodes are known by their numbers, which no rename changes. A file that loses a name gets one in the *attic*, a folder
+outside of the tree: its other names may be outside, too, where a rollback would not find it. That costs no copy, and
+its number stays taken. Where no link can be made, the log gets the contents of a file that loses its last name.
 """
 
 from __future__ import annotations
@@ -144,10 +144,10 @@ class UndoLog:
             for fd in found:
                 about = os.fstat(fd)
                 lost_names[about.st_ino] += 1
-                if stat.S_ISDIR(about.st_mode):
+                is_folder = stat.S_ISDIR(about.st_mode)
+                is_in_attic = not is_folder and self._link_into_attic(fd, about.st_ino)
+                if is_folder or (not is_in_attic and lost_names[about.st_ino] == about.st_nlink):
                     is_durable &= self._keep_whole(fd, about)
-                elif lost_names[about.st_ino] == about.st_nlink:
-                    is_durable &= self._link_into_attic(fd, about.st_ino) or self._keep_whole(fd, about)
         if self._attic is not None and btrfs.has(self._attic):
             os.fsync(self._attic)  # The journals of ext4 and XFS keep a file's link and unlink in order by themselves.
         return is_durable

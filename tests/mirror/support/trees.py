@@ -42,8 +42,8 @@ def describe(
         about: dict[str, Any] = {
             "mode": oct(status.st_mode),
             "owner": (status.st_uid, status.st_gid),
-            # A directory is linked from the directories in it, also from those to skip.
-            "links": status.st_nlink if skip is _nothing or not stat.S_ISDIR(status.st_mode) else 0,
+            # A directory is linked from the directories in it, also from those to skip. For files see `same_as`.
+            "links": status.st_nlink if skip is _nothing and stat.S_ISDIR(status.st_mode) else 0,
             "rdev": status.st_rdev,
             "xattrs": {name: os.getxattr(path, name, follow_symlinks=False) for name in _xattrs(path)},
         }

@@ -19,6 +19,7 @@ import traceback
 from collections import Counter
 from contextlib import ExitStack, suppress
 from functools import partial
+from pathlib import Path
 
 from farmd.base.files.handles import scoped
 from farmd.mirror.activitylog.activitylog import Batch
@@ -89,6 +90,9 @@ class UndoHistory(ExitStack):
         fill(self.source)
         for copy in (self.target, self.old):
             subprocess.run(["cp", "-a", self.source, copy], check=True)
+        if has_attic:  # As after `cp -al`. No link leads out of a replica that is a file system of its own.
+            for number, file in enumerate(sorted(filter(Path.is_file, self.target.rglob("*")))[::3]):
+                os.link(file, folder / f"outside-{number}")
         self.log = attic / LOG_NAME
         self._has_attic = has_attic
         self._root, self._attic = (self.enter_context(scoped(os.open(each, 0))) for each in (self.target, attic))
