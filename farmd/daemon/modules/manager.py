@@ -191,7 +191,7 @@ class ModuleManager(Controller):
             self._agents[name] = OcfAgents(config, supervisor, self._engine, self._nodes, self._daemon.emit)
         if (mirror := mirror_of(config, supervisor.config, keys)) is not None and self.mirrors is not None:
             self._trials[name] = StandbyTrial(
-                supervisor, mirror, self.mirrors.folder(name), self._daemon.launcher, self._nodes, config.reached, emit
+                supervisor, mirror, self.mirrors.folder(name), self._daemon.launcher, self._nodes, config, emit
             )
             self._trials[name].siblings = self._trials.values()
             self._pairs[name] = PrimaryStandby(

@@ -12,7 +12,7 @@ import json
 import math
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
@@ -25,6 +25,7 @@ from farmd.base.files.handles import scoped
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import opened, request_line
 from farmd.client import module_path
+from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
 from farmd.daemon.modules.trial_job import job_of
 from farmd.daemon.modules.trial_stamps import StampReader
@@ -74,10 +75,10 @@ class StandbyTrial(Controller):
         folder: Path,
         launcher: Launcher,
         nodes: ClusterNodes,
-        reached: Callable[[str], str],
+        cluster: FarmConfig,
         emit: EmitWithCause,
     ) -> None:
-        """`folder` is that of `mirror`. `reached` is `FarmConfig.reached`."""
+        """`folder` is that of `mirror`."""
         super().__init__()
         config = supervisor.config
         assert config.pair is not None
@@ -86,10 +87,11 @@ class StandbyTrial(Controller):
         self._folder = folder
         self._launcher = launcher
         self._nodes = nodes
-        self._reached = reached
+        self._reached = cluster.reached
         self._emit_about = emit
         self._replicas = [(one.path, replica_path(folder, one)) for one in mirror.directories]
-        self._stamps = StampReader(config, ControlGroup(f"{supervisor.identity}-checks/stamps"))
+        foreign = [shared.path for module in cluster.modules if module.name != config.name for shared in module.shared]
+        self._stamps = StampReader(config, ControlGroup(f"{supervisor.identity}-checks/stamps"), foreign)
         unit = f"farm-trial@{config.name}.service"
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
         self._file = StateFile.of_type(TrialRecord, folder / "trials.json", TrialRecord())

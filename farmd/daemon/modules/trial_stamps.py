@@ -6,6 +6,7 @@ They decide only how soon a fault shows. What they miss, the daily trial finds.
 
 from __future__ import annotations
 
+import glob
 import hashlib
 import os
 import shlex
@@ -33,14 +34,16 @@ _WITHIN_S = 20.0
 class StampReader:
     """Takes the stamps of one module. Each method raises FarmError and OSError."""
 
-    def __init__(self, config: ModuleConfig, group: ControlGroup) -> None:
+    def __init__(self, config: ModuleConfig, group: ControlGroup, foreign: Iterable[str]) -> None:
+        """`foreign`: the shared paths of other modules, whose changes do not concern this one."""
         self._config = config
+        self._skipped = [*_RESTLESS, *(glob.escape(os.path.normpath(path)) for path in foreign)]
         self._group = group
 
     async def of_standby(self, replicas: Iterable[tuple[str, Path]]) -> str:
         """Stamp this boot, the packages and all settings. `replicas`: each directory, and where it can be read."""
         config = self._config
-        skipped = " -o ".join(f"-path {shlex.quote(one)}" for one in _RESTLESS)
+        skipped = " -o ".join(f"-path {shlex.quote(pattern)}" for pattern in self._skipped)
         commands = [f"find {shlex.join(_OF_THE_SERVER)} -xdev \\( {skipped} \\) -prune -o ! -type d {_LIST}"]
         commands.append(f"cat {shlex.quote(str(config.scripts))}/trial*")
         commands += [_list_settings(*one) for one in replicas]

@@ -81,7 +81,8 @@ class TrialStage(PlainProcesses):
         def emit(kind, *_):
             self.events.append(kind.removeprefix("module.trial_"))
 
-        self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, Mock(others=()), str, emit)
+        cluster = Mock(modules=(), reached=str)
+        self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, Mock(others=()), cluster, emit)
 
     async def start(self, _):
         if (wanted := self.folder / TRIAL_WANTED).exists():
