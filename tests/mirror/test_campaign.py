@@ -62,6 +62,12 @@ def test_no_other_database_loses_an_acknowledged_commit(database: str) -> None:
     loses_nothing(Part(1, database, KILLS, SEED))
 
 
+@pytest.mark.parametrize("database", ["postgresql", "mariadb"])
+def test_on_a_far_link_barrier_loses_no_commit_unless_fsync_does_not_wait(database: str) -> None:
+    loses_nothing(Part(1, database, max(KILLS, 2), SEED, ("power", "blackout"), "barrier", round_trip_ms=5))
+    assert run(Part(1, database, 1, SEED, round_trip_ms=5), control=True).lost > 0
+
+
 @pytest.mark.rotates(1, group="controls")
 def test_commits_are_lost_when_fsync_does_not_wait() -> None:
     """Otherwise the tests above could not see any loss."""

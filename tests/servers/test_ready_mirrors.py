@@ -160,6 +160,10 @@ def test_a_standby_of_mariadb_answers(lab: Lab) -> None:
     assert "databases" in must(lab, primaries(lab)["mariadb"], "farmctl", "drill", "mariadb", "--standby")
 
 
+def test_only_the_database_that_syncs_its_commits_has_barrier(lab: Lab) -> None:
+    assert [name for name in UNITS if lab.api("node1").mirror(name).data["ack"] == "barrier"] == ["mariadb"]
+
+
 def test_the_second_server_goes_on_when_the_first_stays_off(lab: Lab, tmp_path: Path) -> None:
     gather(lab, "node1")
     must(lab, "node1", "sh", "-c", "echo kept > /srv/share/file; sync /srv/share/file")

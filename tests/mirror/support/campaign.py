@@ -2,7 +2,7 @@
 """Kill the primary node of a mirrored database again and again, and count the commits that the other node has.
 
     python -m tests.mirror.support.campaign --database all --kills 1000 --jobs 4 --minutes 75 --out campaign.json
-    python -m tests.mirror.support.campaign --database postgresql --kills 60 --seed 1
+    python -m tests.mirror.support.campaign --database postgresql mariadb --kills 200 --ack barrier --round-trip-ms 5
     python -m tests.mirror.support.campaign --database sqlite --kills 10 --control
 
 Each turn: clients commit and write down every acknowledgement; at a random moment something of the primary node ends,
@@ -40,6 +40,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.report import host_facts, spread, table
+from farmd.config.module.values import MODULE_ACKS
 from tests.mirror.support.box import boxed
 from tests.mirror.support.killing import KINDS, Tally, interrupt
 from tests.mirror.support.servers import DATABASES
@@ -60,6 +61,8 @@ class Part:
     kills: int
     seed: int
     kinds: tuple[str, ...] = tuple(KINDS)
+    ack: str = "strict"
+    round_trip_ms: float = 0
     tally: Tally = field(init=False)
     kind: str = ""
     failed: str = ""
@@ -74,7 +77,7 @@ class Part:
         """In a box of its own, until it has ended; `tell` gets it after each turn."""
         words = [sys.executable, "-m", "tests.mirror.support.killing", "--database", self.database]
         words += ["--kills", str(self.kills), "--seed", str(self.seed), *(["--control"] if control else [])]
-        words += ["--kinds", *self.kinds]
+        words += ["--kinds", *self.kinds, "--ack", self.ack, "--round-trip-ms", str(self.round_trip_ms)]
         words += ["--until", str(until)] if math.isfinite(until) else []
         command = boxed(words)
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True, start_new_session=True) as process:
@@ -227,7 +230,9 @@ def as_json(campaign: Campaign, arguments: argparse.Namespace, seed: int, minute
 
 def _arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--database", choices=[*DATABASES, "all"], default="all")
+    parser.add_argument("--database", choices=[*DATABASES, "all"], nargs="+", default=["all"])
+    parser.add_argument("--ack", choices=MODULE_ACKS, default="strict")
+    parser.add_argument("--round-trip-ms", type=float, default=0, help="of the cable between the nodes")
     parser.add_argument("--kills", type=int, default=8, help="over all databases, shared among them")
     parser.add_argument("--seed", type=int, default=0, help="0: a random one, which is printed")
     parser.add_argument("--jobs", type=int, default=2 * (os.cpu_count() or 1), help="mirrors at once")
@@ -241,9 +246,11 @@ def main() -> int:
     """Run, print a table, keep JSON."""
     arguments = _arguments()
     seed = arguments.seed or random.SystemRandom().randrange(1, 1 << 32)
-    names = list(DATABASES) if arguments.database == "all" else [arguments.database]
+    names = list(DATABASES) if "all" in arguments.database else arguments.database
     began = time.time()
     shares = parts(names, arguments.kills, seed, arguments.jobs)
+    for share in shares:
+        share.ack, share.round_trip_ms = arguments.ack, arguments.round_trip_ms
     campaign = Campaign(shares, arguments.jobs, arguments.control, began + 60 * arguments.minutes)
     print(f"{arguments.kills} kills in {len(shares)} parts, seed {seed}", file=sys.stderr, flush=True)
     for number in (signal.SIGINT, signal.SIGTERM):  # a shell starts what runs behind it with SIGINT ignored

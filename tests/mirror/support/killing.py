@@ -437,14 +437,22 @@ def run(
     is_time_over: Callable[[], bool] = lambda: False,
     tell: Callable[[Killing], None] = lambda killing: None,
     kinds: tuple[str, ...] = tuple(KINDS),
+    ack: str = "strict",
+    round_trip_ms: float = 0,
 ) -> Tally:
     """A part on a mirror of its own. After a failure it keeps what there is (see `_keep`)."""
     kinds = CONTROL_KINDS if control else kinds
-    options = ("--ack", "async") if control else ()
+    options = ("--ack", "async" if control else ack)
     tag = f"c{os.getpid() % 100_000}"
     disks, second = {1: "1G", 2: "1G"}, DATABASES[database].second
     with TwoNodes(
-        tag, *options, disks=disks, disk=VolatileDisk, second=second, peer_timeout_s=_PEER_TIMEOUT_S
+        tag,
+        *options,
+        disks=disks,
+        disk=VolatileDisk,
+        second=second,
+        round_trip_ms=round_trip_ms,
+        peer_timeout_s=_PEER_TIMEOUT_S,
     ) as nodes:
         scratch = nodes.base / "scratch"
         scratch.mkdir()
@@ -495,6 +503,8 @@ def main() -> int:
     parser.add_argument("--seed", type=int, required=True)
     parser.add_argument("--kinds", nargs="+", choices=list(KINDS), default=list(KINDS))
     parser.add_argument("--control", action="store_true")
+    parser.add_argument("--ack", default="strict")
+    parser.add_argument("--round-trip-ms", type=float, default=0)
     parser.add_argument(
         "--until", type=float, default=float("inf"), help="no turn begins after it (seconds since 1970)"
     )
@@ -518,6 +528,8 @@ def main() -> int:
             is_time_over,
             tell,
             tuple(arguments.kinds),
+            arguments.ack,
+            arguments.round_trip_ms,
         )
     except BaseException as error:
         text = "".join(traceback.format_exception_only(error))

@@ -30,6 +30,7 @@ from typing import Any
 import pytest
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
+from farmd.base.files.handles import scoped
 from farmd.cli.mirror.render import summary
 from farmd.client import Client
 from farmd.cluster.protocol.values.binary import voter_set_text
@@ -42,6 +43,7 @@ from farmd.model.nodes import NodeId
 from farmd.model.view import first_voter_set
 from farmd.registers.voter_disk import VOTER_SET_FILE
 from tests import forkserver
+from tests.mirror.support import far_link
 from tests.mirror.support.logpair import live_journal
 from tests.mirror.support.pair import stop
 from tests.mirror.support.power import Disk
@@ -365,6 +367,7 @@ class TwoNodes:
         peers: Mapping[int, str] | None = None,
         second: str = "",
         below: str = "",
+        round_trip_ms: float = 0,
         **values: float,
     ) -> None:
         """`disks`: sizes, for nodes with a `disk` of their own; `peers`: where a node reaches its peer, if not
@@ -373,6 +376,8 @@ class TwoNodes:
         tag = f"{tag}{os.getpid() % 100_000}"  # two runs on one machine do not meet
         self.tag, self._options, self._tls, self._arbiter = tag, options, tls, arbiter
         self._second = second
+        self._round_trip_ms = round_trip_ms
+        self._far_link = contextlib.ExitStack()
         self._disks, self._peers, self._values = disks or {}, peers or {}, values
         self._disk = disk
         self._witnesses: dict[int, subprocess.Popen[bytes]] = {}
@@ -413,21 +418,14 @@ class TwoNodes:
         for node in self.nodes:
             _run("ip", "netns", "add", node.netns)
         ends = [f"{self.tag}v{node.number}" for node in self.nodes]
-        _run(
-            "ip",
-            "link",
-            "add",
-            ends[0],
-            "netns",
-            self.one.netns,
-            "type",
-            "veth",
-            "peer",
-            ends[1],
-            "netns",
-            self.two.netns,
-        )
+        if self._round_trip_ms:
+            fds = [self._far_link.enter_context(scoped(far_link.open_device(end))) for end in ends]
+            self._far_link.enter_context(far_link.carrying(self._round_trip_ms, *fds))
+        else:
+            _run("ip", "link", "add", ends[0], "type", "veth", "peer", ends[1])
         for node, end in zip(self.nodes, ends, strict=True):
+            mtu = ("mtu", str(far_link.MTU)) if self._round_trip_ms else ()
+            _run("ip", "link", "set", end, "netns", node.netns, *mtu)
             _run("ip", "-n", node.netns, "addr", "add", f"{node.address}/24", "dev", end)
             _run("ip", "-n", node.netns, "link", "set", end, "up")
             _run("ip", "-n", node.netns, "link", "set", "lo", "up")
@@ -506,6 +504,7 @@ class TwoNodes:
         with contextlib.ExitStack() as steps:  # The last one runs first, and each runs even if another has failed.
             for node in self.nodes:
                 steps.callback(node.take_away)
+            steps.callback(self._far_link.close)
             for node in self.nodes:
                 steps.callback(node.end)
             for port in self._witnesses:
