@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Mapping, Sequence
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -58,14 +60,13 @@ class MountTable:
 
     def __init__(self, process: Path = Path("/proc/self")) -> None:
         self.process = process
-        self.entries = [_entry(line.split(b" ")) for line in lines_of(process / "mountinfo")]
-        self._by_number = {each.number: each for each in self.entries}
+        self.entries, self._by_number, self._by_path = _parsed((process / "mountinfo").read_bytes())
 
     def way_to(self, path: Path) -> list[MountEntry]:
         """The mounts that a program passes on its way to `path`, in that order. Symbolic links are not followed."""
         way: list[MountEntry] = []
         for folder in (*reversed(path.parents), path):
-            here = [each for each in self.entries if each.path == folder]
+            here = list(self._by_path.get(folder, ()))
             while (found := self._next(here, way[-1] if way else None)) is not None:
                 here.remove(found)
                 way.append(found)
@@ -116,6 +117,16 @@ def lines_of(table: Path) -> list[bytes]:
 def unescaped(word: bytes) -> Path:
     """A path from one of the kernel's tables, which write blanks and backslashes as octal numbers."""
     return Path(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)))
+
+
+@lru_cache(maxsize=4)
+def _parsed(text: bytes) -> tuple[Sequence[MountEntry], Mapping[int, MountEntry], Mapping[Path, Sequence[MountEntry]]]:
+    """Return the entries, also by number and by path. Agents read an unchanged table several times a second."""
+    entries = tuple(_entry(line.split(b" ")) for line in text.split(b"\n")[:-1])
+    by_path: dict[Path, list[MountEntry]] = {}
+    for entry in entries:
+        by_path.setdefault(entry.path, []).append(entry)
+    return entries, {entry.number: entry for entry in entries}, by_path
 
 
 def _entry(fields: list[bytes]) -> MountEntry:

@@ -16,6 +16,7 @@ import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace
+from functools import lru_cache
 from pathlib import Path, PurePosixPath
 from typing import Any
 
@@ -398,6 +399,7 @@ def remember(folder: Path, config: MirrorConfig) -> None:
             replace_file(path, text)
 
 
+@lru_cache(maxsize=32)  # Agents and farmd read the same files every few seconds.
 def parse(text: str, path: Path) -> MirrorConfig:
     """Read `text`, the contents of `path`. Raises ConfigError with line and column of every problem."""
     from farmd.config.mirror.schema import MirrorFile

@@ -8,22 +8,29 @@ the peer has a time limit.
 
 from __future__ import annotations
 
+import os
 from contextlib import suppress
 from pathlib import Path
+
+from farmd.base.files.handles import scoped
 
 FUSE_THREAD_NAME = "mirror-fuse"
 """The name of the threads that take the kernel's requests (`cext/mirror/device.c`)."""
 _AT_WORK = ("R", "D")
 """The states of a thread that computes, and of one that waits for a disk."""
+_STATE_BYTES = 100
+"""A thread's `stat` has its id, name and state within these."""
 
 
-def threads_of(pid: int) -> list[dict[str, str]]:
-    """What /proc says of each thread of a process. Threads that end meanwhile are left out."""
+def waiting_threads(pid: int) -> list[dict[str, str]]:
+    """What /proc says of a process's threads that cannot be interrupted. It is cheap while there are none."""
     threads = []
     with suppress(OSError):
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            with suppress(OSError):
-                threads.append(_facts(thread))
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            folder = f"/proc/{pid}/task/{thread}"
+            with suppress(OSError), scoped(os.open(f"{folder}/stat", os.O_RDONLY)) as stat:
+                if b") D " in os.read(stat, _STATE_BYTES):
+                    threads.append(_facts(Path(folder)))
     return threads
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 
 from farmd.mirror.node.agent import Agent
-from farmd.mirror.node.local.deadlock import FUSE_THREAD_NAME, threads_of
+from farmd.mirror.node.local.deadlock import FUSE_THREAD_NAME, waiting_threads
 from farmd.mirror.protocol.events import DiskHangs
 
 HANG_PEER_TIMEOUTS = 3
@@ -48,7 +48,7 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
         limit_s = min(HANG_PEER_TIMEOUTS * agent.config.peer_timeout_s, agent.config.handover_s / 2)
         if primary.has_unreaped_data_path:
             continue
-        waits.poll(threads_of(primary.data_path_pid) if primary.data_path_pid else [])
+        waits.poll(waiting_threads(primary.data_path_pid) if primary.data_path_pid else [])
         stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
         primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
         if stuck or was_hanging:
@@ -66,7 +66,7 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
     while True:
         await asyncio.sleep(1)
         child = agent.secondary.last_child
-        waits.poll(threads_of(child.pid) if child and not child.is_reaped else [])
+        waits.poll(waiting_threads(child.pid) if child and not child.is_reaped else [])
         stuck = waits.stuck(limit_s)
         agent.receiver_hang = _cause(agent, stuck, limit_s) if stuck else ""
 
