@@ -7,6 +7,7 @@ from pathlib import Path
 from farmd.diagnosis.links import STANDBY_BEHIND, codes
 from farmd.findings.catalogue import (
     access_logs,
+    backups,
     balancing,
     changes,
     configuration,
@@ -40,6 +41,7 @@ OF_RISKS = {
     "FarmOverloaded": codes(balancing.OVERLOADED),
     "FarmGreedyClient": codes(balancing.GREEDY_CLIENT),
     "FarmStandbyBroken": codes(modules.STANDBY_TEST_FAILED),
+    "FarmBackupOverdue": codes(backups.BACKUP_OVERDUE),
 }
 OF_WARNINGS = {
     "FarmNodeSlow": codes(balancing.NODE_SLOW, balancing.SHARE_RETURNING),

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a standby's drills say about it, for `status` and the console. Pure."""
+"""What a standby's drills and backups say about it, for `status` and the console. Pure."""
 
 from __future__ import annotations
 
@@ -36,3 +36,13 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
     if trial.get("automatic") is False:
         return f'{text}. For drills after each change, set trial = "auto" with `farmctl module edit {name}`'
     return text
+
+
+def backup_summary(module: ModuleData, when: Callable[[str], str]) -> str:
+    """Return how old the last good backup is. "" without a backup command, and on the standby, which has the same."""
+    backup = module.get("backup")
+    if backup is None or module["state"] == "SECOND":
+        return ""
+    if not backup["at"]:
+        return f"{module['name']} has no good backup yet"
+    return f"the last good backup of {module['name']} was taken {when(backup['at'])}"

@@ -127,6 +127,7 @@ _SPECS = (
     _gauge("farm_module_standby", ("module",), "1 while this node is the standby of a module."),
     _gauge("farm_module_restarts", ("module",), "Restarts after failures within loop_interval."),
     _gauge("farm_trial_passed", ("module",), "1 if a module last started on a clone of its replica here."),
+    _gauge("farm_backup_age_seconds", ("module",), "Age of the last good backup; without one, of the command."),
     _gauge("farm_check_up", ("module", "resource"), "1 while a check says that everything is fine."),
     # This node's shared paths.
     _gauge("farm_sync_version", ("path",), "The version of a shared path on this node; 0: none yet."),

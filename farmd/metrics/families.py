@@ -247,6 +247,8 @@ def _applications(status: FarmStatus) -> Samples:
         yield "farm_module_restarts", (name,), module["restarts"]
         if "trial" in module and module["trial"]["at"]:
             yield "farm_trial_passed", (name,), module["trial"]["good"]
+        if "backup" in module:
+            yield "farm_backup_age_seconds", (name,), module["backup"]["age_seconds"]
         for check in module["checks"]:
             if check["state"] in (ResourceState.UP, ResourceState.DOWN):
                 yield "farm_check_up", (name, check["resource"]), check["state"] == ResourceState.UP

@@ -239,6 +239,19 @@ class TrialData(TypedDict):
     impossible: NotRequired[str]  # Why the module can have no trial.
 
 
+class BackupData(TypedDict):
+    """The backups of a module. Both of its nodes know them."""
+
+    at: str
+    """The moment whose data the last good backup has; empty if there is none yet."""
+    age_seconds: int
+    """Since `at`, or since the module got its backup command."""
+    every_seconds: int
+    overdue: bool
+    failure: str
+    """Why the last backup has failed; empty if it has not."""
+
+
 class ModuleData(TypedDict):
     """kind Module: an application under farmd's care, on the answering node."""
 
@@ -274,6 +287,7 @@ class ModuleData(TypedDict):
     single_followers: NotRequired[list[str]]
     """The single-instance modules that would follow them."""
     trial: NotRequired[TrialData]
+    backup: NotRequired[BackupData]
     paused: NotRequired[bool]
     settings: NotRequired[dict[str, str]]
     """Only for a single module of mode mirror: a digest of each file that must be the same on its other node."""

@@ -124,6 +124,8 @@ class ModuleEventType(StrEnum):
     DRILL_FAILED = "module.drill_failed"
     TRIAL_PASSED = "module.trial_passed"
     TRIAL_FAILED = "module.trial_failed"
+    BACKUP_DONE = "module.backup_done"
+    BACKUP_FAILED = "module.backup_failed"
     START_REQUESTED = "module.start_requested"
     STOP_REQUESTED = "module.stop_requested"
     RESTART_REQUESTED = "module.restart_requested"

@@ -41,6 +41,10 @@ class TrialRecord:
     """When all trials so far will have had their rest."""
     impossible: str = ""
     """Why the module can have no trial."""
+    makes_backup: bool = False
+    """The trial that runs begins with a backup."""
+    is_drill: bool = True
+    """False: it ends with that."""
 
     def has_changed(self, stamps: Mapping[str, str]) -> bool:
         """Return whether the last trial has tried something else. A stamp that could not be taken is no change."""

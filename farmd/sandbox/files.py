@@ -40,6 +40,7 @@ _DEVICE_LINKS = {"ptmx": "pts/ptmx", "fd": "/proc/self/fd", "stdin": "fd/0", "st
 _MOST_NAMES = 10_000
 _CLONE_NEWNS = 0x20000
 _MS_REC_PRIVATE = 1 << 14 | 1 << 18
+_MS_REC_SLAVE = 1 << 14 | 1 << 19
 _MNT_DETACH = 2
 
 
@@ -68,6 +69,17 @@ def enter(clones: Mapping[str, CheckedPath]) -> list[Path]:
     libc.call("umount2", b".", _MNT_DETACH)
     os.chdir("/")
     return [path for path in left_out if not any(map(path.is_relative_to, clones))]
+
+
+def show_clones(clones: Mapping[str, CheckedPath]) -> None:
+    """Mount the clones over their directories, for this process alone. Raises OSError, FarmError."""
+    libc.call("unshare", _CLONE_NEWNS)
+    # The server's unmounts must arrive here: a copy of another mirror's mount would hold up its switchover.
+    libc.call("mount", None, b"/", None, _MS_REC_SLAVE, None)
+    with ExitStack() as held:
+        opened = {path: held.enter_context(scoped(_open(*place))) for path, place in clones.items()}
+        for path, clone in opened.items():
+            _mount_clone(clone, Path(path))
 
 
 def mount(kind: str, place: Path, flags: int = 0, options: str = "") -> None:

@@ -15,6 +15,9 @@ from farmd.model.rules import Protocol
 STOP_PIPE = "trial-stop"
 """A named pipe in the mirror's folder. A byte in it ends the trial."""
 
+BACKUP_RESULT = "backup-result"
+"""A file in the mirror's folder, with the `BackupOutcome`. It is written at once, as the trial may yet be stopped."""
+
 CheckedPath = tuple[str, int, int]
 """A path, and the device and inode number of what it must lead to. A user may rename a folder on that path."""
 
@@ -47,6 +50,24 @@ class SandboxApplication:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupJob:
+    """A shell command that gets the clones before the application changes them."""
+
+    command: str
+    timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class BackupOutcome:
+    """How a backup went."""
+
+    state_s: float
+    """The moment, in seconds since 1970, whose data the clones have."""
+    seconds: float
+    failure: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class SandboxJob:
     """One trial. With an `application`, the request's script only queries that; without, it also starts it."""
 
@@ -54,6 +75,9 @@ class SandboxJob:
     application: SandboxApplication | None = None
     clones: Mapping[str, CheckedPath] = field(default_factory=dict)
     """For each replicated directory, where its clone is: a folder, or the loop device of an image."""
+    backup: BackupJob | None = None
+    is_drill: bool = True
+    """False: the clones are made only for the backup."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -83,6 +83,7 @@ CASES = [  # The only alert that fires, after how many seconds, and on what.
     ("FarmModuleSick", 60, [*ONE, cause("at-risk", "module-waits")]),
     *(("FarmMirrorNotInSync", 60, [*ONE, cause("at-risk", code)]) for code in sorted(STANDBY_BEHIND)),
     ("FarmMirrorNotInSync", 660, [*ONE, cause("planned", "not-in-sync")]),
+    ("FarmBackupOverdue", 60, [*ONE, cause("at-risk", "backup-overdue")]),
     ("FarmStandbyBroken", 60, [*ONE, cause("at-risk", "standby-test-failed")]),
     ("FarmOverloaded", 60, [*ONE, cause("at-risk", "overloaded")]),
     (

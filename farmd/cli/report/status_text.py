@@ -12,7 +12,7 @@ from farmd.base.terminal import printable
 from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
-from farmd.findings.trials import drill_summary, failure_of
+from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.nodes import SILENT, MemberState, Role
 from farmd.operations.module_condition import fault_of
 from farmd.traffic.rates import count_text, percent_text, time_text
@@ -66,6 +66,9 @@ class StatusText:
 
     def _age(self, at: str | None) -> str:
         return age(at, self.answer.generated_at)
+
+    def _ago(self, at: str) -> str:
+        return f"{self._age(at)} ago"
 
     def _table(self, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
         return table(head, rows, right=_FIGURES, style=self.style, colours=STATE_COLOURS) if rows else ""
@@ -215,19 +218,21 @@ class StatusText:
                 yield f"{node} takes {percent} % of its weight in {limit['group']}: {printable(limit['reason'])}"
 
     def _drills(self) -> Iterator[str]:
-        """When each standby last passed its drill. The details have the results that are not among the problems."""
+        """The age of each last good drill and backup. The details have the results that are not among the problems."""
         placed = self._placed_modules()
         for drill in self.answer.data.get("drills", ()):
             if self._is_detailed and any(name == drill["module"] for name, _, _ in placed):
                 yield f"{drill['text']}, {self._age(drill['at'])} ago"
         for _, node, module in placed:
-            if not isinstance(module, str) and (summary := drill_summary(module, lambda at: f"{self._age(at)} ago")):
+            if not isinstance(module, str) and (summary := drill_summary(module, self._ago)):
                 yield f"{node}: {summary}"
                 last = module["trial"]
                 if last["at"] and (
                     self._is_detailed if last["good"] else not (failure_of(last) or last.get("automatic"))
                 ):
                     yield f"  {last['text']}"
+        modules = [module for _, _, module in placed if not isinstance(module, str)]
+        yield from filter(None, dict.fromkeys(backup_summary(module, self._ago) for module in modules))
 
     def _last_story(self) -> Iterator[str]:
         stories = [

@@ -179,6 +179,7 @@ def _pair(file: ModuleFile) -> PairConfig:
         tries_standby=file.trial == "auto",
         trial_at=file.trial_at,
         ack=file.ack,
+        backup=file.backup.value() if file.backup else None,
         standby_timeout_s=file.standby_timeout,
         disk_timeout_s=file.disk_timeout,
         image_bytes=file.image,
@@ -300,6 +301,7 @@ PAIR_KEYS = (
     "trial",
     "trial_at",
     "ack",
+    "backup",
     "standby_timeout",
     "disk_timeout",
 )

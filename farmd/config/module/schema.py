@@ -31,11 +31,15 @@ from farmd.config.farm.schema import (
 from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MIN_IMAGE_BYTES, MIN_STANDBY_TIMEOUT_S, size
 from farmd.config.mirror.schema import MAX_DIRECTORIES
 from farmd.config.module.values import (
+    BACKUP_AT,
+    BACKUP_EVERY_S,
+    BACKUP_TIMEOUT_S,
     MAX_PRIORITY,
     MIRROR_PORT,
     MODULE_ACKS,
     PROXY_TIMEOUT_S,
     AllFail,
+    BackupSettings,
     Balance,
     BootPolicy,
     CheckPhase,
@@ -55,6 +59,7 @@ MAX_ACCESS_LOGS = 16
 MAX_PROXY_LIST = 1000
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
+_TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
 TAKEOVERS = ("auto", "manual")
 """Whether the secondary of a mirror takes over by itself."""
 
@@ -296,6 +301,37 @@ class ReleaseTable(Table):
         return ReleaseCommands(str(Path(self.path)), self.user, *commands, self.timeout)
 
 
+def _backup_command(value: object) -> str:
+    if not isinstance(value, str) or not value.strip() or "\0" in value:
+        raise refuse(f"is {shown(value)}, not a command", """Write one such as 'restic backup "$@"'.""")
+    return value
+
+
+def _backup_interval(value: object) -> float:
+    if (every_s := _duration(value)) < 60:
+        raise refuse(f"is {shown(value)}, less than a minute", 'Write one such as "1h" or "24h".')
+    return every_s
+
+
+def _time_of_day(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(_TIME_OF_DAY, value, re.ASCII):
+        raise refuse(f"is {shown(value)}, not a time of day", 'Write one such as "03:30", with the quotes.')
+    return value
+
+
+class BackupTable(Table):
+    """`[backup]`: what the standby runs on a clone of its replica."""
+
+    command: Annotated[str, PlainValidator(_backup_command)]
+    every: Annotated[float, PlainValidator(_backup_interval)] = BACKUP_EVERY_S
+    at: Annotated[str, PlainValidator(_time_of_day)] = BACKUP_AT
+    timeout: Duration = BACKUP_TIMEOUT_S
+
+    def value(self) -> BackupSettings:
+        """What it says."""
+        return BackupSettings(self.command, self.every, self.at, self.timeout)
+
+
 def _proxy_target(value: object) -> tuple[str, int]:
     found = re.fullmatch(r"([\w-]+):([0-9]{1,5})", value, re.ASCII) if isinstance(value, str) else None
     if found is None or not 0 < int(found[2]) < 65536:
@@ -370,13 +406,14 @@ class ModuleFile(Table):
     standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
     disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
     trial: Annotated[str, choice(str, ("auto", "manual"))] = "manual"
-    trial_at: Annotated[str, Field(pattern=r"^(([01]\d|2[0-3]):[0-5]\d)?$")] = ""
+    trial_at: Annotated[str, Field(pattern=f"^({_TIME_OF_DAY})?$")] = ""
     floating: bool = False
     priorities: dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]] = Field(default={})
     failback: Annotated[bool | tuple[str, ...], PlainValidator(_failback)] = False
     failback_delay: Duration = 0.0
     client_limits: LimitsTable | None = None
     proxy: ProxyTable | None = None
+    backup: BackupTable | None = None
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])

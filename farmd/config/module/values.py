@@ -27,6 +27,9 @@ MODULE_ACKS = ("strict", "barrier")
 """A module cannot be `async`: it takes over by itself, which must lose no commit."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
 """As in VRRP."""
+BACKUP_EVERY_S = 86400.0
+BACKUP_AT = "03:00"
+BACKUP_TIMEOUT_S = 6 * 3600.0
 PROXY_TIMEOUT_S = 60.0
 """As nginx waits for its application."""
 
@@ -301,6 +304,17 @@ class Safeguards:
 
 
 @dataclass(frozen=True, slots=True)
+class BackupSettings:
+    """`[backup]`: a command that the standby runs on a clone of its replica."""
+
+    command: str
+    every_s: float = BACKUP_EVERY_S
+    at: str = BACKUP_AT
+    """A time of day. Backups are due then, and at each multiple of `every_s` from it."""
+    timeout_s: float = BACKUP_TIMEOUT_S
+
+
+@dataclass(frozen=True, slots=True)
 class PairConfig:
     """What a module of mode `mirror` has beside the others. Alike on all nodes."""
 
@@ -334,6 +348,7 @@ class PairConfig:
     """The standby tries the application by itself: after each change, and daily."""
     ack: str = MODULE_ACKS[0]
     """What waits for the standby: see `farmd.mirror.protocol.acks.AckMode`."""
+    backup: BackupSettings | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -71,6 +71,9 @@ def render_module(module: ModuleConfig) -> str:
     module = without_haproxy(module) if module.proxy else module
     lines = [*_settings(module)]
     lines += ["", "[proxy]", *_proxy(module.proxy)] if module.proxy else []
+    if module.pair and (backup := module.pair.backup):
+        lines += ["", "[backup]", f"command = {inline(backup.command)}", f'every = "{_duration(backup.every_s)}"']
+        lines += [f'at = "{backup.at}"', f'timeout = "{_duration(backup.timeout_s)}"']
     if module.client_limits is not None:
         lines += ["", "[client_limits]"]
         lines += [f"{key} = {json.dumps(value)}" for key, value in asdict(module.client_limits).items() if value]

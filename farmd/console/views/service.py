@@ -17,7 +17,7 @@ from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
 from farmd.console.views.shared_paths import files_statement
 from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.diagnosis.serving import is_about_rule
-from farmd.findings.trials import drill_summary, failure_of
+from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.answers import CheckData
 from farmd.model.callers import AccessRole
 from farmd.model.explanation import Explanation
@@ -260,6 +260,9 @@ def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
             found.append((trial["at"], tone, f"{node}: {trial['text']}"))
         if summary := drill_summary(module, lambda at: f"({moment(at, seen.at)})"):
             summaries.append(("", tone, f"{node}: {summary}"))
+        if summary := backup_summary(module, lambda at: f"({moment(at, seen.at)})"):
+            backup = module["backup"]
+            summaries.append(("", "bad" if backup["overdue"] else "good" if backup["at"] else "warn", summary))
     rows = summaries + sorted(found, reverse=True)[:_TAKEOVERS]
     return [{"when": at and moment(at, seen.at), "tone": tone, "text": seen.sentence(text)} for at, tone, text in rows]
 

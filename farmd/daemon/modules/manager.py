@@ -471,6 +471,8 @@ class ModuleManager(Controller):
             data["waits_for"] = NOT_IN_FORCE
         if (trial := self._trials.get(supervisor.config.name)) is not None:
             data["trial"] = trial.last
+            if trial.backups:
+                data["backup"] = trial.backups.data
         pair, name = self._pairs.get(supervisor.config.name), supervisor.config.name
         if pair is not None and pair.doubts(supervisor.standing[0]):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT

@@ -5,8 +5,10 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Mapping
 from functools import partial
 from ipaddress import ip_address
+from typing import Any
 
 from starlette.requests import Request
 
@@ -44,6 +46,7 @@ from farmd.model.module_options import MirrorOptions, ReadyOptions
 from farmd.model.resources import ResourceState
 from farmd.model.rolling import CheckOutcomes
 from farmd.modules import catalogue
+from farmd.modules.backup_record import BackupRecord
 from farmd.modules.check_now import check_now
 
 ADMIN, CONTROL = AccessRole.ADMIN, AccessRole.CONTROL
@@ -135,6 +138,11 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         offset = Query(request, {"run", "offset"}).number("offset", int, -4096)
         return host.supervisor(module).scripts.output(request.query_params.get("run", ""), offset)
 
+    async def backup_record(module: str, body: BackupRecord) -> Mapping[str, Any]:
+        """Take the other node's record of backups, and answer with the newer of the two."""
+        backups = host.trial(module).backups
+        return backups.hear(body) if backups else {}
+
     return (
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
@@ -156,6 +164,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute(
             "/v1/modules/{module}/stamp", "ModuleStamp", lambda module: host.trial(module).primary_stamp(), least=ADMIN
         ),
+        ApiRoute("/v1/modules/{module}/backup-record", "BackupRecord", backup_record, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/before-update", "Operation", partial(_before_update, host), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),

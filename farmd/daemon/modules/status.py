@@ -8,9 +8,10 @@ import time
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
-from farmd.base.phrases import state_word
+from farmd.base.phrases import duration, state_word
 from farmd.config.module.values import ModuleMode
 from farmd.daemon.runtime.events import KEEP, EventLog
+from farmd.findings.catalogue.backups import BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_UNFINISHED, BACKUP_WITHOUT_STANDBY
 from farmd.findings.catalogue.modules import (
     CHECK_FAILS,
     CHECK_NEVER_PASSED,
@@ -95,6 +96,8 @@ def module_findings(
         yield CHECKS_PAUSED(module=name)
     if found := _gravest(module, weighted, is_in_force=is_in_force):
         yield MODULE_SERVES_UNWELL(**found.values) if serves_unwell and found.kind is MODULE_NOT_SERVING else found
+    if found := _of_backup(module):
+        yield found
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])
@@ -121,6 +124,21 @@ def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool
     if module["wanted"] and (cause := next((one["text"] for one in failing if one["resource"] in weighted), "")):
         return (OWNER_CHECK_FAILS if module["serving"] else STANDBY_CHECK_FAILS)(module=name, cause=cause)
     return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
+
+
+def _of_backup(module: ModuleData) -> Finding | None:
+    """The primary reports it, because the standby may be gone."""
+    name, backup = module["name"], module.get("backup")
+    if backup is None or module["state"] not in (ModuleState.PRIM, ModuleState.ALONE):
+        return None
+    if not backup["overdue"]:
+        return BACKUP_FAILED(module=name, cause=backup["failure"]) if backup["failure"] else None
+    age = duration(backup["age_seconds"])
+    if module["state"] == ModuleState.ALONE:
+        return BACKUP_WITHOUT_STANDBY(module=name, age=age)
+    if backup["failure"]:
+        return BACKUP_OVERDUE(module=name, age=age, cause=backup["failure"])
+    return BACKUP_UNFINISHED(module=name, age=age)
 
 
 def _of_trial(module: str, trial: TrialData) -> Finding | None:

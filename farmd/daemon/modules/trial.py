@@ -3,6 +3,7 @@
 
 Users know such a *trial* as a standby drill. `farmd.mirror.node.trial` does it, as a process of its own. This
 controller starts that when somebody asks or a trial is due, stops it when the standby is needed, and keeps the result.
+A backup that is due (`backups`) is made from the same clone.
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ from farmd.base.net.rpc_format import opened, request_line
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
-from farmd.daemon.modules.trial_job import job_of
+from farmd.daemon.modules.backups import RECORD_FILE, ModuleBackups
+from farmd.daemon.modules.trial_job import bare_job, job_of
 from farmd.daemon.modules.trial_stamps import StampReader
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
@@ -44,7 +46,7 @@ from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.trial_record import TrialRecord
-from farmd.sandbox.job import STOP_PIPE, TrialOutcome
+from farmd.sandbox.job import STOP_PIPE, BackupJob, SandboxJob, TrialOutcome
 
 PASSED = ModuleEventType.TRIAL_PASSED
 FAILED = ModuleEventType.TRIAL_FAILED
@@ -103,6 +105,13 @@ class StandbyTrial(Controller):
         """The trials of all modules on this node. Automatic ones take turns."""
         self._stamps_due_s = time.monotonic() + _SETTLE_S
         self._nightly_s = math.inf
+        self._settled_s = self._stamps_due_s
+        self.backups: ModuleBackups | None = None
+        if settings := config.pair.backup:
+            peer = config.pair.nodes[2 - mirror.node]
+            self.backups = ModuleBackups(config.name, settings, folder, nodes, peer, emit)
+        else:
+            StateFile(folder / RECORD_FILE, None).try_remove()
         supervisor.subscribe(self._follow_role)
 
     @property
@@ -154,13 +163,27 @@ class StandbyTrial(Controller):
 
     async def step(self) -> StepResult:
         """Carry out a trial that was asked for, is due, or was left by the last farmd."""
-        if not self._is_running and (self._is_asked or await self._is_due()):
-            await self._request()
+        if self.backups:
+            await self.backups.share()
+        if not self._is_running:
+            await self._request_what_is_due()
         if self._is_running:
             await self._finish()
+            if self.backups:
+                await self.backups.share()
             # The first stamp is slow, and its long rest must not delay the trial after a repair.
             self._stamps_due_s = min(self._stamps_due_s, time.monotonic() + _SETTLE_S)
         return StepResult(again_s=_POLL_S if self._is_asked else None)
+
+    async def _request_what_is_due(self) -> None:
+        is_drill = self._is_asked or await self._is_due()
+        backup = None
+        if self.backups and (is_drill or (time.monotonic() >= self._settled_s and not self._does_another_run())):
+            backup = self.backups.due_job(at_once=self._is_asked)
+        if is_drill or (backup and self._pair.tries_standby and not self._record.impossible):
+            await self._request_drill(backup)
+        if backup and not self._is_running:
+            await self._request(replace(bare_job(self._supervisor), backup=backup))
 
     def _is_free(self) -> bool:
         return self._supervisor.standing == _STANDBY and not self._supervisor.placement.is_updated()
@@ -181,7 +204,7 @@ class StandbyTrial(Controller):
     async def _is_due(self) -> bool:
         now_s = time.monotonic()
         if not self._is_free():
-            self._stamps_due_s = now_s + _SETTLE_S
+            self._stamps_due_s = self._settled_s = now_s + _SETTLE_S
             self._nightly_s = math.inf
             return False
         if now_s >= self._nightly_s:
@@ -214,20 +237,33 @@ class StandbyTrial(Controller):
                 stamps["primary"] = (await self._nodes.call(peer, "GET", path, within_s=_ASK_S)).data["stamp"]
         return stamps
 
-    async def _request(self) -> None:
-        """Leave the job for the trial's process."""
-        self._keep(replace(self._record, began_s=time.time(), is_automatic=not self._is_asked))
+    async def _request_drill(self, backup: BackupJob | None) -> None:
+        record = replace(self._record, makes_backup=False, is_drill=True)
+        self._keep(replace(record, began_s=time.time(), is_automatic=not self._is_asked))
         self._is_running = True
         self._is_asked = False
         self._nightly_s = math.inf
         stamps = await self._take_stamps() if self._pair.tries_standby else {}
         self._keep(replace(self._record, trying=stamps))
         try:
-            job = to_json(await job_of(self._supervisor, self._reached))
-            self._keep(replace(self._record, impossible=""))
-            await asyncio.to_thread(replace_file, self._folder / TRIAL_WANTED, request_line("trial", 1, job))
+            job = await job_of(self._supervisor, self._reached)
         except FarmError as error:
             await self._conclude(error, time.time())
+        except OSError as error:
+            await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
+        else:
+            self._keep(replace(self._record, impossible=""))
+            await self._request(replace(job, backup=backup))
+
+    async def _request(self, job: SandboxJob) -> None:
+        """Leave the job for the trial's process."""
+        self._is_running = True
+        is_automatic = self._record.is_automatic or not job.is_drill
+        self._keep(
+            replace(self._record, makes_backup=bool(job.backup), is_drill=job.is_drill, is_automatic=is_automatic)
+        )
+        try:
+            await asyncio.to_thread(replace_file, self._folder / TRIAL_WANTED, request_line("trial", 1, to_json(job)))
         except OSError as error:
             await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
 
@@ -243,7 +279,9 @@ class StandbyTrial(Controller):
         polls = 0
         while self._goes_on():
             polls += 1
-            if self._is_asked or self._supervisor.machine.runs or self._supervisor.placement.is_updated():
+            is_backing_up = self._record.makes_backup and self.backups and not self.backups.has_result
+            is_replaced = self._is_asked and not is_backing_up
+            if is_replaced or self._supervisor.machine.runs or self._supervisor.placement.is_updated():
                 self._stop()
             if polls % _POLLS_PER_LOOK == 0 and not await self._launcher.runs(self._program):
                 return
@@ -263,6 +301,13 @@ class StandbyTrial(Controller):
 
     async def _conclude(self, found: TrialOutcome | FarmError, ended_s: float) -> None:
         """Keep a result, and log it if it is news."""
+        if self._record.makes_backup and self.backups:
+            # The drills' rest does not grow with the backup's time.
+            began_s = self._record.began_s + self.backups.conclude(found if isinstance(found, FarmError) else None)
+            self._keep(replace(self._record, makes_backup=False, began_s=began_s))
+        if not self._record.is_drill:
+            self._is_running = False
+            return
         stamps = dict(self._record.trying)
         if isinstance(found, TrialOutcome) and stamps.pop("files", None) is not None:
             with suppress(FarmError, OSError):

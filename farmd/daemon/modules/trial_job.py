@@ -29,12 +29,19 @@ _ASK_S = 30.0
 _Properties = dict[str, list[str]]
 
 
+def bare_job(supervisor: ModuleSupervisor) -> SandboxJob:
+    """Return a trial that only makes the clones."""
+    config, environment = supervisor.config, supervisor.scripts.environment
+    assert config.pair is not None
+    request = TrialRequest("", config.guard.script_s, environment, config.pair.user_ids, config.pair.group_ids)
+    return SandboxJob(request, is_drill=False)
+
+
 async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxJob:
     """Return the module's trial. Raises NO_STANDBY_TEST if it can have none, FarmError, OSError."""
     config = supervisor.config
     scripts = supervisor.scripts
-    assert config.pair is not None
-    request = TrialRequest("", config.guard.script_s, scripts.environment, config.pair.user_ids, config.pair.group_ids)
+    request = bare_job(supervisor).request
     if scripts.has(WHOLE_SCRIPT):
         return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
     application = await _application(supervisor, reached)

@@ -137,6 +137,16 @@ groups:
           code: '{{ $labels.code }}'
           runbook_url: '{{ $externalURL }}/user/farmd/runbooks/switchover-refused.html'
 
+      - alert: FarmBackupOverdue
+        expr: topk by (farm, service) (1, farm:risk{code=~"backup-overdue"})
+        for: 1m
+        labels: {severity: warning, code: "", impact: "", runbook: ""}
+        annotations:
+          summary: The last good backup is too old.
+          description: 'A backup is overdue (cluster {{ $labels.farm }}{{ with $labels.service }}, service {{ . }}{{ end }}). `farmctl status` says how old the last good one is, and why.'
+          code: '{{ $labels.code }}'
+          runbook_url: '{{ $externalURL }}/user/farmd/how-to/backup-restore.html'
+
       - alert: FarmOverloaded
         expr: group by (farm, service) (farm:risk{code=~"overloaded"})
         for: 1m

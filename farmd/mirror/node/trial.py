@@ -13,6 +13,8 @@ the agent pauses the primary's stream of changes. FOLDER is the mirror's folder:
     FOLDER/trial-stop     a pipe by which farmd ends the trial
     FOLDER/trial-result   the result
     FOLDER/trial.log      what the application wrote
+
+If a backup is due, the module's backup command gets the clone first. It leaves `backup-result` and `backup.log`.
 """
 
 from __future__ import annotations
@@ -54,7 +56,8 @@ from farmd.mirror.datapath.guard_mounts import backing
 from farmd.mirror.datapath.image import loop_on
 from farmd.mirror.datapath.replica_state import beside
 from farmd.mirror.node.local.clone import DirectoryClone, ImageClone, check_room, room_bytes
-from farmd.sandbox.job import STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
+from farmd.sandbox import backup
+from farmd.sandbox.job import BACKUP_RESULT, STOP_PIPE, CheckedPath, SandboxJob, TrialOutcome
 from farmd.trees.beneath import remove_private
 from farmd.trees.native import MOST_PIECES
 
@@ -116,7 +119,12 @@ async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
         async def work() -> TrialOutcome:
             paused_ms = await _clone_one_moment(line, clones)
             places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
-            return replace(await _run_sandbox(replace(job, clones=places), folder / "trial.log"), paused_ms=paused_ms)
+            cloned = replace(job, clones=places)
+            if job.backup:
+                backed_up = await backup.run(cloned, folder / "backup.log")
+                replace_file(folder / BACKUP_RESULT, json.dumps(to_json(backed_up)).encode())
+            outcome = await _run_sandbox(cloned, folder / "trial.log") if job.is_drill else TrialOutcome(True, "")
+            return replace(outcome, paused_ms=paused_ms)
 
         tasks = [asyncio.create_task(work()), asyncio.create_task(_watch(line, clones, _stop_event(folder, held)))]
         done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)

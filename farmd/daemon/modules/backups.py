@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keeps the record of a module's backups, equal on both of its nodes.
+
+The standby makes a backup as the first part of a trial (`trial`). The primary needs the record, too: it reports a late
+backup, also while there is no standby, and goes on with the schedule when it becomes the standby.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from farmd.base.clock import utc_of_s
+from farmd.base.errors import FarmError
+from farmd.base.net.codec import from_json, to_json
+from farmd.base.phrases import duration
+from farmd.client import module_path
+from farmd.config.module.values import BackupSettings
+from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.daemon.runtime.state_file import StateFile
+from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
+from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.model.answers import BackupData
+from farmd.model.events import ModuleEventType
+from farmd.modules.backup_record import BackupRecord
+from farmd.modules.outside import EmitWithCause
+from farmd.sandbox.job import BACKUP_RESULT, BackupJob, BackupOutcome
+
+RECORD_FILE = "backups.json"
+_ASK_S = 2.0
+
+
+class ModuleBackups:
+    """The backups of one module, as one of its two nodes knows them."""
+
+    def __init__(
+        self, module: str, settings: BackupSettings, folder: Path, nodes: ClusterNodes, peer: str, emit: EmitWithCause
+    ) -> None:
+        """`folder` is that of the module's mirror."""
+        self._module = module
+        self._settings = settings
+        self._nodes = nodes
+        self._peer = peer
+        self._emit = emit
+        self._result = folder / BACKUP_RESULT
+        self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
+        self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, BackupRecord(wanted_s=time.time()))
+        self._record = self._file.read()
+        self._shared: BackupRecord | None = None
+        """What the peer is known to have."""
+        self._file.try_write(self._record)
+
+    @property
+    def data(self) -> BackupData:
+        """What `status` shows."""
+        record, now_s = self._record, time.time()
+        return BackupData(
+            at=utc_of_s(record.good_s) if record.good_s else "",
+            age_seconds=max(0, round(now_s - (record.good_s or record.wanted_s))),
+            every_seconds=round(self._settings.every_s),
+            overdue=record.is_overdue(self._settings, now_s),
+            failure=record.failure,
+        )
+
+    @property
+    def has_result(self) -> bool:
+        """Whether the command of the running trial has ended."""
+        return self._result.exists()
+
+    def due_job(self, *, at_once: bool) -> BackupJob | None:
+        """Return the backup that is due. `at_once`: even during the pause after a failure."""
+        record, settings, now_s = self._record, self._settings, time.time()
+        is_lacking = record.is_lacking(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
+        if is_lacking and (at_once or record.may_try(settings, self._command, now_s)):
+            return BackupJob(settings.command, settings.timeout_s)
+        return None
+
+    def conclude(self, error: FarmError | None) -> float:
+        """Keep the result of a trial's backup, and return how many seconds its command took.
+
+        `error` has ended the trial, perhaps before the command could run.
+        """
+        error = error or STANDBY_TEST_INTERRUPTED.error()
+        try:
+            outcome = from_json(BackupOutcome, json.loads(self._result.read_text()))
+        except (OSError, ValueError, LookupError, TypeError):
+            if TRIAL_GAVE_WAY.matches(error):
+                return 0.0
+            outcome = BackupOutcome(time.time(), 0.0, f"{error.subject}: {error.cause}. {error.next_step}".rstrip("."))
+        self._result.unlink(missing_ok=True)
+        ended_s = outcome.state_s + outcome.seconds
+        if not outcome.failure:
+            self._keep(self._record.succeeded(self._command, outcome.state_s, ended_s))
+            self._emit(ModuleEventType.BACKUP_DONE, f"was backed up in {duration(outcome.seconds)}", "", None)
+            return outcome.seconds
+        if outcome.failure != self._record.failure:
+            self._emit(ModuleEventType.BACKUP_FAILED, f"was not backed up: {outcome.failure}", outcome.failure, None)
+        self._keep(self._record.failed(self._command, outcome.failure, ended_s))
+        return outcome.seconds
+
+    async def share(self) -> None:
+        """Give both nodes the newer of their records, unless they are known to be equal."""
+        if self._shared != self._record:
+            with suppress(FarmError, LookupError, TypeError, ValueError):
+                path, body = f"{module_path(self._module)}/backup-record", to_json(self._record)
+                answer = await self._nodes.call(self._peer, "POST", path, body, within_s=_ASK_S)
+                if answer.data:  # Else the peer does not have the new settings yet.
+                    self.hear(from_json(BackupRecord, answer.data))
+
+    def hear(self, theirs: BackupRecord) -> Mapping[str, Any]:
+        """Take the peer's record if it is newer. Returns this node's record."""
+        self._shared = theirs
+        if theirs.is_newer_than(self._record):
+            self._keep(theirs)
+        record: Mapping[str, Any] = to_json(self._record)
+        return record
+
+    def _keep(self, record: BackupRecord) -> None:
+        self._record = record
+        self._file.try_write(record)

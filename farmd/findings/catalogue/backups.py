@@ -1,0 +1,28 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Findings about the backups that a module's standby makes."""
+
+from farmd.findings.finding import error, warning
+
+BACKUP_FAILED = warning(
+    "backup-failed",
+    "the last backup of {module} has failed: {cause}",
+    "The standby has the command's output in /var/lib/farmd/mirrors/{module}/backup.log. farmd tries again by itself, "
+    "and `farmctl module drill {module} --standby` does so at once",
+    runbook="backup-restore",
+    events=("module.backup_failed",),
+)
+BACKUP_OVERDUE = error(
+    "backup-overdue",
+    "module {module} has had no good backup for {age}: {cause}",
+    BACKUP_FAILED.remedy,
+    runbook="backup-restore",
+    varying=("age",),
+)
+BACKUP_WITHOUT_STANDBY = BACKUP_OVERDUE.variant(
+    text="module {module} has had no good backup for {age}, as it has no standby that could make one",
+    remedy="Bring the standby back. Until then, dump the data on the primary with the application's own tool",
+)
+BACKUP_UNFINISHED = BACKUP_OVERDUE.variant(
+    text="module {module} has had no good backup for {age}: its standby has not finished one",
+    remedy="See /var/lib/farmd/mirrors/{module}/backup.log there. If backups take so long, raise `every`",
+)

@@ -1,0 +1,61 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What both nodes of a module remember of its backups, and when the next is due. Pure. Times are seconds since 1970."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from farmd.config.module.values import BackupSettings
+
+_FIRST_RETRY_S = 60.0
+_LAST_RETRY_S = 3600.0
+"""Each try copies all data."""
+_CLOCK_SLACK_S = 300.0
+
+
+@dataclass(frozen=True, slots=True)
+class BackupRecord:
+    """The backups of one module."""
+
+    wanted_s: float = 0.0
+    """Since when the module has a backup command."""
+    tries: int = 0
+    command: str = ""
+    """A digest of the command of the last try."""
+    tried_s: float = 0.0
+    """When the last try ended."""
+    good_s: float = 0.0
+    """The moment whose data the last good backup has; 0 if there is none."""
+    took_s: float = 0.0
+    failures: int = 0
+    """In a row."""
+    failure: str = ""
+
+    def is_newer_than(self, other: BackupRecord) -> bool:
+        """Return whether a node that has `other` should take this one. Tries are counted, as clocks may differ."""
+        return (self.tries, self.tried_s, -self.wanted_s) > (other.tries, other.tried_s, -other.wanted_s)
+
+    def is_lacking(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
+        """Return whether the last time of the schedule, or a new `command`, has had no good backup yet."""
+        hour, minute = map(int, settings.at.split(":"))
+        scheduled_s = now_s - (now_s + utc_offset_s - 3600 * hour - 60 * minute) % settings.every_s
+        is_current = scheduled_s <= self.good_s <= now_s + _CLOCK_SLACK_S
+        return not is_current or bool(self.failures) or command != self.command
+
+    def may_try(self, settings: BackupSettings, command: str, now_s: float) -> bool:
+        """Return False during the pause after a failure."""
+        pause_s = min(_FIRST_RETRY_S * self.failures**2, _LAST_RETRY_S, settings.every_s)
+        return command != self.command or not 0 <= now_s - self.tried_s < pause_s
+
+    def is_overdue(self, settings: BackupSettings, now_s: float) -> bool:
+        """Return whether the next backup is late by half of `every`, beyond the time that a backup takes."""
+        return now_s - (self.good_s or self.wanted_s) > 1.5 * settings.every_s + self.took_s
+
+    def succeeded(self, command: str, state_s: float, now_s: float) -> BackupRecord:
+        """Return the record after a good backup of the data of the moment `state_s`."""
+        return BackupRecord(self.wanted_s, self.tries + 1, command, now_s, state_s, now_s - state_s)
+
+    def failed(self, command: str, cause: str, now_s: float) -> BackupRecord:
+        """Return the record after a backup that has failed, or could not be made."""
+        failures = self.failures + 1 if command == self.command else 1
+        return replace(self, tries=self.tries + 1, command=command, tried_s=now_s, failures=failures, failure=cause)

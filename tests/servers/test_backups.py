@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A PostgreSQL module as `module add` makes it: its `ack`, and the guide's backups with restic.
+
+The tests share one cluster, in their order. node3 is the backup host.
+"""
+
+import json
+import shutil
+from collections import defaultdict
+
+import pytest
+
+from farmd.lab.farm import Farm
+from tests.servers import database
+from tests.servers.database import NODES, PAIR, add_module, committing_clients, must, sql
+from tests.servers.documents import recipe
+
+pytestmark = [pytest.mark.lab, pytest.mark.timeout(900)]
+
+GUIDE = "how-to/backup-restore.md"
+PACKAGES = ("postgresql", "restic", "openssh-server")
+MODULE_TOML = "/etc/farmd/modules/db/module.toml"
+EXPORT = recipe(GUIDE, "restic init").splitlines()[0]
+SSH = "Host backup.example.com\nHostName 10.77.0.13\nStrictHostKeyChecking accept-new\n"
+SITE = 'services = ["nginx"]\n[[shared]]\npath = "/etc/site"\n'
+ORDERS = "CREATE TABLE orders AS SELECT generate_series(1, 5000) AS n"
+
+
+def sh(lab, node, script):
+    return must(lab, node, "bash", "-ec", f"cd /; {script}")
+
+
+def in_shop(lab, statement, node="node1"):
+    return sh(lab, node, f"runuser -u postgres -- psql -At shop -c '{statement}'").strip()
+
+
+def let_nodes_reach_the_backup_host(lab):
+    for node in PAIR:
+        key = sh(lab, node, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_ed25519.pub")
+        sh(lab, node, f"echo '{SSH}' >~/.ssh/config; echo secret >/root/restic-password")
+        sh(lab, "node3", f"mkdir -p ~/.ssh; echo '{key}' >>~/.ssh/authorized_keys")
+    for node in NODES:
+        sh(lab, node, database.LISTEN + "systemctl restart postgresql@15-main")
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers):
+    lab = module_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=database.form_farm)
+    let_nodes_reach_the_backup_host(lab)
+    sql(lab, "CREATE TABLE t (client int, n int, PRIMARY KEY (client, n))", "10.77.0.11")
+    sql(lab, "CREATE DATABASE shop", "10.77.0.11")
+    in_shop(lab, ORDERS)
+    add_module(lab, "postgresql", "db", "")
+    database.in_order(lab, "node1")
+    return lab
+
+
+def edit(lab, change, node="node1"):
+    file = lab.server(node).path(MODULE_TOML)
+    file.write_text(change(file.read_text()))
+    must(lab, node, "farmctl", "apply")
+
+
+def problems(lab, node):
+    done = lab.server(node).run(["farmctl", "--json", "status"])
+    found = json.loads(done.stdout)["data"]["problems"]
+    return defaultdict(str, {problem["code"]: problem["text"] for problem in found})
+
+
+def wait_for(lab, what, is_so, seconds=180):
+    Farm(lab).wait(what, is_so, seconds=seconds)
+
+
+def backup(lab, node):
+    return lab.api(node).module("db").data.get("backup", {})
+
+
+def test_the_template_chooses_barrier_and_a_change_disturbs_no_client(lab, tmp_path):
+    def wait_ack(mode):
+        wait_for(lab, mode, lambda: {lab.api(node).mirror("db").data["ack"] for node in PAIR} == {mode})
+
+    wait_ack("barrier")
+    assert "Each commit waits for one" in " ".join(lab.server("node1").run(["farmctl", "doctor"]).stdout.split())
+    with committing_clients(lab, tmp_path) as commits:
+        edit(lab, lambda text: text.replace('"barrier"', '"strict"'))
+        wait_ack("strict")
+        sql(lab, "ALTER DATABASE shop SET synchronous_commit = off")
+        edit(lab, lambda text: text.replace('"strict"', '"barrier"'))
+        wait_ack("barrier")
+        wait_for(lab, "a warning", lambda: "synchronous_commit = off" in problems(lab, "node1")["commits-not-synced"])
+        sql(lab, "ALTER DATABASE shop RESET synchronous_commit")
+    assert len({commit.server for commit in commits.seen()}) == 1
+    assert "lost" not in (tmp_path / "ledger").read_text()
+
+
+def test_a_failing_command_is_named_and_the_guides_command_backs_up_under_clients(lab, tmp_path):
+    with committing_clients(lab, tmp_path):
+        edit(lab, lambda text: f"{text}\n{recipe(GUIDE, '[backup]')}")
+        wait_for(lab, "restic's words are shown", lambda: "unable to open" in problems(lab, "node1")["backup-failed"])
+        sh(lab, "node1", recipe(GUIDE, "restic init"))
+        assert "databases: 3" in must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
+    wait_for(lab, "the primary knows it", lambda: backup(lab, "node1")["at"])
+    assert "the last good backup of db was taken" in must(lab, "node3", "farmctl", "status", "--wait")
+    assert "backup-failed" not in problems(lab, "node1")
+    rules = sh(lab, "node1", f"{EXPORT}; restic dump latest /etc/postgresql/15/main/pg_hba.conf")
+    assert rules == sh(lab, "node1", "cat /etc/postgresql/15/main/pg_hba.conf"), "the drill's changes came later"
+
+
+def test_a_dropped_table_comes_back_beside_the_running_database(lab):
+    in_shop(lab, "DROP TABLE orders")
+    sh(lab, "node1", f"{EXPORT}\n{recipe(GUIDE, 'old-db')}")
+    assert in_shop(lab, "SELECT count(*) FROM orders") == "5000"
+
+
+def test_a_change_of_another_modules_files_starts_no_drill(lab):
+    def stamps():
+        return json.loads(sh(lab, "node2", "cat /var/lib/farmd/mirrors/db/trials.json"))
+
+    def has_rested():
+        return not lab.api("node2").module("db").data["trial"]["running"]
+
+    for node in NODES:
+        sh(lab, node, "mkdir /etc/site; echo 1 >/etc/site/a.conf")
+    sh(lab, "node1", f"mkdir ~/site; echo '{SITE}' >~/site/module.toml")
+    sh(lab, "node1", "farmctl module add ~/site --yes; farmctl sync --accept overwrite")
+    must(lab, "node1", "farmctl", "status", "--wait")
+    must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
+    before = stamps()["stamps"]
+    sh(lab, "node1", "echo 22 >/etc/site/a.conf; farmctl sync")
+    wait_for(lab, "no drill runs", has_rested)
+    must(lab, "node1", "farmctl", "module", "drill", "db", "--standby")
+    assert stamps()["stamps"] == before != {}
+
+
+def test_a_failover_ends_the_command_and_the_new_primary_reports_the_age(lab):
+    def does_command_hang():
+        return lab.server("node2").run(["pgrep", "-fx", "sleep 4242"]).returncode == 0
+
+    last = backup(lab, "node1")["at"]
+    hanging = "command = '''\n! touch \"$1/file\" && sleep 4242\n"
+    edit(lab, lambda text: text.replace('"24h"', '"1m"').replace("command = '''\n", hanging))
+    wait_for(lab, "the command hangs, and cannot write", does_command_hang)
+
+    database.lose_power(lab, "node1")
+
+    wait_for(lab, "the database answers", lambda: sql(lab, "SELECT 1") == "1\n")
+    wait_for(lab, "the command has ended", lambda: not does_command_hang())
+    wait_for(lab, "it is overdue", lambda: "no standby" in problems(lab, "node2")["backup-overdue"])
+    assert backup(lab, "node2")["at"] == last
+
+
+def test_the_whole_database_comes_back_on_a_new_cluster(lab, make_servers, tmp_path):
+    shutil.copytree(lab.server("node3").path("/root/shop"), tmp_path / "shop")
+    lab.down()
+    new = make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=database.form_farm)
+    let_nodes_reach_the_backup_host(new)
+    shutil.copytree(tmp_path / "shop", new.server("node3").path("/root/shop"))
+
+    sh(new, "node1", f"{EXPORT}\n{recipe(GUIDE, '--target /' + chr(10))}")
+    add_module(new, "postgresql", "db", "")
+    must(new, "node1", "farmctl", "status", "--wait")
+    must(new, "node1", "farmctl", "switchover", "db")
+
+    assert in_shop(new, "SELECT count(*) FROM orders", "node2") == "5000"
+    assert int(sql(new, "SELECT count(*) FROM t")) >= 50

@@ -1,0 +1,140 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a module's backups are due, and what its two nodes know and say of them."""
+
+import asyncio
+import json
+from dataclasses import asdict
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from farmd.base.errors import ConfigError, FarmError
+from farmd.base.net.codec import from_json
+from farmd.config.module.reader import parse_module
+from farmd.config.module.values import BackupSettings
+from farmd.config.module.writer import render_module
+from farmd.daemon.modules import backups
+from farmd.daemon.modules.status import module_findings
+from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
+from farmd.modules.backup_record import BackupRecord
+from farmd.sandbox.job import BACKUP_RESULT, BackupOutcome
+
+MODULE = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/db"]\nservices = ["db"]\n[backup]\n'
+HOUR_S = 3600
+MIDNIGHT_S = 20_000 * 24 * HOUR_S
+
+
+class TwoKeepers:
+    """Both nodes, two hours east of Greenwich."""
+
+    def __init__(self, folder, monkeypatch):
+        self.folder, self.now_s, self.events, self.is_cut = folder, MIDNIGHT_S + 10 * HOUR_S, [], False
+        clock = SimpleNamespace(time=lambda: self.now_s, localtime=lambda _: Mock(tm_gmtoff=2 * HOUR_S))
+        monkeypatch.setattr(backups, "time", clock)
+        self.start()
+
+    def start(self, command="restic", **more):
+        self.nodes = {}
+        for name, peer in (("primary", "standby"), ("standby", "primary")):
+            (folder := self.folder / name).mkdir(exist_ok=True)
+            settings = BackupSettings(command, **more)
+            self.nodes[name] = backups.ModuleBackups("db", settings, folder, self, peer, self.emit)
+
+    def emit(self, kind, *_):
+        self.events.append(kind)
+
+    async def call(self, peer, _method, _path, body, **_):
+        if self.is_cut:
+            raise FarmError(peer, "it does not answer", "")
+        return Mock(data=self.nodes[peer].hear(from_json(BackupRecord, body)))
+
+    def run(self, hours, failure="", node="standby"):
+        """Return the local times of day at which backups began."""
+        times = []
+        for _ in range(round(hours * 60)):
+            asyncio.run(self.nodes[node].share())
+            if self.nodes[node].due_job(at_once=False):
+                times.append("{:02}:{:02}".format(*divmod((self.now_s // 60 + 120) % 1440, 60)))
+                outcome = BackupOutcome(self.now_s, 0, failure)
+                (self.folder / node / BACKUP_RESULT).write_text(json.dumps(asdict(outcome)))
+                self.nodes[node].conclude(None)
+            self.now_s += 60
+        return times
+
+    def said(self, state="PRIM"):
+        module = {"name": "db", "mode": "mirror", "state": state, "wanted": True, "serving": True, "checks": []}
+        module |= {"trouble": "", "waits_for": "", "backup": self.nodes["primary"].data}
+        return [f"{found.kind.code}: {found.text}" for found in module_findings(module)]
+
+
+@pytest.fixture
+def pair(tmp_path, monkeypatch):
+    return TwoKeepers(tmp_path, monkeypatch)
+
+
+def test_backups_keep_their_schedule_over_restarts_and_switchovers(pair):
+    assert pair.run(16) == ["12:00", "03:00"]
+    pair.start()
+    assert pair.run(24, node="primary") == ["03:00"]
+    pair.start(every_s=2 * HOUR_S, at="00:30")
+    assert pair.run(5) == ["04:30", "06:30", "08:30"]
+    pair.start("borg")
+    assert pair.run(1) == ["09:00"], "a new command is tried at once"
+    pair.now_s -= 400 * 24 * HOUR_S
+    assert pair.run(1) == ["10:00"], "a clock that was set back does not end the backups"
+    assert pair.said() == []
+
+
+def test_a_failure_is_a_warning_until_the_backup_is_overdue(pair):
+    pair.run(15)
+    assert pair.run(1, "no space") == ["03:00", "03:01", "03:05", "03:14", "03:30", "03:55"]
+    assert pair.said() == ["backup-failed: the last backup of db has failed: no space"]
+    assert pair.nodes["standby"].due_job(at_once=True)
+    pair.run(21, "no space")
+    assert pair.said() == ["backup-overdue: module db has had no good backup for 1d13h: no space"]
+    assert pair.said("SECOND") == []
+    pair.run(1.1)
+    assert (pair.said(), pair.events) == ([], ["module.backup_done", "module.backup_failed", "module.backup_done"])
+
+
+@pytest.mark.parametrize("hours_with_standby", [0, 1])
+def test_the_primary_tells_the_age_without_a_standby_and_after_its_own_restart(pair, hours_with_standby):
+    pair.run(hours_with_standby)
+    pair.is_cut = True
+    pair.now_s += 48 * HOUR_S
+    pair.start()
+    (said,) = pair.said("ALONE")
+    assert f"for 2d0{hours_with_standby}h, as it has no standby" in said
+
+
+def test_a_clone_that_cannot_be_made_fails_the_backup_and_a_failover_does_not(pair):
+    standby = pair.nodes["standby"]
+    standby.conclude(TRIAL_GAVE_WAY.error())
+    assert (standby.data["failure"], bool(standby.due_job(at_once=False))) == ("", True)
+    standby.conclude(FarmError("/srv", "the disk is full", "Make room"))
+    assert (standby.data["failure"].endswith("Make room"), standby.due_job(at_once=False)) == (True, None)
+
+
+def test_the_table_is_written_as_it_was_read(tmp_path):
+    text = f"ack = 'barrier'\n{MODULE}command = '''\na \"$@\"\nb\\c\n'''\nevery = '90m'\nat = '23:59'\n"
+    module = parse_module(text, tmp_path / "db/module.toml")
+    assert (module.pair.ack, module.pair.backup) == ("barrier", BackupSettings('a "$@"\nb\\c\n', 5400, "23:59"))
+    assert parse_module(render_module(module), module.file) == module
+
+
+@pytest.mark.parametrize(
+    ("text", "cause"),
+    [
+        (MODULE, "command"),
+        (f"{MODULE}command = ' '", "not a command"),
+        (f"{MODULE}command = 'a'\nevery = 5", "less than a minute"),
+        (f"{MODULE}command = 'a'\nat = '3:00'", "not a time of day"),
+        (f"{MODULE}command = 'a'\nat = 03:00:00", "not a time of day"),
+        ("services = ['db']\n[backup]\ncommand = 'a'", "means nothing"),
+        (f"ack = 'async'\n{MODULE}command = 'a'", "barrier"),
+    ],
+)
+def test_wrong_settings_are_named(tmp_path, text, cause):
+    with pytest.raises(ConfigError, match=cause):
+        parse_module(text, tmp_path / "db/module.toml")
