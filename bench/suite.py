@@ -34,7 +34,7 @@ SUITE = (
     SuiteEntry("accepted", 40, "bench.packets.accepted"),
     SuiteEntry("upload", 140, "bench.packets.upload --rounds 40"),
     SuiteEntry("database-failover", 270, "bench.failover.database"),
-    SuiteEntry("mirror-pgbench", 130, "bench.mirror.write --only pgbench"),
+    SuiteEntry("mirror-pgbench", 330, "bench.mirror.write --only pgbench"),
     SuiteEntry("mirror-writes", 15, "bench.mirror.write --only writes"),
     SuiteEntry("mirror-small", 35, "bench.mirror.small --turns 10 --files 300"),
     SuiteEntry("mirror-image", 65, "bench.mirror.image --rounds 3 --files 5000"),

@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
+import re
 import shutil
+import statistics
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -14,6 +16,7 @@ from tests.mirror.support.databases import as_postgres, postgres, postgres_progr
 
 ADDRESS = "127.54.32.1"
 """Where a standby finds its primary. A PostgreSQL of this machine's own may have 127.0.0.1."""
+BULK_ROWS = 20_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +39,7 @@ class Database:
     def __init__(self, folder: Path, sockets: Path, load: Load) -> None:
         self._data, self._sockets, self._load = folder / "data", _own_folder(sockets), load
         self._standby: Path | None = None
+        self._address = ""
 
     def make(self) -> None:
         """Fill an empty folder."""
@@ -44,13 +48,16 @@ class Database:
         with self._running():
             self._call("pgbench", "-i", "-q", "-s", str(self._load.scale))
 
-    def add_standby(self, folder: Path, *, tls: bool) -> None:
+    def add_standby(self, folder: Path, *, tls: bool, link: tuple[str, str] | None = None) -> None:
         """Stream to a standby in `folder` over TCP. A commit waits until the standby has it on disk."""
         self._standby = _own_folder(folder)
+        self._address, reached_at = link or (ADDRESS, ADDRESS)
+        with (self._data / "pg_hba.conf").open("a") as rules:
+            rules.write(f"host replication all {reached_at}/32 trust\n")
         shutil.copytree(self._data, folder / "data")
         (folder / "data/standby.signal").touch()
         mode = "require" if tls else "disable"
-        source = f"host={ADDRESS} sslmode={mode} sslcert={folder}/none"  # The default is in root's closed home.
+        source = f"host={reached_at} sslmode={mode} sslcert={folder}/none"  # The default is in root's closed home.
         (folder / "data/postgresql.auto.conf").write_text(f"primary_conninfo = '{source}'\n")
         keys, _ = make_credentials(folder / "keys")
         (self._data / "postgresql.auto.conf").write_text(
@@ -61,7 +68,7 @@ class Database:
             shutil.chown(path, "postgres", "postgres")
 
     def run(self, seconds: int, clients: tuple[int, ...], into: dict[str, list[float]]) -> None:
-        """TPC-B with fsync on, from a warm page cache: a mount has its own, and some hosts reclaim idle pages."""
+        """TPC-B and a bulk insert, from a warm page cache: a mount has its own, and some hosts reclaim idle pages."""
         for file in filter(Path.is_file, (self._data / "base").rglob("*")):
             file.read_bytes()
         with self._running():
@@ -69,11 +76,15 @@ class Database:
                 said = self._call("pgbench", "-c", str(count), "-j", "1", "-T", str(seconds), "-n")
                 tps = next(line for line in said.splitlines() if line.startswith("tps")).split()[2]
                 into[f"pgbench {count} tps"].append(float(tps))
+            self._call("psql", "-c", "create table if not exists bulk (n int, t char(100))", "-c", "truncate bulk")
+            insert = ("-c", f"insert into bulk select n, n from generate_series(1, {BULK_ROWS}) n")
+            said = self._call("psql", "-c", "\\timing", *insert * 3)
+            into["bulk ms"].append(statistics.median(map(float, re.findall(r"Time: ([\d.]+) ms", said))))
 
     @contextmanager
     def _running(self) -> Iterator[None]:
         buffers, standby = self._load.shared_buffers, self._standby
-        with postgres(self._data, self._sockets, buffers, ADDRESS if standby else ""):
+        with postgres(self._data, self._sockets, buffers, self._address):
             if standby is None:
                 yield
                 return

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.mirror.support.certificates import make_credentials
+from tests.mirror.support.far_link import connected_far
 from tests.mirror.support.pair import Pair
 
 MIB = 1 << 20
@@ -39,10 +40,12 @@ def disk(folder: Path, name: str, size: str) -> Iterator[Path]:
 
 
 @contextmanager
-def place(case: str, disks: tuple[Path, Path], seed: Path | None = None) -> Iterator[Place]:
+def place(
+    case: str, disks: tuple[Path, Path], seed: Path | None = None, link: tuple[str, str] | None = None
+) -> Iterator[Place]:
     """The directory of one case: bare, standby, mounted alone, strict, barrier, async, or one with `, TLS`.
 
-    `seed` is in it, at both ends, before it is mounted.
+    `seed` is in it, at both ends, before it is mounted. `link`: the addresses of `reflecting`.
     """
     name = case.replace(", ", "-").replace("/", "").replace(" ", "-")
     ours, theirs = (each / name for each in disks)
@@ -58,7 +61,9 @@ def place(case: str, disks: tuple[Path, Path], seed: Path | None = None) -> Iter
     plant(seed, unmounted.copy)
     with unmounted as pair:
         if case != "mounted alone":
-            pair.join(make_credentials(pair.base / "keys") if case.endswith("TLS") else None)
+            pair.join(
+                make_credentials(pair.base / "keys") if case.endswith("TLS") else None, link and connected_far(*link)
+            )
         engines = (pair.primary.process.pid, pair.secondary.process.pid)
         yield Place(pair.mount, engines, pair.await_acks if case != "mounted alone" else lambda: None)
 

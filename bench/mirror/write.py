@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Writing through a mirror, beside the plain directory in the same run: writes, creates, pgbench.
 
-`python -m bench.mirror.write` takes three minutes, `--quick` one. Both nodes, both disks and the load share
+`python -m bench.mirror.write` takes six minutes, `--quick` two. Both nodes, both disks and the load share
 this machine, and every case runs in turns with all others, so that what disturbs the machine disturbs them all alike.
 The disks are ext4 on loop devices on tmpfs: journal commits are real, seeks are not. "CPU" is of the writer and both
-engines. The case "standby" is PostgreSQL's own synchronous replication over TCP, on the same two disks.
+engines. The case "standby" is PostgreSQL's own synchronous replication over TCP, on the same two disks. PostgreSQL
+also runs over links with a delay. Exits 1 if `barrier` misses a goal beside that standby.
 """
 
 from __future__ import annotations
@@ -13,20 +14,26 @@ import argparse
 import os
 import shutil
 import statistics
+import sys
 import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
+from itertools import product
 from pathlib import Path
 
 from bench.mirror.pgbench import Database, Load
 from bench.mirror.places import MIB, Place, disk, place
 from bench.report import publish, table
+from tests.mirror.support.far_link import reflecting
 
 CASES = ["bare", "strict, TLS"]
-"""A module's mirror is always strict and encrypted."""
-DATABASE_CASES = [*CASES, "standby", "standby, TLS"]
+"""A module's mirror is always encrypted."""
+BARRIER, STANDBY = "barrier, TLS", "standby, TLS"
+DATABASE_CASES = ["strict, TLS", BARRIER, STANDBY]
+ROUND_TRIPS_MS = (1, 5)
+_BULK_GOAL = 1.5
 CLIENTS = (1, 8)
 DEFAULTS = Load(10, "128MB")
 
@@ -122,7 +129,7 @@ def file_system(cases: list[str], rounds: int) -> Medians:
 
 
 @contextmanager
-def databases(load: Load, cases: list[str]) -> Iterator[dict[str, tuple[Place, Database]]]:
+def databases(load: Load, cases: list[str], round_trip_ms: int = 0) -> Iterator[dict[str, tuple[Place, Database]]]:
     """For each case: a place and a cluster in it, all there at the same time."""
     with tempfile.TemporaryDirectory(dir="/dev/shm", prefix="mirrorfs-") as scratch, ExitStack() as stack:
         base = Path(scratch)
@@ -131,20 +138,21 @@ def databases(load: Load, cases: list[str]) -> Iterator[dict[str, tuple[Place, D
         seed.mkdir(mode=0o755)
         Database(seed, base / "sockets", load).make()
         disks = (stack.enter_context(disk(base, "one", "6G")), stack.enter_context(disk(base, "two", "6G")))
+        link = stack.enter_context(reflecting(round_trip_ms, round_trip_ms)) if round_trip_ms else None
         made = {}
         for number, case in enumerate(cases):
-            at = stack.enter_context(place(case, disks, seed))
+            at = stack.enter_context(place(case, disks, seed, link))
             database = Database(at.folder, base / f"sockets-{number}", load)
             if case.startswith("standby"):
-                database.add_standby(disks[1] / f"pg-{number}", tls=case.endswith("TLS"))
+                database.add_standby(disks[1] / f"pg-{number}", tls=case.endswith("TLS"), link=link)
             made[case] = (at, database)
         yield made
 
 
-def transactions(load: Load, cases: list[str], rounds: int, seconds: int) -> Medians:
+def transactions(load: Load, cases: list[str], rounds: int, seconds: int, round_trip_ms: int = 0) -> Medians:
     """pgbench in each case, in turns."""
     found: Series = defaultdict(lambda: defaultdict(list))
-    with databases(load, cases) as made:
+    with databases(load, cases, round_trip_ms) as made:
         for _ in range(rounds):
             for case, (_, database) in made.items():
                 database.run(seconds, CLIENTS, found[case])
@@ -152,23 +160,20 @@ def transactions(load: Load, cases: list[str], rounds: int, seconds: int) -> Med
 
 
 def medians(found: Series) -> Medians:
-    """One figure of each series; of pgbench also the share of the plain directory, turn by turn: they ran together."""
+    """One figure of each series. PostgreSQL's also as shares of two other cases, turn by turn: they ran together."""
     figures = {case: {name: statistics.median(values) for name, values in of.items()} for case, of in found.items()}
     for case, of in found.items():
-        for name in [name for name in of if name.endswith("tps")]:
-            turns = zip(of[name], found["bare"][name], strict=True)
-            figures[case][share_of(name)] = statistics.median(mine / bare for mine, bare in turns)
+        for name, other in product(of, ("bare", STANDBY)):
+            if name.startswith(("pgbench", "bulk")) and other in found:
+                turns = zip(of[name], found[other][name], strict=True)
+                share = f"{name.rpartition(' ')[0]} / {other.partition(',')[0]}"
+                figures[case][share] = statistics.median(mine / theirs for mine, theirs in turns)
     return figures
-
-
-def share_of(name: str) -> str:
-    """The column beside that of transactions a second."""
-    return f"{name.removesuffix(' tps')} / bare"
 
 
 def show(title: str, figures: Medians) -> None:
     """A table."""
-    columns = list(figures["bare"])
+    columns = list(next(iter(figures.values())))
     rows = []
     for case, of in figures.items():
         cells = [round(of[name], 2 if of[name] < 100 else 0) if name in of else "-" for name in columns]
@@ -185,23 +190,39 @@ def measure_writes(quick: bool) -> dict[str, Medians]:
 
 def measure_pgbench(quick: bool) -> dict[str, Medians]:
     """The mirror beside PostgreSQL's own standby."""
-    found = transactions(DEFAULTS, DATABASE_CASES, 1 if quick else 5, 2)
-    show(f"TPC-B of scale {DEFAULTS.scale}, {DEFAULTS.shared_buffers} of buffers (medians)", found)
-    return {"default": found}
+    found = {"default": transactions(DEFAULTS, ["bare", *DATABASE_CASES], 1 if quick else 5, 2)}
+    show(f"TPC-B of scale {DEFAULTS.scale}, {DEFAULTS.shared_buffers} of buffers (medians)", found["default"])
+    for round_trip_ms in ROUND_TRIPS_MS:
+        found[f"{round_trip_ms} ms"] = transactions(DEFAULTS, DATABASE_CASES, 1 if quick else 3, 2, round_trip_ms)
+        show(f"with a round trip of {round_trip_ms} ms", found[f"{round_trip_ms} ms"])
+    return found
+
+
+def missed_goals(found: dict[str, Medians]) -> Iterator[str]:
+    """Yield a few words for each goal that `barrier` misses."""
+    for link, cases in found.items():
+        for name, share in cases.get(BARRIER, {}).items():
+            if name.endswith("/ standby") and (share > _BULK_GOAL if name.startswith("bulk") else share < 1):
+                yield f"{link}, {name} {share:.2f}"
 
 
 PARTS = {"writes": measure_writes, "pgbench": measure_pgbench}
 
 
-def main() -> None:
+def main() -> int:
     """Measure, print tables, keep JSON."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="few rounds: a try, not a figure")
     parser.add_argument("--only", choices=PARTS, help="one of the two parts")
     arguments = parser.parse_args()
+    missed: list[str] = []
     for part in [arguments.only] if arguments.only else PARTS:
-        print(publish(f"mirror-{part}", {"quick": arguments.quick, "medians": PARTS[part](arguments.quick)}))
+        found = PARTS[part](arguments.quick)
+        print(publish(f"mirror-{part}", {"quick": arguments.quick, "medians": found}))
+        missed += missed_goals(found)
+    print(f"goals missed: {'; '.join(missed) or 'none'}")
+    return 1 if missed else 0
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
