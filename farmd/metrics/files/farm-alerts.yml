@@ -169,7 +169,7 @@ groups:
 
       # Every fault that has no alert of its own above.
       - alert: FarmServiceAtRisk
-        expr: topk by (farm, member, service) (1, farm:risk{code!~"greedy-client|mirror-peer-lost|mirror-port-blocked|module-failed|module-not-serving|module-waits|no-listener|node-failed|node-unseen|not-in-sync|overloaded|resync-failed|standby-test-failed|vip-claimed"})
+        expr: topk by (farm, member, service) (1, farm:risk{code!~"backup-overdue|greedy-client|mirror-peer-lost|mirror-port-blocked|module-failed|module-not-serving|module-waits|no-listener|node-failed|node-unseen|not-in-sync|overloaded|resync-failed|standby-test-failed|vip-claimed"})
         for: 1m
         labels: {severity: warning, code: "", impact: "", runbook: ""}
         annotations:
