@@ -26,8 +26,9 @@ REQUESTS = "application"
 STREAMS = "streams"
 """The two backends. Among the requests, WebSockets and event streams would make an idle node look busy."""
 NO_ADDRESS = "0.0.0.0"
-_OWN_REQUESTS = 3
-"""With so many requests under way, the own node counts as busy. Few applications have fewer workers."""
+_OWN_REQUESTS = 2
+"""With so many requests under way, the own node counts as busy. It also has other proxies' requests, which this one
+does not see."""
 _OWN_FILES = 32
 """The same for a request of a file. A browser asks for many at once, and each costs less than a hop to another node."""
 _FILES = ".css .js .mjs .svg .png .jpg .jpeg .gif .webp .avif .ico .woff .woff2"

@@ -30,10 +30,10 @@ async def test_the_own_node_comes_first_until_it_is_busy():
     async with proxy_rig() as rig, rig.farmd():
         assert await rig.nodes_of(20) == {"node1": 20}
         slow = []
-        for count in range(1, 8):
+        for count in range(1, 5):
             slow.append(asyncio.create_task(rig.ask("GET", "/slow")))
             await until(lambda count=count: rig.seen("GET", "/slow").total() == count)
-        assert rig.seen("GET", "/slow") == {"node1": 3, "node2": 2, "node3": 2}
+        assert rig.seen("GET", "/slow") == {"node1": 2, "node2": 1, "node3": 1}
         for application in rig.applications.values():
             application.slow_may_end.set()
         assert {reply.status for reply in await asyncio.gather(*slow)} == {200}
@@ -152,8 +152,8 @@ async def test_the_view_reaches_haproxy_without_a_reload_and_outlasts_one_withou
 async def test_files_stay_on_the_own_node_while_pages_leave_it():
     async with proxy_rig() as rig, rig.farmd():
         await rig.give((100, 100, 100))
-        slow = [asyncio.create_task(rig.ask("GET", "/slow")) for _ in range(3)]
-        await until(lambda: rig.seen("GET", "/slow")["node1"] == 3)
+        slow = [asyncio.create_task(rig.ask("GET", "/slow")) for _ in range(2)]
+        await until(lambda: rig.seen("GET", "/slow")["node1"] == 2)
         assert await rig.nodes_of(6, "GET", "/logo.svg?v=2") == {"node1": 6}
         assert "node1" not in await rig.nodes_of(6)
         rig.applications["node1"].slow_may_end.set()
