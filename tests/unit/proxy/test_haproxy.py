@@ -221,6 +221,7 @@ async def test_a_cookie_keeps_a_visitor_on_a_node_until_that_is_out():
         (f"{NETWORK}.200", f"198.51.100.1, 2001:db8::7, {NETWORK}.201", "2001:db8::7", "https"),
         (f"{NETWORK}.200", "nonsense", f"{NETWORK}.200", "https"),
     ],
+    ids=["stranger", "one proxy", "two proxies", "no address"],  # The addresses differ in each process.
 )
 async def test_only_listed_proxies_are_believed(source, claimed, address, scheme):
     async with proxy_rig() as rig, rig.farmd(f'trusted_proxies = ["{NETWORK}.200/30"]'):
