@@ -141,7 +141,7 @@ def test_a_primary_whose_disk_stays_frozen_hands_over_and_follows_when_it_thaws(
         with frozen(one):
             waiting = program.submit(write, one.wal / "never committed", b"x")
             if by == "swap":
-                one.wait("told of it", lambda status: "swap m --force" in status["trouble"])
+                one.wait("told of it", lambda status: "switchover m --force" in status["trouble"])
                 for verb in ("swap", "demote", "stop"):
                     assert "With --force" in one.refused(verb)
                 assert "the last writes may be missing" in one.ctl("swap", "--force")["text"]
