@@ -23,6 +23,7 @@ MODULE_TOML = "/etc/farmd/modules/db/module.toml"
 EXPORT = recipe(GUIDE, "restic init").splitlines()[0]
 SSH = "Host backup.example.com\nHostName 10.77.0.13\nStrictHostKeyChecking accept-new\n"
 SITE = 'services = ["nginx"]\n[[shared]]\npath = "/etc/site"\n'
+REPOSITORY = "/srv/restic/shop"
 ORDERS = "CREATE TABLE orders AS SELECT generate_series(1, 5000) AS n"
 
 
@@ -37,7 +38,7 @@ def in_shop(lab, statement, node="node1"):
 def let_nodes_reach_the_backup_host(lab):
     for node in PAIR:
         key = sh(lab, node, "ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519; cat ~/.ssh/id_ed25519.pub")
-        sh(lab, node, f"echo '{SSH}' >~/.ssh/config; echo secret >/root/restic-password")
+        sh(lab, node, f"echo '{SSH}' >~/.ssh/config; echo secret >/etc/restic-password")
         sh(lab, "node3", f"mkdir -p ~/.ssh; echo '{key}' >>~/.ssh/authorized_keys")
     for node in NODES:
         sh(lab, node, database.LISTEN + "systemctl restart postgresql@15-main")
@@ -150,11 +151,11 @@ def test_a_failover_ends_the_command_and_the_new_primary_reports_the_age(lab):
 
 
 def test_the_whole_database_comes_back_on_a_new_cluster(lab, make_servers, tmp_path):
-    shutil.copytree(lab.server("node3").path("/root/shop"), tmp_path / "shop")
+    shutil.copytree(lab.server("node3").path(REPOSITORY), tmp_path / "shop")
     lab.down()
     new = make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=database.form_farm)
     let_nodes_reach_the_backup_host(new)
-    shutil.copytree(tmp_path / "shop", new.server("node3").path("/root/shop"))
+    shutil.copytree(tmp_path / "shop", new.server("node3").path(REPOSITORY))
 
     sh(new, "node1", f"{EXPORT}\n{recipe(GUIDE, '--target /' + chr(10))}")
     add_module(new, "postgresql", "db", "")

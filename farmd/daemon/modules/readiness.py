@@ -55,7 +55,6 @@ from farmd.findings.catalogue.modules import (
 from farmd.findings.finding import Finding
 from farmd.host import datafolders, systemd
 from farmd.host.net import listeners
-from farmd.mirror.protocol.acks import AckMode
 from farmd.model.answers import ProblemData
 from farmd.model.unavailability import Unavailability
 from farmd.modules import catalogue
@@ -288,7 +287,7 @@ class PairReadiness(Controller):
     async def _unsynced(self) -> Finding | None:
         """Find settings that make `barrier` lose commits, and were changed after the module was added."""
         pair = self._config.pair
-        if pair and pair.ack == AckMode.BARRIER and (settings := await unsynced_settings(self._config.services)):
+        if pair and pair.ack == "barrier" and (settings := await unsynced_settings(self._config.services)):
             return COMMITS_NOT_SYNCED(module=self._config.name, settings=settings)
         return None
 

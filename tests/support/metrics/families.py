@@ -32,6 +32,7 @@ def status() -> FarmStatus:
     found["modules"] = [module("shop", wanted=True), module("old", wanted=False)]
     tried = TrialData(at="2026-08-01T03:30:02.000Z", good=True, text="", running=False)
     found["modules"][0]["trial"] = tried
+    found["modules"][0]["backup"] = {"at": "", "age_seconds": 60, "every_seconds": 600, "overdue": False, "failure": ""}
     found["sync"] = [
         {"paths": [{"path": "/var/www", "version": 7, "state": "current", "change_count": 0, "changes": []}]}
     ]
