@@ -17,16 +17,16 @@ _CLOCK_SLACK_S = 300.0
 class BackupRecord:
     """The backups of one module."""
 
-    wanted_s: float = 0.0
+    wanted_s: int = 0
     """Since when the module has a backup command."""
     tries: int = 0
     command: str = ""
     """A digest of the command of the last try."""
-    tried_s: float = 0.0
+    tried_s: int = 0
     """When the last try ended."""
-    good_s: float = 0.0
+    good_s: int = 0
     """The moment whose data the last good backup has; 0 if there is none."""
-    took_s: float = 0.0
+    took_s: int = 0
     failures: int = 0
     """In a row."""
     failure: str = ""
@@ -38,7 +38,7 @@ class BackupRecord:
     def is_lacking(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
         """Return whether the last time of the schedule, or a new `command`, has had no good backup yet."""
         hour, minute = map(int, settings.at.split(":"))
-        scheduled_s = now_s - (now_s + utc_offset_s - 3600 * hour - 60 * minute) % settings.every_s
+        scheduled_s = int(now_s) - (int(now_s) + utc_offset_s - 3600 * hour - 60 * minute) % settings.every_s
         is_current = scheduled_s <= self.good_s <= now_s + _CLOCK_SLACK_S
         return not is_current or bool(self.failures) or command != self.command
 
@@ -53,9 +53,10 @@ class BackupRecord:
 
     def succeeded(self, command: str, state_s: float, now_s: float) -> BackupRecord:
         """Return the record after a good backup of the data of the moment `state_s`."""
-        return BackupRecord(self.wanted_s, self.tries + 1, command, now_s, state_s, now_s - state_s)
+        return BackupRecord(self.wanted_s, self.tries + 1, command, int(now_s), int(state_s), round(now_s - state_s))
 
     def failed(self, command: str, cause: str, now_s: float) -> BackupRecord:
         """Return the record after a backup that has failed, or could not be made."""
         failures = self.failures + 1 if command == self.command else 1
-        return replace(self, tries=self.tries + 1, command=command, tried_s=now_s, failures=failures, failure=cause)
+        tried = replace(self, tries=self.tries + 1, command=command, tried_s=int(now_s))
+        return replace(tried, failures=failures, failure=cause)

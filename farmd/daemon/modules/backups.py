@@ -49,7 +49,7 @@ class ModuleBackups:
         self._emit = emit
         self._result = folder / BACKUP_RESULT
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
-        self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, BackupRecord(wanted_s=time.time()))
+        self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, BackupRecord(wanted_s=int(time.time())))
         self._record = self._file.read()
         self._shared: BackupRecord | None = None
         """What the peer is known to have."""

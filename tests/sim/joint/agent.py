@@ -137,6 +137,7 @@ class _Peer:
     """What an agent needs of `MirrorPeer`."""
 
     barred = failure = ""
+    round_trip_ms = None
 
     def __init__(self, server: Server) -> None:
         self._server, self._replica = server, server.replica
