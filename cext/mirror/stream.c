@@ -12,7 +12,7 @@
 // While more frames than this are unacknowledged, a program's change returns only when the peer has acknowledged it. So
 // an fsync never has to wait for a long queue.
 #define LAG_FRAMES  4096
-#define BATCH_BYTES 32768 // queued frames are sent at once when they exceed this size
+#define BATCH_BYTES 32768 // the room of a chunk of the queue. A larger frame is sent at once
 
 void stream_drop_queue(struct mirror *fs)
 {
@@ -99,9 +99,12 @@ static void send_or_queue(struct mirror *fs, const struct iovec *parts, int coun
 
 	for (int i = 0; i < count; i++)
 		total += parts[i].iov_len;
-	hurry |= total + (fs->queue ? fs->queue->size : 0) > BATCH_BYTES;
-	if (hurry && total > BATCH_BYTES)
+	// Small frames are left to the sender thread, however many there are: a program that writes page by page must
+	// not wait for their encryption and for the network stack.
+	if (total > BATCH_BYTES) {
+		hurry = true;
 		stream_push(fs); // so that the large frame need not be copied into the queue
+	}
 	if (hurry && !fs->queue) {
 		send_now(fs, parts, count, total);
 		return;
