@@ -25,6 +25,7 @@ from typing import Any
 from farmd import __version__
 from farmd.base.clock import boot_ns, suspended_ns
 from farmd.base.errors import FarmError
+from farmd.base.forked import in_child
 from farmd.base.log import log
 from farmd.base.net.rpc import LineServer
 from farmd.base.net.rpc_format import Message
@@ -522,7 +523,7 @@ def main() -> None:
     parser.add_argument(OPTION, dest="successor", type=int, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     try:
-        newest = KeyedConfig.load(arguments.config)
+        newest = in_child(lambda: KeyedConfig.load(arguments.config))  # Its reader's memory would be locked for good.
         config, controls = newest.config, FilterControls.open(newest.config)
         start = EngineStart.read(newest, controls.tables)
         handover = None

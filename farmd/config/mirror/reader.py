@@ -16,12 +16,12 @@ import os
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass, fields, replace
-from functools import lru_cache
 from pathlib import Path, PurePosixPath
 from typing import Any
 
 from farmd.base.errors import BadRequest, ConfigError, FarmError, reason
 from farmd.base.files.durable import replace_file
+from farmd.base.forked import in_child
 from farmd.base.net.codec import from_json, to_json
 from farmd.config.mirror import exclusions
 from farmd.config.module.values import host_port
@@ -71,6 +71,9 @@ MIN_STANDBY_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MAX_TIMEOUT_S = 1, 5, 3600
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,31}")
 _ID = re.compile(r"[0-9a-f]{32}")
 _PART = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
+_MOST_PARSED = 32
+_parsed: dict[str, MirrorConfig] = {}
+"""By their text. Agents and farmd read the same files every few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,9 +402,28 @@ def remember(folder: Path, config: MirrorConfig) -> None:
             replace_file(path, text)
 
 
-@lru_cache(maxsize=32)  # Agents and farmd read the same files every few seconds.
+def preload(folder: Path) -> None:
+    """Have a child read the files in `folder`, so that `load` needs no pydantic until somebody changes them."""
+
+    def read() -> dict[str, MirrorConfig]:
+        config = load(folder)
+        return _parsed | {as_text(config): config}  # `remember` writes that.
+
+    with contextlib.suppress(FarmError):
+        if (folder / FILE).exists():  # Else `load` may write it.
+            _parsed.update(in_child(read))
+
+
 def parse(text: str, path: Path) -> MirrorConfig:
     """Read `text`, the contents of `path`. Raises ConfigError with line and column of every problem."""
+    if (config := _parsed.get(text)) is None:
+        if len(_parsed) >= _MOST_PARSED:
+            _parsed.clear()
+        config = _parsed[text] = _parse(text, path)
+    return config
+
+
+def _parse(text: str, path: Path) -> MirrorConfig:
     from farmd.config.mirror.schema import MirrorFile
     from farmd.config.schema_errors import read_shape
 

@@ -17,7 +17,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.net.rpc import LineServer
-from farmd.config.mirror.reader import SOCKET, WANTED, load
+from farmd.config.mirror.reader import SOCKET, WANTED, load, preload
 from farmd.mirror.datapath.directories import set_watched
 from farmd.mirror.datapath.guard_mounts import close_replicas_on_failure
 from farmd.mirror.node.agent import Agent
@@ -96,6 +96,7 @@ def main() -> int:
     os.chdir("/")  # a working directory inside the replicated directory would prevent its unmount
     try:
         with contextlib.suppress(KeyboardInterrupt):
+            preload(folder)
             asyncio.run(_run(folder))
     except (FarmError, OSError) as error:
         sys.stderr.write(f"{reason_and_file(error)}\n")

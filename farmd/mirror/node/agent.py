@@ -128,7 +128,7 @@ class Agent:
         self.own_files.on_set_aside = self._emit_set_aside
         self.journal = NodeJournal(folder, mirror, tuple(config.exclude), root)
         self._spare = SpareChild(root, files.lock, files.receiver_folder)
-        self.primary = PrimarySide(config, folder, files, self._spare.take, self.post, self.peer, self.journal)
+        self.primary = PrimarySide(config, folder, files, self._spare.take_last, self.post, self.peer, self.journal)
         self.secondary = SecondarySide(config, files, self._spare.take, self.peer, self.journal, self.snapshot)
         self.secondary.on_failed_disk = self._post_disk_failed
         self.resync = Resync(config, keys, folder / disk.RECEIVER_FOLDER, root, self.peer, self.primary.pace)
@@ -247,6 +247,7 @@ class Agent:
                 self._tasks.start(self.primary.stop_when_idle(self._warn_of_cut_off))
             case do.StopServing():
                 await self.primary.unmount()
+                self._spare.prepare()
             case do.StartReceiving():
                 self._is_not_receiving.clear()
                 await self._start_receiving(command)

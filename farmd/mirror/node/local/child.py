@@ -153,27 +153,38 @@ class SpareChild:
 
     def __init__(self, *inherited: int) -> None:
         self._inherited = inherited
+        self._next: asyncio.Task[ChildProcess] | None = None
 
     def prepare(self) -> None:
-        """Start the spare child."""
-        self._next = asyncio.create_task(ChildProcess.start(*self._inherited))
+        """Start the spare child, unless there is one."""
+        self._next = self._next or asyncio.create_task(ChildProcess.start(*self._inherited))
 
     async def take(self) -> ChildProcess:
-        """Return the spare child, or a new one if there is none. Start the next spare child. Raises KernelError."""
+        """As `take_last`, and start the next spare child."""
+        try:
+            return await self.take_last()
+        finally:
+            self.prepare()
+
+    async def take_last(self) -> ChildProcess:
+        """Return the spare child, or a new one if there is none. Raises KernelError.
+
+        This is for a primary: it needs no other child, whose start would only compete with the application's.
+        """
+        spare, self._next = self._next, None
         try:
             with contextlib.suppress(*_START_ERRORS):  # The spare may have failed to start long ago: try a new one.
-                child = await self._next
-                if not child.is_gone:
-                    return child
-                await child.end()  # The kernel or a person has killed it.
+                if spare is not None:
+                    if not (child := await spare).is_gone:
+                        return child
+                    await child.end()  # The kernel or a person has killed it.
             return await ChildProcess.start(*self._inherited)
         except (OSError, RuntimeError) as error:
             step = "See whether this node lacks memory, processes or descriptors"
             raise DATA_PATH_NOT_STARTED.error(process=_NAME, cause=reason(error), remedy=step) from error
-        finally:
-            self.prepare()
 
     async def end(self) -> None:
         """End the spare child, if it could be started."""
         with contextlib.suppress(*_START_ERRORS):
-            await (await self._next).end()
+            if self._next is not None:
+                await (await self._next).end()
