@@ -29,6 +29,7 @@ SUITE = (
     SuiteEntry("crawler", 270, "bench.crawler"),
     SuiteEntry("deploy", 330, "bench.files.deploy"),
     SuiteEntry("growth", 100, "bench.cost.growth --nodes 3,10 --seconds 10"),
+    SuiteEntry("whole_node", 420, "bench.cost.whole_node"),
     SuiteEntry("idle_connections", 70, "bench.cost.idle_connections"),
     SuiteEntry("filter", 70, "bench.packets.filter --rounds 20"),
     SuiteEntry("accepted", 40, "bench.packets.accepted"),

@@ -148,11 +148,11 @@ def at_rest(farm: Farm, seconds: float) -> list[Cost]:
     time.sleep(_SETTLE_S)
     running = {host.name: netns.processes(host.namespace) for host in hosts}
     pids = [process.pid for processes in running.values() for process in processes]
-    before, began_ns = {pid: _spent_ns(pid) for pid in pids}, time.monotonic_ns()
+    before, began_ns = {pid: spent_ns(pid) for pid in pids}, time.monotonic_ns()
     time.sleep(seconds)
     passed_ns = time.monotonic_ns() - began_ns
-    percent = {pid: 100 * max(0, _spent_ns(pid) - before[pid]) / passed_ns for pid in pids}
-    memory = {pid: _pss_mb(pid) for pid in pids}
+    percent = {pid: 100 * max(0, spent_ns(pid) - before[pid]) / passed_ns for pid in pids}
+    memory = {pid: pss_mb(pid) for pid in pids}
 
     def mean(by_pid: dict[int, float], kind: str, *parts: ProcessRole) -> float:
         nodes = (processes for name, processes in running.items() if kinds[name] == kind)
@@ -183,7 +183,7 @@ def _kinds(farm: Farm, node: str) -> dict[str, str]:
     return {member["name"]: "voter" if member["voter"] else "no voter" for member in farm.status(node)["members"]}
 
 
-def _spent_ns(pid: int) -> int:
+def spent_ns(pid: int) -> int:
     """Of all threads, also of those that have ended; 0 if the process has."""
     try:
         return time.clock_gettime_ns(~pid << 3 | 2)  # As clock_getcpuclockid(3) makes it.
@@ -191,7 +191,7 @@ def _spent_ns(pid: int) -> int:
         return 0
 
 
-def _pss_mb(pid: int) -> float:
+def pss_mb(pid: int) -> float:
     """Return the proportional set size; 0 if the process has ended."""
     try:
         return int(Path(f"/proc/{pid}/smaps_rollup").read_text().partition("Pss:")[2].split()[0]) / 1024

@@ -3,12 +3,14 @@
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 from farmd.config import edit
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
 from farmd.lab.site import MODULE, ReferenceSite
 from tests.lab.conftest import lab_name
+from tests.servers import database
 from tests.servers.bytecode import install_on_all
 from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
@@ -17,9 +19,11 @@ MODULE_FILE = f"/etc/farmd/modules/{MODULE}/module.toml"
 
 
 @contextmanager
-def site_servers(packages: tuple[str, ...] = (), debian: int = DEFAULT_DEBIAN) -> Iterator[ReferenceSite]:
-    """Three servers that run the site and have the newest package. `form` makes them a farm."""
-    package = newest_package()
+def site_servers(
+    packages: tuple[str, ...] = (), debian: int = DEFAULT_DEBIAN, package: Path | None = None
+) -> Iterator[ReferenceSite]:
+    """Three servers that run the site and have `package`, or the newest. `form` makes them a farm."""
+    package = package or newest_package()
     lab = Servers(LabPlan(name=lab_name(), servers=True, packages=packages, debian=(debian,)))
     try:
         lab.up()
@@ -36,6 +40,17 @@ def reference_site() -> Iterator[ReferenceSite]:
     """The site as the README's commands leave it."""
     with site_servers() as site:
         site.form()
+        yield site
+
+
+@contextmanager
+def site_with_database(package: Path | None = None) -> Iterator[ReferenceSite]:
+    """The same, and PostgreSQL as the module `db`: node1 is its primary, node2 its standby."""
+    with site_servers(database.PACKAGES, package=package) as site:
+        site.run(site.nodes[-1], "systemctl disable --now postgresql")
+        site.form()
+        database.add_database(site.lab)
+        site.wait_healthy()
         yield site
 
 
