@@ -72,6 +72,8 @@ class Unneeded(Enum):
     TRACKS_OWN_INTERFACE = "keepalived ignores this, too: it is the instance's own interface"
 
     DIRECTOR = "the real servers share the VIP without a director"
+    MISPLACED = "keepalived ignores this, too: it does not know this word in a {block}"
+    UNKNOWN_VALUE = "keepalived ignores this, too: it does not know this value"
     EQUAL_WEIGHTS = "this scheduler ignores weights, so the nodes get equal ones"
 
 

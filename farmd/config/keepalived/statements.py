@@ -42,6 +42,7 @@ class ConfStatement:
     fate: LineFate | None = None
     says: str = ""
     claimed: ImportClaim | None = None
+    is_ignored: bool = False
 
     @property
     def words(self) -> list[str]:
@@ -97,7 +98,7 @@ class ConfStatement:
 
     def all(self, *keywords: str) -> list[ConfStatement]:
         """The statements of its block that have one of these keywords."""
-        return [one for one in self.block if one.keyword in keywords]
+        return [one for one in self.block if one.keyword in keywords and not one.is_ignored]
 
     def last(self, *keywords: str) -> ConfStatement | None:
         """The one that counts, if a keyword is repeated."""

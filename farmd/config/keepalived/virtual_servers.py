@@ -10,6 +10,7 @@ from ipaddress import ip_address, ip_network
 from farmd.config.farm.values import THIS_NODE
 from farmd.config.keepalived.checkers import INHERITED, server_checks
 from farmd.config.keepalived.claims import Carried, Unneeded
+from farmd.config.keepalived.ignored import skip_ignored
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.module.values import Balance, ModuleCheck, ModuleRule
@@ -63,18 +64,23 @@ class VirtualServers:
     def translate(self) -> Iterator[VirtualService]:
         """Yield those that a farm can serve. Raises ConfigError."""
         for service in self._top.all("virtual_server"):
+            skip_ignored(service)
             if obstacle := self._obstacle(service):
                 service.lose(obstacle)
                 continue
             service.claim(Carried.VIRTUAL_SERVER)
             for one in service.all("protocol"):
                 one.claim(Carried.PROTOCOL)
+            if not service.all("protocol"):
+                service.differ("it names no protocol, so it is UDP, as in keepalived. For TCP, write `protocol TCP`")
             for one in service.walk():
+                if one.is_ignored:
+                    continue
                 if one.keyword in _METHOD:
                     one.claim(Unneeded.DIRECTOR)
                 elif one.keyword in INHERITED:
                     one.claim(Unneeded.UNUSED)  # Until a checker takes it.
-            protocol = Protocol(_word(service, "tcp", "protocol").lower())
+            protocol = Protocol(_word(service, "udp", "protocol").lower())
             for vip, port in self._endpoints(service):
                 ports = range(port, port + 1) if port else ALL_PORTS
                 rule = ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, _affinity(service))
@@ -90,7 +96,7 @@ class VirtualServers:
             return "only the firewall knows what has this mark: write the addresses and ports in its place"
         if service.value == "group" and not self._groups(service):
             return "its virtual_server_group is not defined here"
-        if _word(service, "tcp", "protocol").lower() not in tuple(Protocol):
+        if _word(service, "udp", "protocol").lower() not in tuple(Protocol):
             return "a farm shares only TCP and UDP"
         if scheduler not in (*_BY_TURNS, *_BY_SOURCE, *_BY_LOAD):
             return f"a farm has nothing like the scheduler {scheduler}. For one server at a time use a floating VIP"

@@ -19,6 +19,7 @@ CHECKED = 8009
 SHOWS = [
     Carried.VIRTUAL_SERVER, Carried.SERVER_GROUP, Carried.PROTOCOL, Carried.REAL_SERVER, Carried.SERVER_WEIGHT,
     Carried.SOURCE_HASH, Carried.PORT_CHECK, Carried.PAGE_CHECK, Unneeded.DIRECTOR, Unneeded.EQUAL_WEIGHTS,
+    Unneeded.MISPLACED, Unneeded.UNKNOWN_VALUE,
 ]  # fmt: skip
 
 
@@ -44,7 +45,12 @@ CONF = (
         WEIGHTED, "lb_algo wrr", "protocol TCP", "virtualhost shop", check=block("HTTP_GET", PAGE, "retry 1")
     )
     + virtual_server(
-        EQUAL, "lb_algo rr", "protocol TCP", head="group equal", check=block("TCP_CHECK", f"connect_port {CHECKED}")
+        EQUAL,
+        "lb_algo rr",
+        "lb_algo weighted",
+        "protocol TCP",
+        head="group equal",
+        check=block("TCP_CHECK", f"connect_port {CHECKED}", "nb_get_retry 99"),
     )
     + virtual_server(BY_SOURCE, "lb_algo sh", "protocol TCP")
     + virtual_server(PERSISTENT, "lb_algo wlc", "protocol TCP", "persistence_timeout 600")

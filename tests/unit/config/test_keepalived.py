@@ -280,7 +280,7 @@ def test_routes_may_differ_by_node_and_rules_keep_their_order(imported):
 
 def virtual_server(*lines, head="192.0.2.100 80", check="", weight=2):
     servers = block("real_server 192.0.2.1 80", f"weight {weight}", check) + block("real_server 192.0.2.2 80", check)
-    return block(f"virtual_server {head}", "lb_kind DR", *lines, servers)
+    return block(f"virtual_server {head}", "lb_kind DR", "protocol TCP", *lines, servers)
 
 
 REAL_SERVERS = {"nodes": "xyz", "real_servers": {ip_address("192.0.2.1"): "x", ip_address("192.0.2.2"): "y"}}
@@ -326,6 +326,18 @@ def test_virtual_servers_with_equal_real_servers_share_a_module(imported):
     both, other = imported(text + virtual_server() + virtual_server(head="192.0.2.100 25", weight=0)).modules
     assert [(rule.vip.packed[3], len(rule.ports)) for rule in both.rules][1:3] == [(102, 1), (104, 65536)]
     assert (len(both.vips), list(other.weights.values())) == (5, [0, 100])
+
+
+def test_what_keepalived_ignores_changes_nothing(imported):
+    check = block("TCP_CHECK", "nb_get_retry 3") + "lb_kind NAT\n"
+    found = imported(virtual_server("lb_algo loadbalance", "protocol QUIC", check=check), **REAL_SERVERS)
+    assert found.modules == imported(virtual_server(check=block("TCP_CHECK")), **REAL_SERVERS).modules
+    assert {fate_of(found, line).fate for line in ("nb_get", "lb_kind NAT", "lb_algo", "protocol Q")} == {"unneeded"}
+
+
+def test_a_virtual_server_without_a_protocol_is_for_udp_and_says_so(imported):
+    found = imported(virtual_server().replace("protocol TCP", ""), **REAL_SERVERS)
+    assert (found.modules[0].rules[0].protocol, fate_of(found, "virtual_server").fate) == ("udp", "differs")
 
 
 def test_checkers_inherit_their_pace_and_run_on_their_real_server(imported):
