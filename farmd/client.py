@@ -28,6 +28,7 @@ from farmd.base.places import DEFAULT_SOCKET, LABS_DIR
 from farmd.findings.catalogue.client import (
     ANSWER_LOST,
     ANSWER_NOT_FARMDS,
+    FARMD_CANNOT_START,
     FARMD_TIMED_OUT,
     NO_SOCKET,
     NOBODY_LISTENS,
@@ -58,6 +59,7 @@ if TYPE_CHECKING:
     from farmd.model.explanation import Explanation
     from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
     from farmd.model.module_options import MirrorOptions, ReadyOptions
+    from farmd.model.patching import PatchData, PatchJobData
     from farmd.model.refusals import BlockList, BlockResult
     from farmd.model.storydata import StoryData, StoryList
     from farmd.model.sync import SyncData, SyncHistory, SyncJob
@@ -73,6 +75,19 @@ T = TypeVar("T")
 def network_socket(api_socket: Path) -> Path:
     """The socket to which farm-web passes requests from the network. It is in the folder of `api_socket`."""
     return api_socket.with_name("web.sock")
+
+
+def start_failure_file(api_socket: Path) -> Path:
+    """The file in which a farmd that cannot start says why. One that starts removes it."""
+    return api_socket.with_name("start-failure")
+
+
+def why_not_started(api_socket: Path) -> str:
+    """Why the last start of farmd has failed; "" if it has not."""
+    try:
+        return start_failure_file(api_socket).read_text(errors="replace").strip().rstrip(".")
+    except OSError:
+        return ""
 
 
 def module_path(name: str) -> str:
@@ -327,6 +342,27 @@ class Client:
         """Undo a deployment that still runs."""
         return self._call("POST", f"/v1/deployments/{quote(deployment, safe='')}/cancel", "Operation", {})
 
+    def begin_patch(self, **wanted: Any) -> Answer[Operation]:
+        """Begin a patch that goes on without the caller. It takes the fields of `model.patching.PatchOrder`."""
+        return self._call("POST", "/v1/patch", "Operation", wanted)
+
+    def patch(self, run: str = "", after: int = 0) -> Answer[PatchData]:
+        """The last patch that was begun on this node. If its `run` is still that one, the steps after `after`."""
+        return self._call("GET", f"/v1/patch?{urlencode({'run': run, 'after': after})}", "Patch")
+
+    def steer_patch(self, command: str) -> Answer[Operation]:
+        """Tell this node to `resume` its last patch, to `cancel` it before the next node's turn, or to `forget` it."""
+        return self._call("POST", f"/v1/patch/{quote(command, safe='')}", "Operation", {})
+
+    def begin_patch_job(self, job: str, *, command: str = "", reboot: bool = False) -> Answer[Operation]:
+        """Run `command` as root on this node, or reboot it. The caller makes up `job`, in hexadecimal digits."""
+        body = {"command": command, "reboot": reboot}
+        return self._call("PUT", f"/v1/patch/jobs/{quote(job, safe='')}", "Operation", body)
+
+    def patch_job(self, job: str, offset: int = 0) -> Answer[PatchJobData]:
+        """How that command stands, and its output from `offset` on."""
+        return self._call("GET", f"/v1/patch/jobs/{quote(job, safe='')}?offset={offset}", "PatchJob")
+
     def users(self) -> Answer[dict[str, Any]]:
         """Who may use the cluster from the network."""
         return self._call("GET", "/v1/users", "UserList")
@@ -365,10 +401,18 @@ class Client:
         return self._call("POST", "/v1/checks", "CheckOutcomes", body, extra_s=within_s + PROBE_S)
 
     def begin_roll(
-        self, roll: str, what: str, *, module: str = "", path: str = "", paths: Sequence[str] = ()
+        self,
+        roll: str,
+        what: str,
+        *,
+        module: str = "",
+        path: str = "",
+        paths: Sequence[str] = (),
+        whole_node: bool = False,
     ) -> Answer[RollData]:
         """Take this node's lease for a rolling operation on a module or on shared paths. The caller makes up `roll`."""
-        body = {"what": what, "module": module, "path": path, **({"paths": list(paths)} if paths else {})}
+        body: dict[str, Any] = {"what": what, "module": module, "path": path}
+        body |= ({"paths": list(paths)} if paths else {}) | ({"whole_node": True} if whole_node else {})
         return self._call("PUT", roll_path(roll), "Roll", body)
 
     def roll(self, roll: str) -> Answer[RollData]:
@@ -405,6 +449,11 @@ class Client:
         body |= {"to": wanted.to} if wanted.to else {}
         body |= {"ports": " ".join(wanted.ports), "directories": "\n".join(wanted.directories)}
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
+
+    def examine_mirror(self, directories: Sequence[str], other: str, mirror_port: int) -> Answer[dict[str, str]]:
+        """Whether a new mirror can begin with this node's files. `loses` says why those on `other` may be better."""
+        body = {"directories": "\n".join(directories), "with": other, "mirror_port": mirror_port}
+        return self._call("POST", "/v1/mirror-plan", "MirrorPlan", body)
 
     def plan_mirror_change(self, name: str, wanted: MirrorOptions) -> Answer[MirrorChangePlan]:
         """The `module.toml` of a module after a change of its mirror; "" if it stays. Ask the module's primary."""
@@ -519,6 +568,8 @@ class Client:
         elif isinstance(error, ConnectionRefusedError):
             kind = NOBODY_LISTENS
         values, home = {"socket": self.path, "cause": reason(error)}, self.path.parent
+        if kind is not ANSWER_LOST and (why := why_not_started(self.path)):
+            return FARMD_CANNOT_START.error(socket=self.path, why=why)
         if home.parent.parent == LABS_DIR:
             return kind.variant(remedy=REMEDY_IN_LAB).error(**values, lab=home.parent.name, host=home.name)
         return kind.error(**values)

@@ -58,6 +58,7 @@ nav:
       - how-to/block-clients.md
       - how-to/console.md
       - how-to/monitoring.md
+      - how-to/cluster-folder.md
       - how-to/ansible.md
   - Runbooks: runbooks/README.md
   - Explanation:

@@ -48,7 +48,7 @@ EVERY_DAY = {
 """The commands that get a line of their own in `farmctl --help`."""
 
 TASKS = {
-    "Changes": ("deploy", "sync", "apply", "history", "rollback", "upgrade"),
+    "Changes": ("deploy", "sync", "apply", "history", "rollback", "patch", "upgrade"),
     "Setting up": ("init", "invite", "join", "import"),
     "More about a": ("module", "node", "cluster", "mirror", "user"),
     "Tools": ("debug", "lab"),
@@ -86,9 +86,10 @@ COMMANDS = {
     "deploy": Listed("deploy", "./build --to /var/www/shop --canary 5"),
     "sync publish": Listed("sync", "/var/www -m 'new prices'"),
     "sync discard": Listed("sync", "--node node2"),
-    "apply": Listed("cluster.configuration", "--dry-run"),
+    "apply": Listed("cluster.configuration", "./cluster --dry-run"),
     "history": Listed("cluster.history", "7"),
     "rollback": Listed("cluster.history", "7"),
+    "patch": Listed("cluster.patch", "--reboot -- apt-get -y upgrade"),
     "upgrade": Listed("cluster.upgrade", "./farmd_0.8.0_amd64.deb"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),
     "invite": Listed("cluster.init"),
@@ -127,6 +128,7 @@ COMMANDS = {
     "node install": Listed("cluster.install"),
     "node uninstall": Listed("cluster.install", "--purge"),
     "cluster confirm": Listed("cluster.configuration"),
+    "cluster export": Listed("cluster.configuration", "./cluster"),
     "cluster backup": Listed("cluster.backup", "cluster-backup"),
     "cluster restore": Listed("cluster.backup", "cluster-backup"),
     "cluster tiebreaker": Listed("cluster.members", "etcd://192.0.2.9:2379"),
@@ -222,6 +224,8 @@ SYNONYMS = {
     "services": "status",
     "health": "status",
     "maintenance": "drain",
+    "reboot": "patch",
+    "export": "cluster export",
     "ban": "block",
     "unblock": "block",
     "undo": "rollback",

@@ -123,8 +123,10 @@ def wait_for_start(socket: Path) -> None:
 
     Only the first call in a run of farmctl waits. If the socket is missing later, the command must notice at once.
     """
+    from farmd.client import why_not_started
+
     if socket == DEFAULT_SOCKET:
-        wait_until(lambda: os.path.exists(socket) or not _is_unit_active(), _START_S)
+        wait_until(lambda: os.path.exists(socket) or bool(why_not_started(socket)) or not _is_unit_active(), _START_S)
 
 
 def _is_unit_active() -> bool:

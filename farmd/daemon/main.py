@@ -19,8 +19,9 @@ from farmd.base import libc
 from farmd.base.clock import refuse_time_namespace
 from farmd.base.errors import ConfigError, FarmError
 from farmd.base.log import log, log_libraries
-from farmd.base.places import DEFAULT_CONFIG
+from farmd.base.places import DEFAULT_CONFIG, DEFAULT_SOCKET
 from farmd.base.service_manager import notify_systemd
+from farmd.client import start_failure_file
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config import excerpt
 from farmd.config.farm import reader
@@ -29,6 +30,7 @@ from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.admin.load import ServerLoad
 from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.operations import OperationRoutes
+from farmd.daemon.admin.patching import Patching
 from farmd.daemon.admin.scheduler import Scheduler
 from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
@@ -108,10 +110,24 @@ def main() -> None:
             _run(_daemon(arguments, server))
     except ConfigError as error:
         sys.stderr.write(excerpt.render(error) + "\n")
+        _note_failure(arguments, excerpt.render(error))
         sys.exit(EXIT_CONFIG)
     except FarmError as error:
         log("farmd", "farmd.failed", str(error))
+        _note_failure(arguments, str(error))
         sys.exit(EXIT_FAILED)
+
+
+def _note_failure(arguments: argparse.Namespace, why: str) -> None:
+    """Leave the reason beside the socket, where each command of farmctl looks that finds no farmd."""
+    if arguments.check or arguments.purge:
+        return
+    socket = DEFAULT_SOCKET if arguments.systemd else None
+    with suppress(FarmError):
+        socket = reader.load(arguments.config).api_socket
+    if socket is not None:
+        with suppress(OSError):
+            start_failure_file(socket).write_text(f"{why}\n", errors="replace")
 
 
 def _check(path: Path, server: ServerConfig | None) -> None:
@@ -138,13 +154,14 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     daemon.add(nodes)
     daemon.add(Users(config.state_dir, daemon.guard, nodes, daemon.emit))
     daemon.add(OpenIdRoutes(arguments.config.parent, config.state_dir, daemon.guard, nodes, daemon.emit))
-    reload, faults = daemon.reload_revision, partial(examine, now=config)
+    reload, faults = daemon.reload_revision, partial(examine, now=config, has_left=arguments.has_left_the_farm)
     coordinator = ChangeCoordinator(
         arguments.config, config.state_dir, daemon.emit, reload, nodes.post, faults, daemon.heard
     )
     daemon.add(ClusterAdmission(coordinator, config, daemon.emit))
     daemon.add(ServerCertificate(config, daemon.emit))
     daemon.add(OperationRoutes(config, daemon.launcher))
+    daemon.add(Patching(config, daemon.launcher, daemon.emit))
     daemon.add(Scheduler(config, nodes, lambda: daemon.guard.accounts, daemon.emit))
     waits = False
     if arguments.has_left_the_farm:
@@ -204,6 +221,8 @@ def _daemon(
 def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
     """Run the daemon, then exec its successor if it has one. Calls `on_left` if the node has left its farm."""
     libc.call("malloc_trim", 0)  # Loading the filter has used many megabytes, which malloc would keep.
+    with suppress(OSError):
+        start_failure_file(daemon.server.api_socket).unlink()
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         if not daemon.has_successor:

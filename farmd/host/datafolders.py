@@ -8,6 +8,7 @@
     python -m farmd.host.datafolders parents PATH...      the owners and modes of the folders above them
     python -m farmd.host.datafolders like PARENTS PATH... makes the missing folders above them, as in such an answer
     python -m farmd.host.datafolders weigh PATH...        the bytes of all files in them; at least so many, after 5 s
+    python -m farmd.host.datafolders missing PATH...      those that are no folders
     python -m farmd.host.datafolders room PATH            the bytes that are free on its file system
     python -m farmd.host.datafolders holds PATH BYTES     why a file there could never be so large; "" if it could
     python -m farmd.host.datafolders origin PATH...       what copies of the same data have in common; who works in them
@@ -243,6 +244,7 @@ def main() -> None:
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
     verbs["outside"] = outside
+    verbs["missing"] = lambda folders: [folder for folder in folders if not os.path.isdir(folder)]
     verbs["parents"] = describe_parents
     verbs["like"] = lambda said: make_parents(said[1:], json.loads(said[0]))
     verbs["owners"] = lambda said: owners_of(said[1:], said[0].split(","))

@@ -8,6 +8,7 @@ import json
 import os
 import shutil
 import socket
+import tempfile
 from collections.abc import Mapping
 from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, IPv6Network, ip_address
 from pathlib import Path
@@ -17,6 +18,7 @@ from farmd.base.files.durable import replace_file
 from farmd.base.places import CERTIFICATE, KEY
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
+from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.founding import (
     ADDRESS_IS_OWN,
     ADDRESS_NOT_LOCAL,
@@ -50,6 +52,7 @@ _OF_ONE_CLUSTER = (
     "agreed-store",
     "lowered.json",
     "departs",
+    "patch",
 )
 """What in the state folder belongs to one cluster, and is deleted before this server enters another."""
 
@@ -107,6 +110,22 @@ def _forget_earlier(folder: Path) -> None:
             shutil.rmtree(path)
         else:
             path.unlink(missing_ok=True)
+
+
+def set_aside(original: FarmConfig) -> Path:
+    """On a clone, move away all that makes it the node `original`, and return where that is now. Raises FarmError.
+
+    That includes its mirrors' records: with them the clone could pass for a replica.
+    """
+    with writing(original.state_dir, "See `df`"):
+        kept = Path(tempfile.mkdtemp(prefix=f"clone-of-{original.me.name}-", dir=original.state_dir))
+        for folder, name in ((original.state_dir, "state"), (original.path.parent, "etc")):
+            (kept / name).mkdir()
+            # farm.toml last: a run that is cut short can be repeated.
+            for path in sorted(folder.iterdir(), key=lambda path: path == original.path):
+                if path != kept:
+                    shutil.move(path, kept / name)
+    return kept
 
 
 def certify(folder: Path, keys: Mapping[str, str], name: str, address: str) -> None:

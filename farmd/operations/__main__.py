@@ -18,11 +18,13 @@ from pathlib import Path
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError
 from farmd.base.phrases import paragraph
+from farmd.findings.catalogue import kinds_by_code
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.operations.clients import Clients
 from farmd.operations.deploy import carry_out
 from farmd.operations.members import remove_member
 from farmd.operations.module_roll import restart_in_turn
+from farmd.operations.patch import patch
 from farmd.operations.progress import Progress, Steps, run
 from farmd.operations.record import INTERRUPTED, as_line, cancel_file
 from farmd.operations.rolling import RollPace
@@ -77,6 +79,9 @@ def _operation(given: argparse.Namespace) -> Steps[None]:
         os.environ["SUDO_USER"] = given.by  # The client names it to farmd, for the history.
         _interrupt_when(cancel_file(given.steps))
         return carry_out(cluster, ReleaseOrder(**json.loads(given.order)))
+    if given.operation == "patch":
+        kinds_by_code()  # An error needs the catalogue, and the patch may replace its files under this process.
+        return patch(cluster, given.folder)
     if given.operation == "upgrade":
         return upgrade_all(cluster, given.files)
     if given.operation in ("restart", "stopstart"):
@@ -90,6 +95,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--steps", type=Path, required=True)
     operations = parser.add_subparsers(dest="operation", required=True)
     operations.add_parser("upgrade").add_argument("files", type=Path, nargs="+")
+    operations.add_parser("patch").add_argument("folder", type=Path)
     release = operations.add_parser("release")
     release.add_argument("--by", required=True)
     release.add_argument("order")

@@ -37,12 +37,12 @@ _RELOAD_S = 60.0
 """A reload waits this long for the next farmd."""
 
 
-def apply(cluster: Clients, **wanted: Any) -> Steps[None]:
+def apply(cluster: Clients, *, shows_difference: bool = True, **wanted: Any) -> Steps[None]:
     """Make the next revision, wait until it and its voters are in force, and say so.
 
     `wanted` are the arguments of `Client.change_configuration`.
     """
-    answer = yield from commit(cluster, shows_difference=True, **wanted)
+    answer = yield from commit(cluster, shows_difference=shows_difference, **wanted)
     made, difference = answer.data["revision"], answer.data["difference"]
     if confirm_s := wanted.get("confirm_s"):
         achieved = f"revision {made} is taken back soon unless you run `farmctl cluster confirm`"
@@ -202,7 +202,8 @@ def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]
         if wanted.keys() & {"remove", "keys"}:
             raise
     # If farmd took the first request, it would refuse a second one until the first is confirmed.
-    answer = client.compare_configuration(farm_toml=wanted["farm_toml"]) if wanted.get("confirm_s") else None
+    files = {key: wanted[key] for key in ("farm_toml", "modules") if key in wanted}
+    answer = client.compare_configuration(**files) if wanted.get("confirm_s") or "modules" in files else None
     if answer is None or answer.data["difference"]:
         answer = client.change_configuration(**wanted)
     made = answer.data["revision"]

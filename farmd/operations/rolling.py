@@ -43,7 +43,10 @@ class Roll:
     """One rolling operation. `each` is the whole of it; `take_out`, `check` and `give_back` are a node's turn."""
 
     def __init__(self, cluster: Clients, what: str, pace: RollPace, *, inherits: str = "", **subject: Any) -> None:
-        """`what` names it for people. It changes a `module`, or shared `paths`. For `inherits`, see `RollLeases`."""
+        """`what` names it for people. It changes a `module`, shared `paths` or each `whole_node`.
+
+        For `inherits`, see `RollLeases`.
+        """
         self.leases = RollLeases(cluster, inherits)
         self.what = what
         self.turn = ""

@@ -16,6 +16,7 @@ from pathlib import Path
 from farmd.base.errors import ConfigError, FarmError, Refused, reason, writing
 from farmd.base.files.durable import replace_file, sync_folder, sync_tree
 from farmd.base.places import DEFAULT_STATE_DIR
+from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
@@ -23,7 +24,7 @@ from farmd.config.module.folder import MODULES, MOST_BYTES, plain_file
 from farmd.config.module.review import review
 from farmd.config.module.store import earlier, keep, named_as
 from farmd.config.text_file import decode_anyhow
-from farmd.config.toml_text import read_text
+from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.revisions import (
     CLUSTER_FILE_MISSING,
     CLUSTER_FILE_UNREADABLE,
@@ -221,14 +222,14 @@ def _shown(kept: Path, article: str = "") -> str:
     return f"{article}module" if kept.name == EDITED_MODULES else kept.stem
 
 
-def _save(kept: Path, edit: bytes) -> Path:
-    """Write `edit` to `kept`. Another edit that lies there gets a number at the end of its name. Raises FarmError."""
+def _save(kept: Path, edited: bytes) -> Path:
+    """Write `edited` to `kept`. Another edit that lies there gets a number at the end of its name. Raises FarmError."""
     with writing(kept, "See `df`"):
         kept.parent.mkdir(parents=True, exist_ok=True)
-        if kept.is_file() and kept.read_bytes() != edit:
+        if kept.is_file() and kept.read_bytes() != edited:
             numbered = (kept.with_name(f"{kept.name}.{number}") for number in itertools.count(1))
             kept.rename(next(one for one in numbered if not one.exists()))
-        replace_file(kept, edit, mode=0o600)
+        replace_file(kept, edited, mode=0o600)
     return kept
 
 
@@ -291,19 +292,20 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
     if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
         raise MODULE_CHANGE_UNDONE.error(module=name)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
-        _write_modules(versions[back], Path(staging))
+        write_modules(versions[back], Path(staging))
         yield Path(staging) / MODULES / name
 
 
-def _write_modules(modules: Mapping[str, StoredFile], staging: Path) -> None:
+def write_modules(modules: Mapping[str, StoredFile], staging: Path) -> None:
+    """Write these files into a new folder `modules` in `staging`. Raises OSError."""
     (staging / MODULES).mkdir(mode=0o755)
     for path, file in modules.items():
         target = staging / MODULES / path
         target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         target.write_bytes(file.data)
         target.chmod(0o755 if file.is_program else 0o644)
-        for parent in target.relative_to(staging).parents:
-            (staging / parent).chmod(0o755 if parent.name else 0o700)
+        for parent in target.relative_to(staging).parents[:-1]:
+            (staging / parent).chmod(0o755)
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
@@ -328,6 +330,21 @@ def _with_good_table(farm_toml: Path) -> str:
     return text
 
 
+def _following_rename(own: str, new: str, farm_toml: Path) -> str:
+    """Return the farm.toml `own`, whose `[node]` has the name that this server's number has in `new`."""
+    with suppress(ConfigError, LookupError, TypeError, AttributeError):  # The reader says what is wrong.
+        name = tables(own)["node"]["name"]
+        names = {member["number"]: member["name"] for member in tables(new)["member"]}
+        if name in names.values():
+            return own
+        used = archive_of(farm_toml).used()
+        for text in (own, *([used.farm_toml] if used else ())):
+            for member in tables(text).get("member", ()):
+                if member["name"] == name:
+                    return edit(own, Set(("node", "name"), names[member["number"]]))
+    return own
+
+
 @contextmanager
 def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Iterator[Path]:
     """`files` as this server would have them, in a folder that is gone afterwards. Errors name `farm_toml`."""
@@ -338,6 +355,7 @@ def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Ite
         named_as(folder, Path(name)),
     ):
         staging = Path(name)
-        (staging / farm_toml.name).write_text(with_own(files.farm_toml, own or _with_good_table(farm_toml)))
-        _write_modules(files.modules, staging)
+        table = _following_rename(own or _with_good_table(farm_toml), files.farm_toml, farm_toml)
+        (staging / farm_toml.name).write_text(with_own(files.farm_toml, table))
+        write_modules(files.modules, staging)
         yield staging / farm_toml.name

@@ -18,7 +18,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
 from tests.promises import never
 from tests.servers.conftest import MakeServers
-from tests.servers.database import NODES, PAIR, must, wait_listed
+from tests.servers.database import LISTEN, NODES, PACKAGES, PAIR, must, sql, wait_listed
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="installations", by="file")]
 
@@ -57,7 +57,7 @@ class Control:
             "ANSIBLE_TIMEOUT=60",
             "LC_ALL=C.UTF-8",
         ]
-        command = ["env", *settings, "ansible-playbook", "-vvv", "--diff", "-i", "inventory.yml", "site.yml", *options]
+        command = ["env", *settings, "ansible-playbook", "-vvv", "-i", "inventory.yml", "site.yml", *options]
         done = subprocess.run(
             self.lab.command("client1", command),
             cwd=self.folder,
@@ -84,7 +84,7 @@ def secrets_in(text: str) -> list[str]:
 @pytest.fixture(scope="module")
 def control(module_servers: MakeServers, package: Path, tmp_path_factory: pytest.TempPathFactory) -> Control:
     netns.require_tools({"ansible-playbook": "ansible-core", "ssh": "openssh-client"})
-    lab = module_servers(len(NODES), clients=1, debian=(13,), packages=("openssh-server", "python3-apt"))
+    lab = module_servers(len(NODES), clients=1, packages=("openssh-server", "python3-apt", *PACKAGES))
     folder = shutil.copytree(EXAMPLE, tmp_path_factory.mktemp("ansible"), dirs_exist_ok=True)
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", folder / "key"], check=True)
     (folder / "shop").mkdir()
@@ -128,18 +128,41 @@ def test_a_check_sees_changed_files_and_leaves_the_cluster_alone(control: Contro
     history = must(control.lab, "node1", "farmctl", "history")
     (control.folder / "shop" / "module.toml").write_text(f"{MODULE}# Changed.\n")
 
-    assert control.changes(NODES, "--check", farmd_timing="fast", **FILES) == 2
+    done = control.play(NODES, "--check", "--diff", farmd_timing="fast", **FILES)
+
+    assert (done.returncode, done.stdout.count(" changed=1 ")) == (0, 1)
+    assert "\n+# Changed." in done.stdout
+    assert '\n+timing = "fast"' in done.stdout
     assert must(control.lab, "node1", "farmctl", "history") == history
 
 
-def test_an_error_is_shown_and_changes_nothing(control: Control) -> None:
+@pytest.mark.parametrize("options", [(), ("--check", "--diff")], ids=["run", "check"])
+def test_an_error_is_shown_and_changes_nothing(control: Control, options: tuple[str, ...]) -> None:
     (control.folder / "shop" / "module.toml").write_text(MODULE.replace("[[rule]]", "[[rul]]"))
 
-    done = control.play(NODES, farmd_modules=["shop"])
+    done = control.play(NODES, *options, farmd_modules=["shop"])
 
     assert done.returncode != 0
     assert "module.toml:5" in done.stdout
     assert must(control.lab, "node1", "cat", "/etc/farmd/modules/shop/module.toml") == MODULE
+
+
+def test_a_running_database_serves_after_the_play_and_a_fact_names_its_primary(control: Control) -> None:
+    lab, example = control.lab, EXAMPLE.with_name("postgresql")
+    module = control.folder / "cluster/modules/db"
+    module.mkdir(parents=True)
+    (module / "module.toml").write_text((example / "db/module.toml").read_text().replace("192.0.2", "10.77.0"))
+    must(lab, "node1", "sh", "-ec", f"{LISTEN}systemctl restart postgresql@15-main")
+    sql(lab, "CREATE TABLE t AS SELECT 7", "10.77.0.11")
+    with (control.folder / "site.yml").open("a") as playbook:
+        playbook.write('  tasks:\n    - debug: {msg: "db is on {{ farmd_primaries.db }}"}\n')
+
+    done = control.play(NODES, farmd_folder="cluster")
+
+    assert done.returncode == 0, done.stdout[-5000:]
+    assert done.stdout.count('"msg": "db is on node1"') == len(NODES)
+    assert sql(lab, "TABLE t") == "7\n"
+    assert control.changes(NODES, farmd_folder="cluster") == 0
 
 
 def test_no_command_line_and_no_journal_has_a_secret(control: Control) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`farmctl apply` and `cluster confirm`: the cluster's one configuration."""
+"""`farmctl apply`, `cluster export` and `cluster confirm`: the cluster's one configuration."""
 
 from __future__ import annotations
 
@@ -8,11 +8,20 @@ from typing import Annotated
 
 import typer
 
+from farmd.base.phrases import listed
+from farmd.base.places import DEFAULT_CONFIG
+from farmd.cli.options import ConfigOption
 from farmd.cli.session import Session, verb
+from farmd.findings.catalogue.cluster_folder import FOLDER_USAGE
 from farmd.operations import change
 
 FileArgument = Annotated[
-    Path | None, typer.Argument(metavar="FILE", readable=False, help="A farm.toml  [default: this node's own]")
+    Path | None,
+    typer.Argument(
+        metavar="[FILE|DIR]",
+        readable=False,
+        help="A farm.toml, or a cluster's folder  [default: this node's own files]",
+    ),
 ]
 AloneOption = Annotated[
     bool,
@@ -41,13 +50,36 @@ def apply(
         ),
     ] = 0,
     alone: AloneOption = False,
+    prune: Annotated[
+        bool, typer.Option("--prune", help="DIR: stop and remove the modules that it lacks. Their data stay")
+    ] = False,
+    accept: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--accept", metavar="overwrite|empty", help="DIR: for the first publication, as in `farmctl sync`"
+        ),
+    ] = None,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="DIR: do not ask, and open ports in the firewalls")] = False,
+    config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Bring this node's farm.toml and modules to all nodes.
+    """Bring this node's farm.toml and modules to all nodes, or those of a folder.
 
     First every node that can be reached checks the files. If the files have an error, nothing changes. No connection
     is reset, unless --dry-run says so. A node that is off gets the files before it serves again.
+
+    With a folder, a new mirror begins with the data on the first of its `nodes`, and this node publishes the shared
+    paths that have no version yet. See `farmctl help cluster-folder`.
     """
-    if dry_run:
+    is_folder = file is not None and file.is_dir()
+    if session.node if is_folder else prune or accept:
+        raise FOLDER_USAGE.error()
+    if file is not None and is_folder:
+        from farmd.cli.module.install import terminal_operator
+        from farmd.operations.apply_folder import FolderOrder, apply_folder
+
+        order = FolderOrder(file, dry_run, prune, accept or (), confirm, alone)
+        session.follow(apply_folder(session, config, order, terminal_operator(session, yes)))
+    elif dry_run:
         _show_difference(session, file)
     else:
         session.follow(change.apply(session, farm_toml=_text(file), confirm_s=confirm, alone=alone))
@@ -62,6 +94,24 @@ def _show_difference(session: Session, file: Path | None) -> None:
     ]
     parts = [answer.data["difference"], answer.data.get("node_edit"), *others]
     session.show(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
+
+
+@verb()
+def export(
+    session: Session,
+    folder: Annotated[Path, typer.Argument(metavar="DIR", readable=False)],
+    force: Annotated[bool, typer.Option("--force", help="Replace the farm.toml and the modules in DIR")] = False,
+    config: ConfigOption = DEFAULT_CONFIG,
+) -> None:
+    """Write the cluster's settings and modules into a folder, for git and `farmctl apply DIR`.
+
+    It leaves out keys, accounts, webhooks, the tiebreaker, and the nodes' numbers and addresses. Modules are copied as
+    they are, so look for passwords in your own scripts and settings.
+    """
+    from farmd.operations import cluster_folder
+
+    modules = cluster_folder.export(cluster_folder.InForce.read(session, config), folder, replaces=force)
+    session.done(f"{folder} has {listed(['farm.toml', *(f'modules/{name}' for name in modules)])}")
 
 
 @verb(any_node=True)

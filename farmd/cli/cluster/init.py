@@ -19,13 +19,17 @@ from farmd.base import programs
 from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
-from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity
+from farmd.cli.options import AffinityOption, agree, ask_affinity, parse_affinity
 from farmd.cli.output import note
 from farmd.cli.session import Session, verb
+from farmd.client import start_failure_file, why_not_started
 from farmd.config import spellings
 from farmd.config.farm.values import Delivery
 from farmd.findings.catalogue.changes import SWITCH_DOES_NOT_FLOOD
+from farmd.findings.catalogue.client import FARMD_CANNOT_START
 from farmd.findings.catalogue.founding import (
+    JOIN_OF_CLONE,
+    JOIN_OF_CLONE_OR_MOVED,
     NEW_SERVER_BEHIND_ROUTER,
     PORT_NOT_SERVED,
     SERVER_CANNOT_SERVE,
@@ -58,6 +62,9 @@ if TYPE_CHECKING:
     from farmd.model.rules import Address
 
 _UNITS_S = 30
+_ORIGINAL_S = 3.0
+_AGAIN_S = 15.0
+"""A farmd whose start has failed gets this long for further tries."""
 OwnAddress = Annotated[
     str | None,
     typer.Option("--address", metavar="ADDRESS", help="Where the other nodes reach this one, if it has several"),
@@ -201,6 +208,8 @@ def join(
     before that check has passed, except that farmctl offers to open ports in the firewall, and installs its units
     after pipx. To undo the join, run `farmctl node remove NODE` on another node. A cluster of two nodes and a witness
     goes on when either node fails.
+
+    On a clone of a node, farmctl offers to set that node's files aside, and to join as a new node.
     """
     from farmd import __version__
     from farmd.doctor import ask_host, examine, host
@@ -219,10 +228,12 @@ def join(
     given = _parse_address(own_address, BAD_OWN_ADDRESS)
     if given is not None and given.version != there.version:
         raise BAD_IP_VERSION.error(version=there.version)
-    if _is_member_already(session, there):
-        return
-    wheel.ensure(note)
-    founding.check_new(founding.FOLDER)
+    original = _clone_of(yes=yes)
+    if original is None:
+        if _is_member_already(session, there):
+            return
+        wheel.ensure(note)
+        founding.check_new(founding.FOLDER)
     own = str(network.address_for(there) if given is None else network.own_address(given))
     member = caller.RemoteServer(address, caller.authority_of(address, known))
     meeting = member.meet(known.secret.hex())
@@ -232,13 +243,16 @@ def join(
     _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
-    _stop_web()
+    _stop_units("farm-web", *(["farmd"] if original else []))
     openings = needs.to_join(ip_address(own), list(map(ip_network, meeting.members)), meeting.port)
     yes |= offer_here(openings, yes=yes, question="Open these ports, and then those of the cluster's services?")
     answers_frames = frames.answering(ip_address(own)) if filters else nullcontext()
     with echo.answering(own, meeting.port, caller.PORT), answers_frames:
         got = member.post("/v1/join", "Admission", about)
     name, revision = got["name"], Revision.unpack(got["revision"])
+    if original is not None:
+        _stop_units("farm-*")
+        note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
     founding.write(founding.FOLDER, revision.files, name, own)
     RevisionArchive(_written().state_dir).add(revision)
     note(f"this node is {name} at {own}, and belongs to the cluster {got['farm']} now")
@@ -248,6 +262,32 @@ def join(
     missing = _missing_service(session)
     does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {does}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
+
+
+def _clone_of(*, yes: bool) -> FarmConfig | None:
+    """Return the configuration of the node whose files this machine has, if it shall become a new node.
+
+    It may also be that node at a new address. So `yes` counts only while that node answers at its own.
+    """
+    from farmd.joining import caller, founding
+
+    try:
+        config = _written()
+    except FarmError:
+        return None
+    if not set(founding.own_addresses()).isdisjoint(config.me.addresses):
+        return None
+    name, address = config.me.name, config.me.addresses[0]
+    is_alive = False
+    with suppress(FarmError, OSError, ValueError):
+        is_alive = bool(caller.ask_authority(str(address), _ORIGINAL_S))
+    error = (JOIN_OF_CLONE if is_alive else JOIN_OF_CLONE_OR_MOVED).error(node=name, address=address, farm=config.farm)
+    if not (yes and is_alive):
+        if not sys.stdin.isatty():
+            raise error
+        note(f"{error.subject}: {error.cause}")
+        agree(f"Set the files of {name} aside, and join as a new node?", default=is_alive)
+    return config
 
 
 def _written() -> FarmConfig:
@@ -442,10 +482,10 @@ def _missing_service(session: Session) -> str:
     return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
 
 
-def _stop_web() -> None:
-    """Free farm-web's port, which `join` needs for its network test. farm-web may still run for a former cluster."""
+def _stop_units(*units: str) -> None:
+    """Stop what still runs for a former cluster. `join` needs farm-web's port for its network test."""
     with suppress(FileNotFoundError):
-        programs.run(["systemctl", "stop", "farm-web"], _UNITS_S)
+        programs.run(["systemctl", "stop", *units], _UNITS_S)
 
 
 def start_units() -> None:
@@ -464,6 +504,8 @@ def _start(session: Session, name: str) -> None:
     config = _written()
     slack = config.timing.slack
     announce_changes(config)
+    with suppress(OSError):
+        start_failure_file(config.api_socket).unlink()
     start_units()
     _wait_for_start(("farmd", "farm-engine"), lambda: bool(session.client().status().data["phase"]))
     _wait_for_start(("farm-web",), lambda: _web_listens(str(config.me.addresses[0])))
@@ -506,8 +548,11 @@ def _wait_for_start(units: Sequence[str], is_up: Callable[[], bool]) -> None:
     from farmd.host import progress, systemd
 
     start = progress.StartProgress(time.monotonic())
-    while not wait_until(is_up, progress.QUIET_S):
+    api_socket = _written().api_socket
+    while not wait_until(lambda: bool(why_not_started(api_socket)) or is_up(), progress.QUIET_S):
         used_ns = sum(asyncio.run(systemd.show(unit)).used_ns for unit in units)
         if not start.goes_on(time.monotonic(), used_ns):
             raise UNITS_DO_NOT_ANSWER.error(process=units[0], why=start.verdict(), units=" -u ".join(units))
         note(f"{units[0]} is still starting")
+    if why_not_started(api_socket) and not wait_until(is_up, _AGAIN_S):
+        raise FARMD_CANNOT_START.error(socket=api_socket, why=why_not_started(api_socket))

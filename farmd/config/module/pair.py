@@ -112,9 +112,20 @@ def standby_move(module: str, old: PairConfig | None, new: PairConfig | None) ->
     return StandbyMove(stays[0], old.nodes[1 - place], new.nodes[1 - place])
 
 
+def renamed_pairs(before: FarmConfig, after: FarmConfig) -> dict[str, PairConfig]:
+    """The mirrors of `before`, by module, with the names that their nodes have in `after`. A node is its number."""
+    names, kept = {member.id: member.name for member in after.members}, {member.name for member in after.members}
+    renamed = {old.name: names.get(old.id, old.name) for old in before.members if old.name not in kept}
+    pairs = {}
+    for module in before.modules:
+        if module.pair:
+            pairs[module.name] = replace(module.pair, nodes=tuple(renamed.get(old, old) for old in module.pair.nodes))
+    return pairs
+
+
 def standby_moves(before: FarmConfig, after: FarmConfig) -> dict[str, StandbyMove]:
     """`standby_move` for each module that has one."""
-    pairs = {module.name: module.pair for module in before.modules}
+    pairs = renamed_pairs(before, after)
     found = {one.name: standby_move(one.name, pairs.get(one.name), one.pair) for one in after.modules}
     return {name: move for name, move in found.items() if move}
 

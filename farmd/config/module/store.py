@@ -100,11 +100,16 @@ def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
     """Raises ConfigError, BadRequest or Refused unless the module in the copy `staged` can join this farm."""
     _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
     config = reader.load_with(farm_toml, staged)
+    check_beside_others(config, staged)
+    _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
+
+
+def check_beside_others(config: FarmConfig, staged: Path) -> None:
+    """Refuse a new or changed module of `config` that has another module's unit, or names a node that is none."""
     _check_units(config, staged.name)
     nodes = [node.name for node in config.nodes]
     if unknown := load_any(staged).named_nodes.difference(nodes):  # Only here: a node may be removed later.
         raise MODULE_NAMES_NO_NODE.error(module=staged.name, name=min(unknown), names=nodes)
-    _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
 
 
 @contextmanager

@@ -31,7 +31,7 @@ from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_voter_set
 from farmd.daemon.changes.files import install, parse_here
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
-from farmd.daemon.changes.initial_data import NO_CONTENT, MirrorContent, check_content, check_new_pairs, new_mirrors
+from farmd.daemon.changes.initial_data import MirrorContent, check_content, check_new_pairs, new_mirrors
 from farmd.daemon.changes.requests import NewestAnswer, NewestBody
 from farmd.daemon.changes.round import NEWEST, AskServer, ChangeRound
 from farmd.daemon.runtime.controller import EmitEvent
@@ -151,7 +151,7 @@ class ChangeCoordinator:
         is_verdict: bool = False,
         is_trial: bool = False,
         confirm_s: int = 0,
-        content: MirrorContent = NO_CONTENT,
+        contents: Sequence[MirrorContent] = (),
     ) -> Changed:
         """Make the next revision on all servers. `make` derives its files from `basis`.
 
@@ -183,12 +183,13 @@ class ChangeCoordinator:
                 agreed = await servers.get_majority(old, self.heard)
                 if not (alone or is_join):
                     await check_agreed(before, after, agreed, self.heard)
-                check_content(after, agreed, content)
+                for content in contents:
+                    check_content(after, agreed, content)
                 if not alone:
                     check_new_pairs(before, after, agreed)
                 await asyncio.to_thread(self._check_in_time, old, confirms)  # Silent servers make the locks take long.
                 if not is_trial:
-                    await servers.spread(agreed, content, self._take)
+                    await servers.spread(agreed, contents, self._take)
             except FarmError:
                 await servers.release_locks()
                 raise
@@ -227,7 +228,7 @@ class ChangeCoordinator:
 
         `needs_lock`: `new` is being made right now, so the server that makes it must still hold the lock here.
 
-        `begins`: a module whose new mirror begins with this server's files.
+        `begins`: the modules whose new mirrors begin with this server's files, one a line.
         """
         async with self._one_at_a_time:
             newest = await asyncio.to_thread(self.newest)
@@ -400,9 +401,9 @@ class ChangeCoordinator:
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
             self.archive.add(new)
             self._install()
-            if f"{begins}/module.toml" in new.files.modules:
+            for module in {path.partition("/")[0] for path in new.files.modules}.intersection(begins.split("\n")):
                 # Write the mark last: the mark of a failed change would choose the first content for a later change.
-                mark = self._state_dir / "modules" / begins / memory.FIRST
+                mark = self._state_dir / "modules" / module / memory.FIRST
                 mark.parent.mkdir(parents=True, exist_ok=True)
                 replace_file(mark, b"")
         self._lock.release(new.rank)

@@ -224,7 +224,7 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]
     It finds nothing if systemd does not answer. Call it in a thread.
     """
     me = config.me.name
-    had = {one.name: one.services if one.pair is None or me in one.pair.nodes else () for one in now.modules}
+    had = {one.name: one.services if one.pair is None or now.me.name in one.pair.nodes else () for one in now.modules}
     if config.me not in config.nodes or not systemd.present():
         return
     mine = [one for one in config.modules if one.name in had and (one.pair is None or me in one.pair.nodes)]
@@ -249,7 +249,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
         for place, name in enumerate(edited.interfaces)
         if name not in (*there, *now.interfaces)
     ]
-    if edited.me.name != now.me.name and addresses.places().keys().isdisjoint(edited.me.addresses):
+    if edited.me.id != now.me.id and addresses.places().keys().isdisjoint(edited.me.addresses):
         cause = f"this node is {now.me.name}, and has no address of {edited.me.name}"
         wrong.append(ValidationError(("node", "name"), cause, f'Write name = "{now.me.name}".'))
     if wrong:

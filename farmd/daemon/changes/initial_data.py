@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
 from farmd.config.farm.values import FarmConfig, Member
@@ -19,12 +19,10 @@ class MirrorContent(NamedTuple):
     module: str
     node: str
 
-    def on(self, member: Member) -> str:
-        """The module's name if `member` has the first content, else ""."""
-        return self.module if member.name == self.node else ""
 
-
-NO_CONTENT = MirrorContent("", "")
+def begun_on(member: Member, contents: Iterable[MirrorContent]) -> str:
+    """The modules whose first content `member` has, one a line."""
+    return "\n".join(content.module for content in contents if content.node == member.name)
 
 
 def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
@@ -34,9 +32,9 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
     """
     module, node = content
     pair = next((one.pair for one in after.modules if one.name == module), None)
-    if module and (pair is None or node not in pair.nodes):
+    if pair is None or node not in pair.nodes:
         raise NOT_A_REPLICA_NODE.error(module=module, node=node)
-    if module and not any(member.name == node and member.id in agreed for member in after.members):
+    if not any(member.name == node and member.id in agreed for member in after.members):
         raise DATA_NODE_AWAY.error(module=module, node=node)
 
 
@@ -62,5 +60,6 @@ def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collect
 
 def new_mirrors(before: FarmConfig, after: FarmConfig, member: Member) -> list[str]:
     """The modules for which `member` gets a new mirror."""
-    known = {one.name for one in before.modules if one.pair and member.name in one.pair.nodes}
+    old_name = next((old.name for old in before.members if old.id == member.id), member.name)
+    known = {one.name for one in before.modules if one.pair and old_name in one.pair.nodes}
     return [one.name for one in after.modules if one.pair and one.name not in known and member.name in one.pair.nodes]

@@ -44,6 +44,8 @@ class WantedFiles(_WithFiles):
     package: str | None = None
     macros: dict[str, Any] | None = None
     farm_toml: str | None = None
+    modules: dict[str, Any] | None = None
+    """With `farm_toml`: the files of all modules, as a revision holds them."""
     based_on: int | None = None
     """The revision that the caller saw. If there is a newer one, the change is refused."""
 
@@ -72,6 +74,8 @@ class ChangeBody(WantedFiles):
     data_of: str = ""
     data_on: str = ""
     """The new mirror of module `data_of` begins with this server's files. Otherwise a person is asked later."""
+    first_primaries: dict[str, Any] | None = None
+    """The same for several modules: a server for each."""
 
 
 @dataclass(frozen=True)
@@ -96,7 +100,7 @@ class LockBody(_WithFiles):
 
 @dataclass(frozen=True)
 class TakeBody(_WithFiles):
-    """`first`: a module whose new mirror begins with this server's files."""
+    """`first`: the modules whose new mirrors begin with this server's files, one a line."""
 
     revision: str
     first: Annotated[str, SPARSE] = ""

@@ -17,7 +17,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.net.codec import to_json
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
-from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, new_mirrors
+from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, begun_on, new_mirrors
 from farmd.daemon.changes.requests import LockBody, TakeBody
 from farmd.findings.finding import reworded
 from farmd.model.nodes import NodeId
@@ -79,7 +79,7 @@ class ChangeRound:
         return agreed
 
     async def spread(
-        self, agreed: Collection[NodeId], content: MirrorContent, take_here: Callable[[Revision, str], None]
+        self, agreed: Collection[NodeId], contents: Sequence[MirrorContent], take_here: Callable[[Revision, str], None]
     ) -> None:
         """Give the revision to the other servers in `agreed`. Then take it on this server by `take_here`, in a thread.
 
@@ -88,13 +88,13 @@ class ChangeRound:
         """
         me = self._me
         others = [member for member in self._asked if member.id in agreed and member.id != me.id]
-        reasons = await asyncio.gather(*(self._give(member, content.on(member)) for member in others))
+        reasons = await asyncio.gather(*(self._give(member, begun_on(member, contents)) for member in others))
         self.took = {member.id for member, why in zip(others, reasons, strict=True) if not why}
         self.failures = [why for why in reasons if why]
         if not (self.took or self._alone or has_majority(self._before.voters, {me.id})):
             return
         try:
-            await asyncio.to_thread(take_here, self._new, content.on(me))
+            await asyncio.to_thread(take_here, self._new, begun_on(me, contents))
             self.took.add(me.id)
         except FarmError as error:
             if not self.took:

@@ -248,9 +248,10 @@ class ConfigurationRoutes(Controller):
 
         # A rollback of some parts would keep another change that waits for its confirmation.
         is_verdict = bool(body.confirm) or (body.revision is not None and body.only is None)
-        content = MirrorContent(body.data_of, body.data_on)
+        firsts = {body.data_of: body.data_on, **(body.first_primaries or {})}
+        contents = [MirrorContent(module, str(node)) for module, node in firsts.items() if module]
         made = await coordinator.change(
-            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, content=content
+            make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, contents=contents
         )
         own = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
@@ -357,6 +358,8 @@ class ConfigurationRoutes(Controller):
                 )
             case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have an error that this text corrects.
                 changed = replace(folder.read(self._config), farm_toml=shared(text))
+                if body.modules is not None:
+                    changed = _with_modules(changed, body.modules)
             case _:
                 edited, changed = self._coordinator.here()
                 check_node_table(edited, self._config)
@@ -401,6 +404,13 @@ def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
 
 def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:
     return {"revision": revision.number, "text": text, "difference": changes, "later": []}
+
+
+def _with_modules(files: ClusterFiles, modules: Mapping[str, Any]) -> ClusterFiles:
+    try:
+        return ClusterFiles.decode(files.encode() | {"modules": modules})
+    except (LookupError, TypeError, ValueError) as error:
+        raise REVISION_UNREADABLE.error(cause=error) from error
 
 
 def _revision(packed: str) -> Revision:

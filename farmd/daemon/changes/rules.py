@@ -13,7 +13,7 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES
-from farmd.config.module.pair import check_contents, standby_move, standby_moves
+from farmd.config.module.pair import check_contents, renamed_pairs, standby_move, standby_moves
 from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
 from farmd.daemon.changes.mirror_ends import mirrors_of
@@ -152,9 +152,7 @@ def _revives_no_mirror(change: Proposal) -> None:
 
 
 def _keeps_mirror_contents(change: Proposal) -> None:
-    was, requested = (
-        {one.name: one.pair for one in each.modules} for each in (change.before, change.requested or change.before)
-    )
+    was, requested = (renamed_pairs(each, change.after) for each in (change.before, change.requested or change.before))
     for module in change.after.modules:
         if module.pair != requested.get(module.name):  # Else revisions have removed the module, and added it again.
             check_contents(module.name, was.get(module.name), module.pair)
@@ -163,7 +161,7 @@ def _keeps_mirror_contents(change: Proposal) -> None:
 
 
 def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
-    pairs = {one.name: one.pair for one in undo.before.modules if one.pair}
+    pairs = renamed_pairs(undo.before, undo.after)
     for module in (one for one in undo.after.modules if one.name in pairs):
         old, new = pairs[module.name], module.pair
         if new is not None and (old.nodes, old.image_bytes) != (new.nodes, new.image_bytes):

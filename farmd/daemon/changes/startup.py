@@ -18,7 +18,7 @@ from farmd.daemon.changes.files import install, load_files, parse_here
 from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.changes.mirror_ends import is_put_aside, is_removed_by_reload, mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
-from farmd.host.net import interfaces
+from farmd.host.net import addresses, interfaces
 from farmd.model.nodes import Role
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
@@ -119,13 +119,17 @@ def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     return ""
 
 
-def examine(config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None) -> list[FarmError]:
+def examine(
+    config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None, *, has_left: bool = False
+) -> list[FarmError]:
     """Why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
 
     With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
-    the services are tested only for a change from `now`.
+    the services are tested only for a change from `now`. A node that `has_left` the farm may get its new address later.
     """
     found: list[FarmError] = []
+    if has_left and not addresses.has(config.me.addresses[0]):
+        return found
     try:
         if not keeps_farmd_out:
             found += host_faults(config, now or config)

@@ -13,6 +13,7 @@ from farmd.findings.catalogue.changes import (
     DELIVERY_NEEDS_BALANCER,
     DELIVERY_NEEDS_FLOODING,
     DRAIN_DEADLINE_SHORTER,
+    NEW_MIRROR_RESTARTS,
     NEW_PORT_MAY_STOP_FARM,
     NEW_PORT_MAY_WAIT,
     NEW_VIP_NEEDS_ROUTER,
@@ -44,6 +45,10 @@ def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
     """The warnings that `farmctl apply --dry-run`, `apply` and `reload` share."""
     yield from delivery_warnings(before, after)
     yield from services_warnings(before, after)
+    mirrored = {module.name for module in before.modules if module.pair}
+    for module in after.modules:
+        if module.pair and module.name not in mirrored:
+            yield NEW_MIRROR_RESTARTS(module=module.name, nodes=module.pair.nodes)
     again = needing_new_engine(before, after)
     if after.port != before.port:
         yield (NEW_PORT_MAY_STOP_FARM if again else NEW_PORT_MAY_WAIT)(port=after.port)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 from farmd.base.errors import FarmError, NotFound
@@ -35,6 +35,7 @@ from farmd.daemon.modules.requests import (
 )
 from farmd.daemon.modules.syncing import unsynced_settings
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.cluster_folder import FIRST_DIRECTORY_MISSING
 from farmd.findings.catalogue.module_commands import (
     IMAGE_TOO_LARGE,
     IMAGE_TOO_SMALL,
@@ -314,6 +315,17 @@ async def examine_other(
         return OtherData(note, doubt)
     loses = f"{other} has more data there ({theirs}) than this node ({ours})"
     return OtherData(note, loses if there > here + _FRESH_BYTES or not (here or is_new) else "")
+
+
+async def examine_mirror(
+    directories: Sequence[str], other: str, mirror_port: int, config: FarmConfig, nodes: ClusterNodes
+) -> dict[str, str]:
+    """Return the `OtherData` of a new mirror that begins with this server's files. Refused if it could not start."""
+    refuse_unfit_standby(config, other)
+    for path in await datafolders.ask("missing", *directories):
+        raise FIRST_DIRECTORY_MISSING.error(path=path, me=config.me.name)
+    await refuse_closed_ports(config, other, mirror_port)
+    return asdict(await examine_other(nodes, other, directories, config.path))
 
 
 async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:

@@ -20,12 +20,13 @@ class CommandBody:
 
 @dataclass(frozen=True, slots=True)
 class RollBody:
-    """A rolling operation changes a `module`, or a shared `path` or `paths`. `what` names it for people."""
+    """A rolling operation changes a `module`, a shared `path` or `paths`, or the `whole_node`. `what` is its name."""
 
     what: str
     module: str = ""
     path: str = ""
     paths: list[str] | None = None
+    whole_node: bool = False
 
 
 @dataclass(frozen=True, slots=True)

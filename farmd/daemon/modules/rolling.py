@@ -23,7 +23,7 @@ from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.policy.health import shared_groups
-from farmd.daemon.policy.rolling import canary_percent, concerned, group_standing
+from farmd.daemon.policy.rolling import canary_percent, concerned, group_standing, on_all_nodes
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -235,6 +235,8 @@ class RollingNode(Controller):
             raise found.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
         paths = [str(path) for path in (body.path, *(body.paths or ())) if path]
         names = concerned(self._config, body.module, "").union(*(concerned(self._config, "", path) for path in paths))
+        if body.whole_node:
+            names = on_all_nodes(self._config)
         supervisors = self._modules.supervisors
         # New files may break a neighbour, too. One that fails already must not stand in the way.
         neighbours = {name for name in self._modules.serving_shared_files() if paths and supervisors[name].serving}

@@ -134,6 +134,10 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
     async def weigh(body: DirectoriesBody) -> DirectoriesData:
         return await module_plan.weigh(_lines(body.directories), config.path)
 
+    async def examine_mirror(*, directories: str, with_: str, mirror_port: int) -> Mapping[str, Any]:
+        """What a new mirror of these directories, one a line, would do to the data on the other node."""
+        return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes)
+
     async def output(request: Request, module: str) -> OutputData:
         offset = Query(request, {"run", "offset"}).number("offset", int, -4096)
         return host.supervisor(module).scripts.output(request.query_params.get("run", ""), offset)
@@ -149,6 +153,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/catalogue", "ModuleCatalogue", partial(_catalogue, host)),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),
         ApiRoute("/v1/directories", "Directories", weigh, "POST", ADMIN, is_command=False),
+        ApiRoute("/v1/mirror-plan", "MirrorPlan", examine_mirror, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/directory-parents", "DirectoryParents", parents, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/owner-ids", "OwnerIds", owner_ids, "POST", ADMIN, is_command=False),
         ApiRoute("/v1/modules/{module}/change-plan", "MirrorChangePlan", plan_change, "POST", ADMIN, is_command=False),

@@ -12,13 +12,18 @@ from farmd.model.rolling import RollGroup
 from farmd.model.unavailability import Unavailability
 
 
+def on_all_nodes(config: FarmConfig) -> set[str]:
+    """Return the names of the modules and groups that all nodes serve together."""
+    shared = {config.groups[group].name for group in shared_groups(config)}
+    return shared | {module.name for module in config.modules if not module.has_one_owner}
+
+
 def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     """Return the names of the modules and groups whose clients feel a change of `module`, or of the shared `path`."""
     owners = {one.name for one in config.modules if one.name == module or path in (each.path for each in one.shared)}
     shared = {config.groups[group].name for group in shared_groups(config)}
     if path and not owners & shared:  # Any of them may serve these files.
-        everywhere = shared | {module.name for module in config.modules if not module.has_one_owner}
-        return owners | (everywhere - {module.name for module in config.modules if module.proxy})
+        return owners | (on_all_nodes(config) - {module.name for module in config.modules if module.proxy})
     return owners | {
         one.name
         for one in config.modules

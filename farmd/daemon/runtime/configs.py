@@ -25,7 +25,7 @@ from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.late_undo import LATE_NS
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.config.farm.values import FarmConfig
-from farmd.host.net import interfaces
+from farmd.host.net import addresses, interfaces
 from farmd.model.nodes import Role
 from farmd.model.view import NO_CONFIG, ConfigId
 from farmd.revisions import folder
@@ -87,6 +87,10 @@ class LocalConfigs:
             if serving is not None:
                 store.put_in_force(serving, newest.id)
         before = None if force in (NO_CONFIG, newest.id) else store.find(force, newest.config)
+        if before is not None and _has_moved(before.config, newest.config):
+            before = None
+            with suppress(OSError):
+                store.put_in_force(newest.id, newest.id)
         if before is None or fingerprint(before.config) != fingerprint(newest.config):
             before = newest  # The engine cannot switch to `newest`, so a new engine starts with it.
         return cls(before, newest, store, serving, tuple(missed), ConfigUndo.read(newest.config))
@@ -112,6 +116,12 @@ class LocalConfigs:
             due_ns = self.undo.due_ns  # A witness has no clients to give away.
         is_undo = self.undo is not None and self.undo.is_installed
         return OfferConfigs([one.engine_config for one in known], self.newest.ring.render(), due_ns, is_undo)
+
+
+def _has_moved(before: FarmConfig, newest: FarmConfig) -> bool:
+    """Whether this server has given up its old address. Nobody would hear it under `before`."""
+    old = before.me.addresses[0]
+    return old not in newest.me.addresses and not addresses.has(old)
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:

@@ -257,7 +257,8 @@ ADDRESS_MISSING = refusal(
     "address-missing",
     "address {address}",
     "{me} does not have it, so no node could reach it there",
-    "Correct its [[member]] in farm.toml, or first add the address to the node, beside the old one",
+    "Correct its [[member]] in farm.toml. Or first give the node that address, or run `farmctl node leave {me}`",
+    runbook="add-remove-node",
     raises=KernelError,
 )
 VIRTUAL_MAC_IN_USE = refusal(
@@ -349,6 +350,11 @@ NEW_VIP_NEEDS_ROUTER = warning(
     "change-needs-router", "This node is in no network with {vips:,}: clients need a router to reach it", ""
 )
 SERVING_ENDS = warning("change-ends-serving", "Nobody will serve this any more, and its connections end: {ended:,}", "")
+NEW_MIRROR_RESTARTS = warning(
+    "change-begins-mirror",
+    "If the application of {module} runs on {nodes:,}, it is stopped for the new mirror, which disconnects its clients",
+    "",
+)
 WEIGHTS_REPLACED = warning(
     "change-replaces-weights",
     "This replaces weights from `farmctl node weight`. No undo restores them; these commands do:",

@@ -19,6 +19,9 @@ NO_SOCKET = refusal(
     raises=DaemonUnreachable,
 )
 NOBODY_LISTENS = NO_SOCKET.variant(text="nobody listens on it: farmd is starting, or has stopped")
+FARMD_CANNOT_START = NO_SOCKET.variant(
+    about="farmd", text="it cannot start: {why}", remedy="`journalctl -u farmd` has its log"
+)
 ANSWER_LOST = refusal(
     "answer-lost", "socket {socket}", "the connection failed ({cause})", NO_SOCKET.remedy, raises=AnswerLost
 )

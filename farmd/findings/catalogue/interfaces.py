@@ -99,7 +99,8 @@ NATIVE_MODE_ON_BOND = NATIVE_MODE_UNFIT.variant(
 NO_INTERFACE_WITH_ADDRESS = doctor.MEMBER_ADDRESS_MISSING.variant(
     about="address {address}",
     text="the node has no interface with {address}",
-    remedy="Configure it, or correct `name` in [node] or this node's addresses in farm.toml.",
+    remedy="Configure it. If the node has a new address, write that into its [[member]] in farm.toml on a node that "
+    "runs, and run `farmctl apply` there. If it is a clone, `farmctl join` makes a new node of it.",
     **_RAISED,
 )
 VIP_CONFIGURED_ELSEWHERE = doctor.VIP_ON_INTERFACE.variant(

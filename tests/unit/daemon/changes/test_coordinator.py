@@ -176,12 +176,12 @@ async def test_the_server_whose_files_a_new_mirror_begins_with_learns_it_with_th
 
     cluster.away = {"node1"}
     with raises_variant(DATA_NODE_AWAY, module="shop", node="node1"):
-        await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1"))
+        await cluster.change("node0", files, "ops", "a test", contents=[MirrorContent("shop", "node1")])
     assert cluster.keepers["node0"].newest().number == 0
     cluster.away = set()
     with raises_kind(NOT_A_REPLICA_NODE, node="node0"):
-        await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node0"))
-    await cluster.change("node0", files, "ops", "a test", content=MirrorContent("shop", "node1"))
+        await cluster.change("node0", files, "ops", "a test", contents=[MirrorContent("shop", "node0")])
+    await cluster.change("node0", files, "ops", "a test", contents=[MirrorContent("shop", "node1")])
 
     marks = tmp_path.rglob("modules/shop/first")  # noqa: ASYNC240
     assert [path.relative_to(tmp_path).parts[0] for path in marks] == ["node1"]
@@ -193,17 +193,17 @@ async def test_only_a_new_mirror_needs_both_of_its_servers(cluster: Cluster) -> 
 
     cluster.away = {"node2"}
     with raises_variant(REPLICA_NODE_AWAY, node="node2"):
-        await cluster.change("node1", files, "ops", "a test", content=content)
+        await cluster.change("node1", files, "ops", "a test", contents=[content])
     assert [keeper.newest().number for keeper in cluster.keepers.values()] == [0, 0, 0]
 
     cluster.missed.clear()
-    adding = asyncio.create_task(cluster.change("node1", files, "ops", "a test", content=content))
+    adding = asyncio.create_task(cluster.change("node1", files, "ops", "a test", contents=[content]))
     await cluster.missed.wait()
     cluster.away = set()
     await adding
     cluster.away = {"node2"}
     edited = replace(files, modules={"shop/module.toml": StoredFile(text + b"# edited\n")})
-    assert (await cluster.change("node1", edited, "ops", "a test", content=content))[1] == ["node2"]
+    assert (await cluster.change("node1", edited, "ops", "a test", contents=[content]))[1] == ["node2"]
 
 
 async def test_without_a_majority_only_who_takes_the_risk_changes_anything(cluster: Cluster) -> None:

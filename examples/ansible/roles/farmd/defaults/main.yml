@@ -11,7 +11,20 @@ farmd_timing: default
 # For one server, when it joins: it votes and serves no clients.
 farmd_witness: false
 
-# A template of farm.toml, with {{ farmd_members }} in place of the [[member]] tables. Empty: farm.toml is left alone.
+# The cluster's folder on the control node, as `farmctl apply DIR` takes it.
+farmd_folder: ""
+# A template of its farm.toml, and further folders of modules.
 farmd_template: ""
-# Folders of modules on the control node. Modules that are not listed are left alone.
 farmd_modules: []
+# For `farmctl apply`, such as [--prune] or [--accept=overwrite].
+farmd_apply_options: []
+
+# For a template of farm.toml: a [[member]] table for each node. It may also leave them out.
+farmd_members: |-
+  {% for member in farmd_member_tables %}
+  [[member]]
+  name = "{{ member.name }}"
+  role = "{{ member.role }}"
+  {% endfor %}
+# The role sets this: for each mirror module that is served, the name of its primary.
+farmd_primaries: {}

@@ -14,9 +14,15 @@
   ansible.builtin.import_tasks: cluster.yml
   run_once: true
 
-- name: Apply the files
-  ansible.builtin.import_tasks: apply.yml
+- name: Work with the cluster
   run_once: true
   delegate_to: "{{ farmd_leader }}"
   # A check has formed no cluster that it could ask.
-  when: (farmd_template | length > 0 or farmd_modules | length > 0) and (farmd_joined | length > 0 or not ansible_check_mode)
+  when: farmd_joined | length > 0 or not ansible_check_mode
+  block:
+    - name: Apply the files
+      ansible.builtin.import_tasks: apply.yml
+      when: farmd_folder | length > 0 or farmd_template | length > 0 or farmd_modules | length > 0
+
+    - name: Set facts
+      ansible.builtin.import_tasks: facts.yml

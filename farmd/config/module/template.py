@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`template.toml`: a module of a cluster's folder that farmd plans from a template, as `farmctl module add` does."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Annotated
+
+from pydantic import Field
+
+from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
+from farmd.config.schema_errors import read_shape
+from farmd.config.toml_text import read_text
+from farmd.model.module_options import ReadyOptions
+from farmd.model.rules import Affinity
+
+TEMPLATE_FILE = "template.toml"
+
+
+class TemplateFile(Table):
+    """The options of `farmctl module add`. `nodes` are the first primary and its standby."""
+
+    template: str = ""
+    vip: OneAddress
+    service: str = ""
+    ports: list[int | str] = Field(default=[])
+    nodes: Annotated[list[Name], Field(min_length=2, max_length=2)] = Field(default=[])
+    directories: list[FilePath] = Field(default=[])
+    image: str = ""
+    to: str = ""
+    access_log: list[FilePath] = Field(default=[])
+    affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] | None = None
+
+    @property
+    def options(self) -> ReadyOptions:
+        """What the first of `nodes` plans the module with."""
+        standby = self.nodes[1] if self.nodes else ""
+        ports = tuple(map(str, self.ports))
+        return ReadyOptions(str(self.vip), self.service, ports, standby, tuple(self.directories), self.image, self.to)
+
+
+def load_template(file: Path) -> TemplateFile:
+    """Read a template.toml. Raises ConfigError."""
+    return read_shape(TemplateFile, read_text(file), file)

@@ -1,0 +1,230 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Brings a cluster to what a folder says: settings, modules, first primaries and the first publication."""
+
+from __future__ import annotations
+
+import tempfile
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeVar
+
+from farmd.base.envelope import envelope
+from farmd.base.errors import FarmError, Refused
+from farmd.base.phrases import listed
+from farmd.config.module.values import PairConfig
+from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA
+from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
+from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
+from farmd.model.answers import PlanData
+from farmd.model.module_options import ReadyOptions
+from farmd.operations import change
+from farmd.operations.clients import Clients
+from farmd.operations.cluster_folder import InForce, StagedFolder, changed_modules, stage_folder
+from farmd.operations.module_change import require_started, wait_for_module
+from farmd.operations.module_condition import condition
+from farmd.operations.module_remove import remove_module
+from farmd.operations.operator import Operator
+from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait, warnings_of
+from farmd.operations.sync import sync
+
+T = TypeVar("T")
+
+_ANSWER_S = 30.0
+_PRIMARY_S = 180.0
+_AGAIN_S = 0.3
+
+
+@dataclass(frozen=True, slots=True)
+class FolderOrder:
+    """What a person asks for. `accept` is for the first publication."""
+
+    folder: Path
+    is_dry_run: bool = False
+    prunes: bool = False
+    accept: Sequence[str] = ()
+    confirm_s: int = 0
+    alone: bool = False
+
+
+def apply_folder(cluster: Clients, farm_toml: Path, order: FolderOrder, operator: Operator) -> Steps[None]:
+    """Check the whole folder on all nodes, and then carry it out. `farm_toml` is this node's."""
+    yield from _FolderRun(cluster.patient(_ANSWER_S), farm_toml, order, operator).run()
+
+
+class _FolderRun:
+    def __init__(self, cluster: Clients, farm_toml: Path, order: FolderOrder, operator: Operator) -> None:
+        self._cluster = cluster
+        self._farm_toml = farm_toml
+        self._order = order
+        self._operator = operator
+        self._differences: list[str] = []
+        self._revision = 0
+
+    def run(self) -> Steps[None]:
+        order = self._order
+        with self._staged() as (now, staged):
+            yield from self._preview(now, staged)
+            lacking, has_more = staged.lacking, bool(staged.later)
+            removes = bool(order.prunes and lacking)
+            if not (order.is_dry_run or removes):
+                yield from self._commit(now, staged)
+        if removes and not order.is_dry_run:
+            yield from self._remove(now, lacking)
+            has_more = True
+        while has_more and not order.is_dry_run:
+            with self._staged() as (now, staged):
+                yield from self._preview(now, staged, is_shown=not removes)
+                yield from self._commit(now, staged)
+                has_more, removes = bool(staged.later), False
+        yield from self._publish(staged)
+        if lacking and not order.prunes:
+            text = f"the folder lacks {listed(lacking)}, which the cluster keeps. To remove modules, add --prune"
+            yield Progress("kept", text, values={"modules": lacking}, kind="remark")
+        yield self._result([] if order.prunes else lacking)
+
+    @contextmanager
+    def _staged(self) -> Iterator[tuple[InForce, StagedFolder]]:
+        now = self._retry(partial(InForce.read, self._cluster, self._farm_toml))
+        self._revision = now.revision
+        with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
+            yield now, stage_folder(self._order.folder, now, Path(staging), self._plan, prunes=self._order.prunes)
+
+    def _plan(self, node: str | None, template: str, wanted: ReadyOptions) -> PlanData:
+        return self._with_open_ports(lambda: self._cluster.on(node).client().plan_module(template, wanted).data)
+
+    def _with_open_ports(self, call: Callable[[], T]) -> T:
+        try:
+            return self._retry(call)
+        except Refused as error:
+            if self._order.is_dry_run or not MIRROR_PORT_CLOSED.matches(error):
+                raise
+            self._operator.offer_mirror_port(error.values["nodes"], error.values["mirror_port"])
+        return call()
+
+    # -- before anything changes ------------------------------------------------------------------------------------
+
+    def _preview(self, now: InForce, staged: StagedFolder, *, is_shown: bool = True) -> Steps[None]:
+        """Have all nodes check the files, and show the difference with all that it disturbs."""
+        parts = []
+        if staged.files != now.files:
+            compare = partial(change.patient_client(self._cluster).compare_configuration, **_wanted(now, staged))
+            notes = [self._examine_mirror(name, pair) for name, pair in _new_mirrors(now, staged).items()]
+            parts = [compare(ask_all=not self._order.alone).data["difference"], *notes]
+        if staged.later and self._order.is_dry_run:
+            parts.append(f"Then farmd plans and adds {listed(staged.later)}, which this dry run cannot check")
+        if is_shown and (difference := "\n\n".join(filter(None, parts))):
+            yield from warnings_of("files", staged.remarks)
+            yield self._note(difference)
+
+    def _examine_mirror(self, name: str, pair: PairConfig) -> str:
+        """Return what the start of a new mirror does to both nodes. Refused if the wrong data might win."""
+        first, standby = pair.nodes
+        client = self._cluster.on(first).client()
+        found = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
+        if found["loses"]:
+            raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=found["loses"])
+        return f"{first} becomes the first primary of {name}. {found['note']}"
+
+    def _note(self, difference: str) -> Progress:
+        self._differences.append(difference)
+        return Progress("difference", difference, kind="result")
+
+    # -- the changes ------------------------------------------------------------------------------------------------
+
+    def _remove(self, now: InForce, names: Sequence[str]) -> Steps[None]:
+        modules = [module for module in now.config.modules if module.name in names]
+        # A proxy must go before its application, and that before its database.
+        for module in sorted(modules, key=lambda module: (not module.proxy, bool(module.pair))):
+            yield from _as_progress(remove_module(self._cluster, self._farm_toml, module.name, self._operator))
+
+    def _commit(self, now: InForce, staged: StagedFolder) -> Steps[None]:
+        if staged.files == now.files:
+            return
+        changed = [
+            module for module in staged.config.modules if module.name in changed_modules(now.files, staged.files)
+        ]
+        firsts = {name: pair.nodes[0] for name, pair in _new_mirrors(now, staged).items()}
+        for module in changed:
+            self._operator.offer_module_ports(staged.config.path, module.name)
+        options = {"confirm_s": self._order.confirm_s, "alone": self._order.alone, "first_primaries": firsts}
+        for step in change.apply(self._cluster, shows_difference=False, **_wanted(now, staged), **options):
+            self._revision = step.values.get("revision", self._revision)
+            if step.step != "in-force" or self._order.confirm_s:
+                yield _plain(step)
+        for name, first in firsts.items():
+            yield from self._await_primary(name, first)
+        for module in (module for module in changed if module.pair is None and now.config.me in now.config.nodes):
+            if data := (yield from wait_for_module(self._cluster, module.name, is_removed=False, patient=True)):
+                require_started(data)
+
+    def _await_primary(self, name: str, first: str) -> Steps[None]:
+        state = f"{first} does not answer"
+
+        def serves() -> bool:
+            nonlocal state
+            with suppress(FarmError):  # Its farmd restarts for the change.
+                module = self._cluster.on(first).client().module(name).data
+                state = condition(module)
+                return module["serving"]
+            return False
+
+        if not (yield from wait(serves, _PRIMARY_S, what=f"{name} on {first}", why=lambda: f": {state}")):
+            raise MODULE_DID_NOT_START.error(module=name, cause=state)
+        yield Progress("primary", f"{name} serves on {first}", first)
+
+    def _publish(self, staged: StagedFolder) -> Steps[None]:
+        """Publish the shared paths that have no version yet."""
+        config = staged.config
+        if not config.shared:
+            return
+        node = (config.me if config.me in config.nodes else config.nodes[0]).name
+        there = self._cluster.on(None if node == config.me.name else node)
+        wanted = [shared.path for shared in config.shared]
+        states: dict[str, Any] = {}
+
+        def knows_all() -> bool:
+            states.update({path["path"]: path for path in there.client().sync().data["paths"]})
+            return states.keys() >= set(wanted)
+
+        yield from wait(knows_all, 0 if self._order.is_dry_run else _ANSWER_S)
+        paths = [path for path in wanted if path not in states or states[path]["state"] == "unpublished"]
+        if paths:
+            yield self._note(f"{node} publishes the first version of {listed(paths)}")
+        if paths and not self._order.is_dry_run:
+            yield from _as_progress(sync(there, "publish", paths, accept=list(self._order.accept)))
+
+    def _result(self, kept: Sequence[str]) -> Progress:
+        is_changed = bool(self._differences)
+        if self._order.is_dry_run:
+            text = "this is what would change" if is_changed else "nothing would change"
+        else:
+            text = f"the cluster is as {self._order.folder} says" if is_changed else "nothing to change"
+        data = {"revision": self._revision, "text": text, "difference": "\n\n".join(self._differences), "later": []}
+        answer = envelope("Change", data | {"changed": is_changed, "kept": kept})
+        return Progress("done", text, outcome="done", kind="result", answer=answer)
+
+    def _retry(self, call: Callable[[], T]) -> T:
+        return retry(call, _ANSWER_S, is_restarting, _AGAIN_S)
+
+
+def _wanted(now: InForce, staged: StagedFolder) -> dict[str, Any]:
+    """Return the arguments of `Client.change_configuration` for these files."""
+    return {"farm_toml": staged.files.farm_toml, "modules": staged.files.encode()["modules"], "based_on": now.revision}
+
+
+def _new_mirrors(now: InForce, staged: StagedFolder) -> dict[str, PairConfig]:
+    mirrored = {module.name for module in now.config.modules if module.pair}
+    return {module.name: module.pair for module in staged.config.modules if module.pair and module.name not in mirrored}
+
+
+def _as_progress(steps: Steps[object]) -> Steps[None]:
+    """Carry out another operation as a part of this one, which has its own result."""
+    for step in steps:
+        yield _plain(step)
+
+
+def _plain(step: Progress) -> Progress:
+    return replace(step, outcome="", answer=None, kind="progress" if step.kind == "result" else step.kind)

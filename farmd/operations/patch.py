@@ -1,0 +1,306 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs a command on one node after the other, and reboots each, while the others have its work.
+
+A node's turn: a rolling operation moves its clients, and a drain moves its databases and outlasts the reboot. Each step
+is in the record before it is taken, so the operation goes on wherever it has ended.
+"""
+
+from __future__ import annotations
+
+import math
+import secrets
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TypeVar
+
+from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, PeerError, TimedOut
+from farmd.base.phrases import listed
+from farmd.base.terminal import printable
+from farmd.client import Client
+from farmd.diagnosis import ClusterDiagnosis, diagnose
+from farmd.findings.catalogue import patching as found
+from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
+from farmd.findings.finding import reworded
+from farmd.model.answers import MemberData
+from farmd.model.nodes import MemberState, Role
+from farmd.model.patching import PatchJobData, PatchRecord
+from farmd.model.rolling import START_S
+from farmd.operations.clients import Clients
+from farmd.operations.drain import AWAY, drain_node
+from farmd.operations.patch_record import RECORD, read_record, write_record
+from farmd.operations.progress import Progress, Steps, done, retry, wait
+from farmd.operations.record import cancel_file
+from farmd.operations.roll_leases import NodeGone
+from farmd.operations.rolling import Roll, RollPace
+
+T = TypeVar("T")
+
+_POLL_S = 0.5
+_ANSWER_S = 15.0
+_SETTLE_S = 10.0
+"""A fault of a moment does not stop a patch before a node's turn."""
+_UNREACHED = (DaemonUnreachable, PeerError, TimedOut)
+_DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
+
+
+def patch(cluster: Clients, folder: Path) -> Steps[None]:
+    """Carry out the rest of the patch whose record is in `folder`."""
+    if (record := read_record(folder)) is None:
+        raise found.NO_PATCH.error()
+    record.failure = ""
+    write_record(folder, record)
+    try:
+        yield from _Patch(cluster.patient(_ANSWER_S), folder, record).run()
+    except KeyboardInterrupt:
+        record.failure = "it was cancelled"
+        raise
+    except FarmError as error:
+        record.failure = error.cause
+        left = "".join(
+            f" {node} stays drained until then, or until `farmctl undrain {node}`." for node in record.drained
+        )
+        step = f"{error.next_step.rstrip('.')}. Then run `farmctl patch --resume`.{left}"
+        raise reworded(error, next_step=step) from error
+    finally:
+        with suppress(FarmError):
+            write_record(folder, record)
+
+
+class _Patch:
+    def __init__(self, cluster: Clients, folder: Path, record: PatchRecord) -> None:
+        self._cluster = cluster
+        self._folder = folder
+        self._record = record
+        self._order = record.order
+        self._me = ""
+
+    def run(self) -> Steps[None]:
+        record = self._record
+        self._me = self._retry(self._cluster.client().status).node
+        if record.finished:
+            yield Progress("resumed", f"the patch goes on; {listed(record.finished)} had their turn")
+        self._replace_stopped_patches()
+        while node := record.node or self._next_node():
+            if not record.node:
+                if cancel_file(self._folder / RECORD).exists():
+                    raise KeyboardInterrupt
+                yield from self._refuse_unfit(node)
+                record.node = node
+                self._save()
+            try:
+                yield from self._take_turn(node)
+            except NodeGone:
+                raise found.PATCH_UNHEALTHY.error(node=node, cause=f"{node} has dropped out") from None
+            record.finished.append(node)
+            record.node, record.job, record.old_boot, record.is_changed = "", "", "", False
+            self._save()
+        record.is_done = True
+        self._save()
+        yield done(f"all nodes are patched: {listed(record.finished)}", self._me)
+
+    def _replace_stopped_patches(self) -> None:
+        """Take over the drains of patches that were begun on other nodes, and have stopped."""
+        for name in self._members().keys() - {self._me}:
+            with suppress(FarmError):  # `_refuse_unfit` says so if a node is away.
+                state = self._client(name).patch().data
+                if state["begun_at"] and not (state["is_done"] or state["is_running"]):
+                    self._record.drained = sorted({*self._record.drained, *state["drained"]})
+                    self._save()
+                    self._client(name).steer_patch("forget")
+
+    def _next_node(self) -> str:
+        """Return "" if none is left. A primary comes after its standby, so that its database moves only once."""
+        statuses = self._diagnosis().statuses
+
+        def importance(node: str) -> tuple[int, ...]:
+            modules = statuses[node].get("modules", ()) if node in statuses else ()
+            owned = sum(module["mode"] != "farm" and module["serving"] for module in modules)
+            return node not in self._record.drained, owned, node == self._me
+
+        left = [name for name in self._members() if name not in self._record.finished]
+        return min(left, key=importance, default="")
+
+    def _refuse_unfit(self, node: str) -> Steps[None]:
+        """Refuse to begin a turn, unless this node and all later ones could be spared."""
+        may_be_cure = node in self._record.drained  # An earlier patch may have broken it.
+        if not may_be_cure and (cause := (yield from self._why_unhealthy(_SETTLE_S))):
+            raise found.PATCH_UNHEALTHY.error(node=node, cause=cause)
+        for name in (name for name in self._members() if name not in self._record.finished):
+            try:
+                state = self._retry(self._client(name).patch).data
+            except NotFound:
+                raise ROLL_PEER_TOO_OLD.error(nodes=[name], what="patch") from None
+            if state["is_running"] and name != self._me:
+                raise found.PATCH_RUNS.error(node=name)
+            if self._order.reboot and not state["can_reboot"]:
+                raise found.CANNOT_REBOOT.error(node=name)
+            if self._order.reboot and name in self._diagnosis().needed_voters:
+                raise found.PATCH_COSTS_QUORUM.error(node=name)
+
+    # -- a node's turn ----------------------------------------------------------------------------------------------
+
+    def _take_turn(self, node: str) -> Steps[None]:
+        record = self._record
+        serves = self._members()[node]["role"] == Role.NODE
+        if not record.is_changed:
+            with self._roll() as roll:
+                if serves:
+                    yield from self._hand_over(roll, node)
+                if self._order.command:
+                    yield from self._run_command(node)
+                record.is_changed = True
+                self._save()
+                if serves and not self._order.reboot:
+                    yield from roll.recover(node)
+        if self._order.reboot:
+            yield from self._reboot(node)
+        if serves:
+            with self._roll() as roll:
+                if node not in roll.leases.held:
+                    raise NodeGone
+                yield from roll.check(node)
+        yield from self._await_healthy(node)
+        if node in record.drained:
+            yield from self._await(node, "the end of its drain", lambda: self._undrain(node))
+            record.drained.remove(node)
+            self._save()
+            yield from self._await_healthy(node)
+        is_drained = self._members()[node]["state"] in _DRAINED
+        state = "stays drained, as it was" if is_drained else "has its clients again" if serves else "votes again"
+        yield Progress("patched", f"{node}: is healthy, and {state}", node)
+
+    @contextmanager
+    def _roll(self) -> Iterator[Roll]:
+        """Take the leases of all nodes. A deployment may have begun while a node rebooted."""
+        pace = RollPace(min(START_S, self._order.healthy_within_seconds), self._order.within_seconds)
+        with ExitStack() as held:
+            roll = retry(
+                lambda: held.enter_context(Roll(self._cluster, "patch", pace, whole_node=True)),
+                self._order.healthy_within_seconds,
+                ROLL_BUSY.matches,
+                _POLL_S,
+            )
+            roll.turn = f"node {len(self._record.finished) + 1} of {len(self._members())}"
+            yield roll
+
+    def _hand_over(self, roll: Roll, node: str) -> Steps[None]:
+        if node not in roll.leases.held:
+            raise NodeGone
+        is_drained = self._members()[node]["state"] in _DRAINED
+        yield from roll.take_out(node)
+        if not is_drained and node not in self._record.drained:
+            self._record.drained.append(node)
+            self._save()
+        within_s = self._order.healthy_within_seconds
+        try:
+            for step in drain_node(self._cluster, node, force=False, reason="patch", waits=True, timeout_s=within_s):
+                if step.step in ("move", "cut"):
+                    yield replace(step, text=f"{node}: {step.text}", kind="progress")
+        except FarmError:
+            with suppress(FarmError):
+                if self._members()[node]["state"] == MemberState.UP:  # The drain was refused.
+                    self._record.drained.remove(node)
+            raise
+        yield from self._await(node, "handing its work over", lambda: not self._served_by(node))
+
+    def _run_command(self, node: str) -> Steps[None]:
+        record, client = self._record, self._client(node)
+        record.job = record.job or secrets.token_hex(8)
+        self._save()
+        yield Progress("command", f"{node}: runs the command", node)
+        self._retry(lambda: client.begin_patch_job(record.job, command=self._order.command))
+        job = PatchJobData(is_running=True, status=None, lines=[], offset=0)
+
+        def has_ended() -> Steps[bool]:
+            nonlocal job
+            while True:
+                offset = job["offset"]
+                job = self._retry(partial(client.patch_job, record.job, offset)).data
+                for line in job["lines"]:
+                    yield Progress("output", f"{node}:   {printable(line)}", node)
+                if job["offset"] == offset:
+                    return not job["is_running"]
+
+        yield from wait(has_ended, math.inf, every_s=_POLL_S, ignores=())
+        record.job = ""
+        if job["status"] != 0:
+            kind = found.PATCH_COMMAND_CUT_OFF if job["status"] is None else found.PATCH_COMMAND_FAILED
+            raise kind.error(node=node, status=job["status"])
+
+    def _reboot(self, node: str) -> Steps[None]:
+        record, client = self._record, self._client(node)
+        boot = self._retry(client.patch).data["boot"]
+        if record.old_boot in ("", boot):
+            # Another node may have failed while the command ran.
+            if node in self._diagnosis().needed_voters:
+                raise found.PATCH_COSTS_QUORUM.error(node=node)
+            if groups := self._served_by(node):
+                raise found.PATCH_NODE_SERVES.error(node=node, groups=groups)
+            record.old_boot = boot
+            self._save()
+            later = ". The patch goes on by itself: see `farmctl patch --resume`" if node == self._me else ""
+            yield Progress("reboot", f"{node}: reboots{later}", node)
+            with suppress(*_UNREACHED):  # The shutdown may cut the answer off.
+                client.begin_patch_job(secrets.token_hex(8), reboot=True)
+
+        def is_back() -> bool:
+            return self._members()[node]["state"] not in AWAY and client.patch().data["boot"] != record.old_boot
+
+        yield from self._await(node, "its reboot", is_back)
+
+    def _undrain(self, node: str) -> bool:
+        if self._members()[node]["state"] == MemberState.UP:
+            return True
+        self._cluster.client().ready(node)
+        return False
+
+    # -- waiting and asking -----------------------------------------------------------------------------------------
+
+    def _await(self, node: str, what: str, holds: Callable[[], bool]) -> Steps[None]:
+        within_s = self._order.healthy_within_seconds
+        if not (yield from wait(holds, within_s, what=f"{node}: {what}", every_s=_POLL_S)):
+            raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what=what, cause="")
+
+    def _await_healthy(self, node: str) -> Steps[None]:
+        within_s = self._order.healthy_within_seconds
+        if cause := (yield from self._why_unhealthy(within_s)):
+            raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what="a healthy cluster", cause=cause)
+
+    def _why_unhealthy(self, within_s: float) -> Steps[str]:
+        """Wait until all nodes are there and healthy, and all mirrors in sync. Returns "", or what is still wrong."""
+        cause = "farmd does not answer"
+
+        def is_healthy() -> bool:
+            nonlocal cause
+            away = [
+                f"{name} is {member['state']}" for name, member in self._members().items() if member["state"] in AWAY
+            ]
+            cause = self._diagnosis().summary or ", ".join(away)
+            return not cause
+
+        yield from wait(is_healthy, within_s, what="a healthy cluster", why=lambda: f": {cause}", every_s=_POLL_S)
+        return cause
+
+    def _diagnosis(self) -> ClusterDiagnosis:
+        client = self._cluster.client()
+        status = self._retry(client.status).data
+        return diagnose(status, client.other_statuses(status, _ANSWER_S))
+
+    def _members(self) -> dict[str, MemberData]:
+        return {member["name"]: member for member in self._retry(self._cluster.client().status).data["members"]}
+
+    def _served_by(self, node: str) -> list[str]:
+        return [share["group"] for share in self._members()[node]["groups"] if share["buckets"]]
+
+    def _client(self, node: str) -> Client:
+        return self._cluster.on(None if node == self._me else node).client()
+
+    def _retry(self, call: Callable[[], T]) -> T:
+        """The command may upgrade farmd, which restarts it."""
+        return retry(call, self._order.healthy_within_seconds, lambda error: isinstance(error, _UNREACHED), _POLL_S)
+
+    def _save(self) -> None:
+        write_record(self._folder, self._record)

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""farmctl's end of a patch: it shows the steps of the operation, which runs in a unit on one of the nodes."""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from functools import partial
+
+from farmd.base.errors import FarmError, PeerError, error_from
+from farmd.findings.catalogue.patching import NO_PATCH, PATCH_DIED
+from farmd.model.patching import HEALTHY_S
+from farmd.operations.clients import Clients
+from farmd.operations.progress import Progress, Steps, is_restarting, retry
+from farmd.operations.record import INTERRUPTED, as_progress
+
+_POLL_S = 0.5
+_ANSWER_S = 20.0
+_SHUTDOWN_S = 120.0
+"""The operation ends some time before the farmd of a node that shuts down."""
+
+
+def resume_patch(cluster: Clients) -> Steps[None]:
+    """Follow the newest patch of any node, and have it go on if it has stopped."""
+    begun_at = {}
+    for member in cluster.client().status().data["members"]:
+        node = None if member["self"] else member["name"]
+        try:
+            begun_at[node] = cluster.on(node).client().patch().data["begun_at"]
+        except FarmError as error:
+            if node is None:
+                raise
+            yield Progress("away", f"{node} cannot be asked for a newer patch: {error.cause}", node, kind="warning")
+    if not any(begun_at.values()):
+        raise NO_PATCH.error()
+    there = cluster.on(max(begun_at, key=begun_at.__getitem__))
+    there.patient(_ANSWER_S).client().steer_patch("resume")
+    yield from follow_patch(there)
+
+
+def follow_patch(cluster: Clients) -> Steps[None]:
+    """Yield the steps of a node's last patch up to its end, and raise its failure. Ctrl-C stops it."""
+    follower = _PatchFollower(cluster)
+    try:
+        yield from follower.follow()
+    except KeyboardInterrupt:
+        if follower.has_ended:
+            raise
+        with suppress(FarmError):
+            text = cluster.client().steer_patch("cancel").data["text"]
+            yield Progress("cancel", f"{text}. After another Ctrl-C, that goes on without farmctl", kind="remark")
+        yield from follower.follow()
+
+
+class _PatchFollower:
+    def __init__(self, cluster: Clients) -> None:
+        self._client = cluster.client()
+        self._run = ""
+        self._seen = 0
+        self._rebooting = ""
+        self.has_ended = False
+
+    def follow(self) -> Steps[None]:
+        alive_s = time.monotonic()
+        while not self.has_ended:
+            answer = retry(partial(self._client.patch, self._run, self._seen), HEALTHY_S, _is_away, _POLL_S)
+            if answer.data["run"] != self._run:
+                self._run, self._seen, self._rebooting = answer.data["run"], 0, ""
+            for step in answer.data["steps"]:
+                self._seen += 1
+                self.has_ended = bool(step["outcome"])
+                if step["step"] == INTERRUPTED:
+                    raise KeyboardInterrupt
+                if step["outcome"] == "error":
+                    raise error_from(step["values"])
+                if step["step"] == "reboot":
+                    self._rebooting = step["node"]
+                yield as_progress(step)
+            if answer.data["is_running"] or self.has_ended:
+                alive_s = time.monotonic()
+            elif self._rebooting != answer.node or time.monotonic() > alive_s + _SHUTDOWN_S:
+                raise PATCH_DIED.error(node=answer.node)
+            time.sleep(0 if self.has_ended else _POLL_S)
+
+
+def _is_away(error: FarmError) -> bool:
+    return is_restarting(error) or isinstance(error, PeerError)
