@@ -138,7 +138,9 @@ class _FolderRun:
         modules = [module for module in now.config.modules if module.name in names]
         # A proxy must go before its application, and that before its database.
         for module in sorted(modules, key=lambda module: (not module.proxy, bool(module.pair))):
-            yield from _as_progress(remove_module(self._cluster, self._farm_toml, module.name, self._operator))
+            is_elsewhere = module.pair is not None and now.config.me.name not in module.pair.nodes
+            there = self._cluster.on(module.pair.nodes[0] if module.pair and is_elsewhere else None)
+            yield from _as_progress(remove_module(there, self._farm_toml, module.name, self._operator))
 
     def _commit(self, now: InForce, staged: StagedFolder) -> Steps[None]:
         if staged.files == now.files:

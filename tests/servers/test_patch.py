@@ -105,7 +105,9 @@ def test_it_reboots_no_node_while_another_is_away(site):
 
 def test_it_reboots_neither_of_two_nodes_that_need_each_other(site):
     site.run("node1", "farmctl node remove node3 --force")
-    site.run("node1", """sed -i 's/"available"/"exclusive"/' /etc/farmd/farm.toml; farmctl apply; farmctl status --wait""")
+    site.run(
+        "node1", """sed -i 's/"available"/"exclusive"/' /etc/farmd/farm.toml; farmctl apply; farmctl status --wait"""
+    )
 
     refused = farmctl(site, "node1", "--json", "patch", "--reboot")
 
