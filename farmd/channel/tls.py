@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from farmd.base.errors import PeerError, reason
 from farmd.channel.keys import Keys, check_name
-from farmd.findings.catalogue.agent import MIRROR_TLS_FAILED
+from farmd.findings.catalogue.agent import MIRROR_TLS_FAILED, MIRROR_TLS_TIMED_OUT
 
 _CHUNK = 256 * 1024
 _HANDSHAKE_S = 5.0
@@ -59,6 +59,8 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
     context = keys.server() if server else keys.client()
     try:
         tls = context.wrap_socket(sock, server_side=server, server_hostname=None if server else peer)
+    except TimeoutError as error:
+        raise MIRROR_TLS_TIMED_OUT.error(within_s=_HANDSHAKE_S) from error
     except (OSError, ssl.SSLError) as error:
         raise MIRROR_TLS_FAILED.error(cause=reason(error)) from error
     try:

@@ -203,7 +203,7 @@ class _FolderRun:
         if self._order.is_dry_run:
             text = "this is what would change" if is_changed else "nothing would change"
         else:
-            text = f"the cluster is as {self._order.folder} says" if is_changed else "nothing to change"
+            text = "the folder is in force" if is_changed else "nothing to change"
         data = {"revision": self._revision, "text": text, "difference": "\n\n".join(self._differences), "later": []}
         answer = envelope("Change", data | {"changed": is_changed, "kept": kept})
         return Progress("done", text, outcome="done", kind="result", answer=answer)

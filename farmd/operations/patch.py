@@ -205,6 +205,8 @@ class _Patch:
                     self._record.drained.remove(node)
             raise
         yield from self._await(node, "handing its work over", lambda: not self._served_by(node))
+        if not is_drained:  # A former primary is not in sync at once. A node that was drained may be broken.
+            yield from self._await_healthy(node)
 
     def _run_command(self, node: str) -> Steps[None]:
         record, client = self._record, self._client(node)

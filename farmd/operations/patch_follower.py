@@ -8,10 +8,11 @@ from contextlib import suppress
 from functools import partial
 
 from farmd.base.errors import FarmError, PeerError, error_from
-from farmd.findings.catalogue.patching import NO_PATCH, PATCH_DIED
-from farmd.model.patching import HEALTHY_S
+from farmd.base.phrases import listed
+from farmd.findings.catalogue.patching import NO_PATCH, PATCH_DIED, PATCH_NODE_SILENT
+from farmd.model.patching import HEALTHY_S, PatchData
 from farmd.operations.clients import Clients
-from farmd.operations.progress import Progress, Steps, is_restarting, retry
+from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait
 from farmd.operations.record import INTERRUPTED, as_progress
 
 _POLL_S = 0.5
@@ -22,18 +23,29 @@ _SHUTDOWN_S = 120.0
 
 def resume_patch(cluster: Clients) -> Steps[None]:
     """Follow the newest patch of any node, and have it go on if it has stopped."""
-    begun_at = {}
-    for member in cluster.client().status().data["members"]:
-        node = None if member["self"] else member["name"]
-        try:
-            begun_at[node] = cluster.on(node).client().patch().data["begun_at"]
-        except FarmError as error:
-            if node is None:
-                raise
-            yield Progress("away", f"{node} cannot be asked for a newer patch: {error.cause}", node, kind="warning")
-    if not any(begun_at.values()):
+    states: dict[str | None, PatchData] = {}
+    silent: list[str] = []
+
+    def is_found() -> bool:
+        """A new patch replaces each unfinished one. So only if all are done can a silent node have a newer one."""
+        silent.clear()
+        for member in cluster.client().status().data["members"]:
+            node = None if member["self"] else member["name"]
+            try:
+                states[node] = cluster.on(node).client().patch().data
+            except FarmError as error:
+                if _is_away(error):
+                    silent.append(member["name"])
+                elif node is None:
+                    raise
+        return not silent or any(state["begun_at"] and not state["is_done"] for state in states.values())
+
+    what, why = "a node that may have the patch", lambda: f": {listed(silent)}"
+    if not (yield from wait(is_found, HEALTHY_S, what=what, why=why, every_s=2 * _POLL_S, ignores=())):
+        raise PATCH_NODE_SILENT.error(nodes=silent)
+    if not any(state["begun_at"] for state in states.values()):
         raise NO_PATCH.error()
-    there = cluster.on(max(begun_at, key=begun_at.__getitem__))
+    there = cluster.on(max(states, key=lambda node: states[node]["begun_at"]))
     there.patient(_ANSWER_S).client().steer_patch("resume")
     yield from follow_patch(there)
 

@@ -74,7 +74,9 @@ def test_under_clients_it_reboots_all_nodes_fails_no_request_and_loses_no_row(si
         begun = farmctl(site, "node1", "patch", "--reboot", "--", UPGRADE)
         assert "node1: reboots" in begun.stderr, begun.stderr
         site.farm.wait("node1 has gone", lambda: "node1" in away(site), seconds=60)
-        site.farm.wait("node1 is back", lambda: "node1" not in away(site), seconds=300)
+        # Only node1 has this patch. The others have earlier ones, which are done.
+        followed = farmctl(site, "node2", "patch", "--resume")
+        assert "node2: reboots" in followed.stderr, followed.stderr
         site.farm.wait("the patch is done", lambda: site.lab.api("node1").patch().data["is_done"], seconds=600)
         crowd.next_views(100)
         requests = [view for view in crowd.views() if view.kind not in STREAMS]

@@ -231,6 +231,10 @@ MIRROR_TLS_FAILED = refusal(
     "Make sure that both nodes have keys",
     raises=PeerError,
 )
+MIRROR_TLS_TIMED_OUT = MIRROR_TLS_FAILED.variant(
+    text="the TLS handshake failed (no answer within {within_s:g} s)",
+    remedy="If that goes on, see whether its disk or its processors are overloaded",
+)
 PEER_CERTIFICATE_MISNAMED = MIRROR_TLS_FAILED.variant(
     text="its certificate is for {names:,}, not for {wanted}",
     remedy="Make sure that each node has its own folder of keys",

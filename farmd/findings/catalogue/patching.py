@@ -24,7 +24,7 @@ PATCH_USAGE = refusal(
     "Write one such as `farmctl patch --reboot -- apt-get -y upgrade`",
     raises=BadRequest,
 )
-NO_PATCH = refusal("no-patch", "patch", "no node that answers has begun one", PATCH_USAGE.remedy, raises=NotFound)
+NO_PATCH = refusal("no-patch", "patch", "no node has begun one", PATCH_USAGE.remedy, raises=NotFound)
 NO_SUCH_PATCH_JOB = refusal(
     "no-such-patch-job", "job {job}", "{me} has no such command", "Run `farmctl patch --resume`", raises=NotFound
 )
@@ -73,6 +73,13 @@ PATCH_NODE_LATE = refusal(
     "See `farmctl status`",
     raises=TimedOut,
     runbook="reboot",
+)
+PATCH_NODE_SILENT = refusal(
+    "patch-node-silent",
+    "patch",
+    "{nodes} may have begun one, and cannot be asked",
+    "See `farmctl status`",
+    raises=TimedOut,
 )
 PATCH_DIED = refusal(
     "patch-died",

@@ -49,7 +49,7 @@ def test_only_an_admin_may_use_any_route(patching):
 async def test_a_job_runs_once_however_often_it_is_asked_for(patching):
     for _ in range(2):
         await patching._start_job("1f", command="echo $DEBIAN_FRONTEND; printf half; exit 3")
-        while (job := await patching._show_job(SimpleNamespace(query_params={}), "1f"))["is_running"]:
+        while (job := await patching._show_job(SimpleNamespace(query_params={}), "1f"))["is_running"]:  # noqa: ASYNC110
             await asyncio.sleep(0.02)
         assert (job["status"], job["lines"]) == (3, ["noninteractive", "half"])
 
