@@ -74,7 +74,7 @@ def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
                     command = command.commands["publish"]
                 options = {name for each in (root, command) for one in each.params for name in one.opts}
                 inner = getattr(command, "commands", None)
-                if command.name in ("exec", "certbot"):
+                if command.name in ("exec", "certbot") or word == "--":
                     break
                 if word == "--node":
                     next(rest, None)

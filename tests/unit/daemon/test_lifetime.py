@@ -66,6 +66,7 @@ def test_a_daemon_that_becomes_the_next_one_can_be_stopped_meanwhile(monkeypatch
     assert handlers == [signal.SIG_DFL]
 
     ended.has_successor, ended.left = True, None
+    ended.server.api_socket = Path("/nonexistent/api.sock")
     monkeypatch.setattr("sys.argv", ["farmd", "--systemd"])
     monkeypatch.setattr("os.execv", lambda *_: handlers.append("the next one"))
     for ended.is_stopped in (True, False):  # The signal came while it ended, or not at all.
