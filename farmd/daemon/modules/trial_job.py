@@ -23,7 +23,7 @@ _START_SCRIPTS = ("prestart", "start_both", "start_prim")
 _NEEDS = ("Requires", "BindsTo", "Requisite")
 _DEPENDENCIES = (*_NEEDS, "Wants", "After")
 _SHOWN = (*_DEPENDENCIES, "Id", "FragmentPath", "DropInPaths", "ActiveState", "Triggers", "TriggeredBy", "ExecStart")
-_RUNS_GUESTS = re.compile(r"[/ ]((podman|docker)(-compose)?|nerdctl|k3s|lxc-start|systemd-nspawn|virsh|qemu-\S+) ")
+_RUNS_GUESTS = re.compile(r"[/ =]((podman|docker)(-compose)?|nerdctl|k3s|lxc-start|systemd-nspawn|virsh|qemu-\S+) ")
 _ASK_S = 30.0
 
 _Properties = dict[str, list[str]]
