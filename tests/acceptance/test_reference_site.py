@@ -28,6 +28,8 @@ def test_chromium_on_a_node_that_begins_to_answer_500_gets_good_pages_again_with
             site.farm.wait("it has gone on", lambda: len(tab.pages(fault_s + WITHIN_S)) >= GOOD_PAGES, seconds=60)
             pages = tab.pages(fault_s)
             problems = site.farm.problems(node)
+            print(site.run(node, "farmctl events | tail -20"))
+            print([(round(view.began_s - fault_s, 1), view.status, view.node) for view in pages])
 
     errors = failed(pages)
     assert (500, node) in {(view.status, view.node) for view in errors}
