@@ -65,7 +65,7 @@ class Patching(Controller):
                 return StepResult()
             has_rebooted = record.node == self._config.me.name and record.old_boot not in ("", boot_id())
             if self._may_go_on and has_rebooted and not record.failure and not await self._runs():
-                await self._launch()
+                await self._launch(keeps_cancel=True)  # A Ctrl-C during this node's turn still holds.
             self._may_go_on = False
             if await self._runs():
                 return StepResult([found.PATCH_UNDER_WAY(by=record.by, turn=record.node)], again_s=_POLL_S)
@@ -126,10 +126,11 @@ class Patching(Controller):
         self.wake()
         return Operation(accepted=True, text="the patch is forgotten")
 
-    async def _launch(self) -> None:
+    async def _launch(self, *, keeps_cancel: bool = False) -> None:
         def new_output() -> Path:
             with writing(self._folder, "Make room there"):
-                cancel_file(self._folder / RECORD).unlink(missing_ok=True)
+                if not keeps_cancel:
+                    cancel_file(self._folder / RECORD).unlink(missing_ok=True)
                 number = max((int(old.stem) for old in self._outputs()), default=0) + 1
                 (output := self._folder / f"{number:06}.txt").touch()
             return output

@@ -12,7 +12,8 @@ from farmd.findings.catalogue import patching as found
 from farmd.host.launch import PlainProcesses
 from farmd.model.callers import AccessRole
 from farmd.model.patching import PatchOrder, PatchRecord
-from farmd.operations.patch_record import write_record
+from farmd.operations.patch_record import RECORD, write_record
+from farmd.operations.record import cancel_file
 from tests.raising import raises_kind
 
 
@@ -81,3 +82,19 @@ async def test_it_goes_on_by_itself_only_after_the_reboot_that_it_has_ordered(
 
     assert [finding.kind.code for finding in (await patching.step()).findings] == codes
     assert launcher.has_operation == (codes == ["patch-under-way"])
+
+
+async def test_a_cancel_outlasts_the_reboot_and_ends_when_a_person_resumes(patching, launcher, tmp_path):
+    folder = tmp_path / "patch"
+    folder.mkdir()
+    write_record(folder, PatchRecord(PatchOrder(reboot=True), "root", "", node="a", old_boot="before"))
+    await patching._cancel(None)
+
+    await patching.step()
+    assert launcher.has_operation
+    assert cancel_file(folder / RECORD).exists()
+
+    launcher.has_operation = False
+    await patching._resume(None)
+    assert launcher.has_operation
+    assert not cancel_file(folder / RECORD).exists()
