@@ -7,12 +7,12 @@ from dataclasses import asdict, replace
 from functools import partial
 from typing import Any
 
-from farmd.base.errors import BadRequest, error_from
+from farmd.base.errors import BadRequest
 from farmd.findings.catalogue.releases import DEPLOYMENT_DIED
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry
-from farmd.operations.record import INTERRUPTED, as_progress
+from farmd.operations.record import replay
 from farmd.operations.sync import FollowedJob, sync
 
 LATEST = "latest"
@@ -70,11 +70,7 @@ class _Follower:
             for step in answer.data["steps"]:
                 self._seen += 1
                 self.has_ended = bool(step["outcome"])
-                if step["step"] == INTERRUPTED:
-                    raise KeyboardInterrupt
-                if step["outcome"] == "error":
-                    raise error_from(step["values"])
-                yield as_progress(step)
+                yield replay(step)
             if self.has_ended:
                 return
             if not answer.data["is_running"]:

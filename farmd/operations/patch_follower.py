@@ -7,13 +7,13 @@ import time
 from contextlib import suppress
 from functools import partial
 
-from farmd.base.errors import FarmError, PeerError, error_from
+from farmd.base.errors import FarmError, PeerError
 from farmd.base.phrases import listed
 from farmd.findings.catalogue.patching import NO_PATCH, PATCH_DIED, PATCH_NODE_SILENT
 from farmd.model.patching import HEALTHY_S, PatchData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, is_restarting, retry, wait
-from farmd.operations.record import INTERRUPTED, as_progress
+from farmd.operations.record import replay
 
 _POLL_S = 0.5
 _ANSWER_S = 20.0
@@ -81,13 +81,9 @@ class _PatchFollower:
             for step in answer.data["steps"]:
                 self._seen += 1
                 self.has_ended = bool(step["outcome"])
-                if step["step"] == INTERRUPTED:
-                    raise KeyboardInterrupt
-                if step["outcome"] == "error":
-                    raise error_from(step["values"])
                 if step["step"] == "reboot":
                     self._rebooting = step["node"]
-                yield as_progress(step)
+                yield replay(step)
             if answer.data["is_running"] or self.has_ended:
                 alive_s = time.monotonic()
             elif self._rebooting != answer.node or time.monotonic() > alive_s + _SHUTDOWN_S:

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
 
+from farmd.base.errors import error_from
 from farmd.model.answers import StepData
 from farmd.operations.progress import Progress
 
@@ -62,6 +63,15 @@ def as_progress(step: StepData) -> Progress:
     kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
     text = step.get("plain", step["text"])
     return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
+
+
+def replay(step: StepData) -> Progress:
+    """Return a step for whoever follows the operation, or raise what has ended it."""
+    if step["step"] == INTERRUPTED:
+        raise KeyboardInterrupt
+    if step["outcome"] == "error":
+        raise error_from(step["values"])
+    return as_progress(step)
 
 
 @dataclass(frozen=True, slots=True)

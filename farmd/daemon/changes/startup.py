@@ -128,7 +128,7 @@ def examine(
     the services are tested only for a change from `now`. A node that `has_left` the farm may get its new address later.
     """
     found: list[FarmError] = []
-    if has_left and not addresses.has(config.me.addresses[0]):
+    if has_left and not addresses.interface_of(config.me.addresses[0]):
         return found
     try:
         if not keeps_farmd_out:

@@ -121,7 +121,7 @@ class LocalConfigs:
 def _has_moved(before: FarmConfig, newest: FarmConfig) -> bool:
     """Whether this server has given up its old address. Nobody would hear it under `before`."""
     old = before.me.addresses[0]
-    return old not in newest.me.addresses and not addresses.has(old)
+    return old not in newest.me.addresses and not addresses.interface_of(old)
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:

@@ -77,8 +77,3 @@ def _read() -> Iterator[tuple[Address, int, int, int]]:
         # On a point-to-point link IFA_ADDRESS is the peer's; IFA_LOCAL is ours.
         if packed := values.get(_IFA_LOCAL) or values.get(_IFA_ADDRESS):
             yield _address(packed), prefix, ifindex, scope
-
-
-def has(address: Address) -> bool:
-    """Whether an interface of this server has `address`. Raises KernelError."""
-    return address in places()
