@@ -21,7 +21,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.mirror.support.box import boxed
+from tests.box import boxed
 
 BOXED = ("tests/mirror/", "tests/checksum/")
 """They use fixed ports, and mounts that must not reach other tests."""

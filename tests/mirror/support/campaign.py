@@ -11,7 +11,7 @@ checks itself, and its rows are held against the ledgers. Then the first node co
 times it is handed over in the planned way as well. With `--control` fsync does not wait for the peer (`--ack async`)
 and cables are pulled: commits must be lost then.
 
-The kills are shared among parts, each on a mirror of its own in a box of its own (`tests.mirror.support.box`); `--jobs`
+The kills are shared among parts, each on a mirror of its own in a box of its own (`tests.box`); `--jobs`
 of them run at once. Turns are mostly waiting, so twice as many as there are cores is about right. A part's seed is made
 of `--seed` and its number; what a kill meets depends on the machine's timing as well. A part that fails ends, and keeps
 its disks, ledgers and logs below TMPDIR (/var/tmp without one); the others go on.
@@ -41,7 +41,7 @@ from typing import Any
 
 from bench.report import host_facts, spread, table
 from farmd.config.module.values import MODULE_ACKS
-from tests.mirror.support.box import boxed
+from tests.box import boxed
 from tests.mirror.support.killing import KINDS, Tally, interrupt
 from tests.mirror.support.servers import DATABASES
 

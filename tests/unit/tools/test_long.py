@@ -47,6 +47,14 @@ def test_a_file_that_cannot_be_collected_fails_the_run_and_is_named(tmp_path):
     assert (done.returncode, "nothing_like_this" in done.stdout) == (2, True)
 
 
+def test_the_projects_own_tests_are_planned_under_its_own_settings():
+    command = [sys.executable, "-m", "tests.long", "--whole", "--list", "tests/mirror/test_acks.py"]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert done.returncode == 0, done.stderr
+    assert done.stdout.endswith(" tests  tests/mirror/test_acks.py\n")
+
+
 def test_successive_seeds_go_through_a_matrix(tmp_path):
     assert [run(tmp_path, seed, good=MATRIX).returncode for seed in (3, 4)] == [0, 0]
     assert (tmp_path / "ran").read_text() == "ab" + "ac"

@@ -2,7 +2,7 @@
 """A box for a run that makes mounts, network namespaces, ports and many processes: whatever becomes of it, all of that
 ends with its first process, and runs beside each other do not meet.
 
-    python -m tests.mirror.support.box .venv/bin/pytest tests/mirror
+    python -m tests.box .venv/bin/pytest tests/mirror
 
 Mounts above all: a file system is gone only when no mount namespace has it any more, and each new namespace (a confined
 receiver, `ip netns exec`) begins with a replica of all mounts that there are. A disk that just lost its power would
