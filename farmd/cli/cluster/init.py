@@ -7,8 +7,8 @@ import os
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext, suppress
 from ipaddress import ip_address, ip_network
 from itertools import combinations
 from typing import TYPE_CHECKING, Annotated
@@ -157,9 +157,10 @@ def init(
             chosen = ask_affinity(session, yes=yes)
         text = _first_text(name, me, address, ports, place.delivery, chosen)
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
-    founding.write(founding.FOLDER, files, me.name, me.address)
-    note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
-    _examine()
+    with _farmd_held_back():
+        founding.write(founding.FOLDER, files, me.name, me.address)
+        note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
+        _examine()
     _offer_ports(yes=yes)
     _start(session, me.name)
     invited = session.client().invite().data
@@ -243,7 +244,7 @@ def join(
     _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
     name = os.uname().nodename
     about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
-    _stop_units("farm-web", *(["farmd"] if original else []))
+    _systemctl("stop", "farm-web", *(["farmd"] if original else []))  # The network test needs farm-web's port.
     openings = needs.to_join(ip_address(own), list(map(ip_network, meeting.members)), meeting.port)
     yes |= offer_here(openings, yes=yes, question="Open these ports, and then those of the cluster's services?")
     answers_frames = frames.answering(ip_address(own)) if filters else nullcontext()
@@ -251,10 +252,11 @@ def join(
         got = member.post("/v1/join", "Admission", about)
     name, revision = got["name"], Revision.unpack(got["revision"])
     if original is not None:
-        _stop_units("farm-*")
+        _systemctl("stop", "farm-*")
         note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
-    founding.write(founding.FOLDER, revision.files, name, own)
-    RevisionArchive(_written().state_dir).add(revision)
+    with _farmd_held_back():
+        founding.write(founding.FOLDER, revision.files, name, own)
+        RevisionArchive(_written().state_dir).add(revision)
     note(f"this node is {name} at {own}, and belongs to the cluster {got['farm']} now")
     _offer_ports(yes=yes)
     _start(session, name)
@@ -482,10 +484,23 @@ def _missing_service(session: Session) -> str:
     return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
 
 
-def _stop_units(*units: str) -> None:
-    """Stop what still runs for a former cluster. `join` needs farm-web's port for its network test."""
+def _systemctl(action: str, *units: str) -> None:
     with suppress(FileNotFoundError):
-        programs.run(["systemctl", "stop", *units], _UNITS_S)
+        programs.run(["systemctl", action, *units], _UNITS_S)
+
+
+@contextmanager
+def _farmd_held_back() -> Iterator[None]:
+    """Stop farmd until `_start`, or until the block fails.
+
+    Right after its installation farmd may still be loading. It would then serve with files that are not checked yet.
+    """
+    _systemctl("stop", "farmd")
+    try:
+        yield
+    except BaseException:
+        _systemctl("start", "farmd")
+        raise
 
 
 def start_units() -> None:

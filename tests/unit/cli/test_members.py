@@ -366,7 +366,7 @@ def test_join_says_that_the_two_servers_would_stop_together(
         monkeypatch.setattr(f"farmd.{name}", list)
     monkeypatch.setattr(init, "_is_member_already", lambda *_: False)
     monkeypatch.setattr(init, "_clone_of", lambda yes: None)
-    for name in ("_start", "_stop_units", "_offer_ports", "offer_here"):
+    for name in ("_start", "_systemctl", "_offer_ports", "offer_here"):
         monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
     monkeypatch.setattr(network, "is_behind_router", lambda _: False)
