@@ -15,7 +15,7 @@ from farmd.base.envelope import envelope
 from farmd.base.errors import FarmError, Refused
 from farmd.base.phrases import listed
 from farmd.config.module.values import PairConfig
-from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA
+from farmd.findings.catalogue.cluster_folder import FIRST_PRIMARY_LOSES_DATA, FOLDER_NOT_UNDONE
 from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 from farmd.model.answers import PlanData
@@ -62,13 +62,16 @@ class _FolderRun:
         self._operator = operator
         self._differences: list[str] = []
         self._revision = 0
+        self._in_force = "the folder is in force"
 
     def run(self) -> Steps[None]:
         order = self._order
         with self._staged() as (now, staged):
-            yield from self._preview(now, staged)
             lacking, has_more = staged.lacking, bool(staged.later)
             removes = bool(order.prunes and lacking)
+            if order.confirm_s and (removes or has_more):
+                raise FOLDER_NOT_UNDONE.error(modules=lacking if removes else staged.later)
+            yield from self._preview(now, staged)
             if not (order.is_dry_run or removes):
                 yield from self._commit(now, staged)
         if removes and not order.is_dry_run:
@@ -154,8 +157,10 @@ class _FolderRun:
         options = {"confirm_s": self._order.confirm_s, "alone": self._order.alone, "first_primaries": firsts}
         for step in change.apply(self._cluster, shows_difference=False, **_wanted(now, staged), **options):
             self._revision = step.values.get("revision", self._revision)
-            if step.step != "in-force" or self._order.confirm_s:
+            if step.step != "in-force":
                 yield _plain(step)
+            elif self._order.confirm_s:
+                self._in_force = step.text  # It says how long is left.
         for name, first in firsts.items():
             yield from self._await_primary(name, first)
         for module in (module for module in changed if module.pair is None and now.config.me in now.config.nodes):
@@ -203,7 +208,7 @@ class _FolderRun:
         if self._order.is_dry_run:
             text = "this is what would change" if is_changed else "nothing would change"
         else:
-            text = "the folder is in force" if is_changed else "nothing to change"
+            text = self._in_force if is_changed else "nothing to change"
         data = {"revision": self._revision, "text": text, "difference": "\n\n".join(self._differences), "later": []}
         answer = envelope("Change", data | {"changed": is_changed, "kept": kept})
         return Progress("done", text, outcome="done", kind="result", answer=answer)

@@ -67,8 +67,11 @@ def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
         raise found.EXPORT_OVERWRITES.error(folder=folder)
     with writing(folder, "Name a folder that you may write to"):
         folder.mkdir(parents=True, exist_ok=True)
-        if (folder / MODULES).exists():
-            shutil.rmtree(folder / MODULES)
+        for old in _modules_in(folder / MODULES):  # Other files there, such as a README, stay.
+            if old.is_dir() and not old.is_symlink():
+                shutil.rmtree(old)
+            else:
+                old.unlink()
         cluster_files.write_modules(now.files.modules, folder)
         (folder / FARM_TOML).write_text(portable.for_folder(now.files.farm_toml))
     return [module.name for module in now.config.modules]
@@ -140,12 +143,15 @@ def changed_modules(old: ClusterFiles, new: ClusterFiles) -> list[str]:
     return sorted({path.partition("/")[0] for path, _ in old.modules.items() ^ new.modules.items()})
 
 
+def _modules_in(modules: Path) -> list[Path]:
+    return [path for path in sorted(modules.glob("[!.]*")) if path.is_dir() or path.suffix == PACKAGE_SUFFIX]
+
+
 def _sources(modules: Path) -> dict[str, Path]:
     sources = {}
-    for path in sorted(modules.glob("[!.]*")):
-        if path.is_dir() or path.suffix == PACKAGE_SUFFIX:
-            check_name(name := name_of(path))
-            sources[name] = path
+    for path in _modules_in(modules):
+        check_name(name := name_of(path))
+        sources[name] = path
     return sources
 
 

@@ -297,8 +297,8 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
 
 
 def write_modules(modules: Mapping[str, StoredFile], staging: Path) -> None:
-    """Write these files into a new folder `modules` in `staging`. Raises OSError."""
-    (staging / MODULES).mkdir(mode=0o755)
+    """Write these files into the folder `modules` in `staging`. Raises OSError."""
+    (staging / MODULES).mkdir(mode=0o755, exist_ok=True)
     for path, file in modules.items():
         target = staging / MODULES / path
         target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)

@@ -93,10 +93,29 @@ def test_it_builds_an_equal_cluster_on_fresh_servers_and_a_second_run_changes_no
     assert site.run("node1", "farmctl history") == history
 
 
+def test_a_folder_that_nobody_confirms_is_undone_and_an_export_takes_it_back_too(site, exported):
+    folder = site.lab.server("node3").path(FOLDER)
+    site.run("node3", f"echo '# Risky.' | tee -a {FOLDER}/farm.toml {FOLDER}/modules/nginx/module.toml")
+    (folder / "modules/README").write_text("Ours.")
+
+    def is_in_force():
+        return "Risky" in site.run("node1", "cat /etc/farmd/farm.toml /etc/farmd/modules/nginx/module.toml")
+
+    assert "farmctl cluster confirm" in apply(site, "--confirm 30")["text"]
+    assert is_in_force()
+    site.farm.wait("it is undone", lambda: not is_in_force(), seconds=90)
+    site.wait_healthy()
+
+    site.run("node3", f"farmctl cluster export --force {FOLDER}")
+    assert contents(folder) == contents(exported) | {"modules/README": "Ours."}
+
+
 def test_a_module_that_it_lacks_goes_only_on_request_and_leaves_its_data(site):
     site.run("node3", f"rm -r {FOLDER}/modules/db")
     assert (apply(site)["kept"], database.sql(site.lab, "TABLE t")) == (["db"], "7\n")
     assert "5432" in apply(site, "--prune", "--dry-run")["difference"].rpartition("\n\n")[2]
+    not_undone = site.lab.server("node3").run(["farmctl", "apply", FOLDER, "--prune", "--confirm", "30"])
+    assert "--confirm undoes one revision" in not_undone.stderr
 
     assert apply(site, "--prune")["changed"]
 

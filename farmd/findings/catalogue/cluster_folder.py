@@ -21,6 +21,10 @@ FOLDER_USAGE = refusal(
     "Run `farmctl apply DIR` on the node that has the folder",
     raises=BadRequest,
 )
+FOLDER_NOT_UNDONE = FOLDER_USAGE.variant(
+    text="--confirm undoes one revision, and this folder takes several, to remove or add {modules}",
+    remedy="Apply that part without --confirm first",
+)
 FOLDER_NAMES_STRANGER = refusal(
     "folder-names-stranger",
     "[[member]] {name}",
