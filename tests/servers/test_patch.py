@@ -63,11 +63,29 @@ def test_a_corrected_patch_from_another_node_ends_the_drain_and_the_warning_of_t
     site.run("node1", "farmctl switchover db; farmctl status --wait")
 
 
+def test_ctrl_c_lets_the_node_end_its_turn_and_begins_no_other(site):
+    interrupt = """
+        env --default-signal=INT farmctl patch -- 'touch /began; sleep 5' 2>/tmp/said &
+        until grep -qs "runs the command" /tmp/said; do sleep 0.2; done
+        kill -INT $!
+        wait $! || echo $?
+    """
+
+    assert site.run("node1", interrupt) == "130\n"
+
+    assert [node for node in site.nodes if site.lab.server(node).path("/began").exists()] == ["node3"]
+    assert drained(site) == []
+
+
 def test_under_clients_it_reboots_all_nodes_fails_no_request_and_loses_no_row(site, tmp_path):
-    """It is begun on the standby, so the primary's turn comes after the reboot of the node that leads it."""
+    """It is begun on the standby, so the primary's turn comes after the reboot of the node that leads it.
+
+    Only Chromium posts forms: in HTTP/1.1 a request can cross the end of an idle connection, with any server.
+    """
     before = boots(site)
     with (
         site.crowd(visits.ordinary(form_share=0)) as crowd,
+        site.chromium() as tab,
         database.committing_clients(site.lab, tmp_path) as commits,
     ):
         crowd.next_views(100)
@@ -79,9 +97,10 @@ def test_under_clients_it_reboots_all_nodes_fails_no_request_and_loses_no_row(si
         assert "node2: reboots" in followed.stderr, followed.stderr
         site.farm.wait("the patch is done", lambda: site.lab.api("node1").patch().data["is_done"], seconds=600)
         crowd.next_views(100)
-        requests = [view for view in crowd.views() if view.kind not in STREAMS]
+        requests = [view for view in crowd.views() + tab.views() if view.kind not in STREAMS]
 
     assert failed(requests) == []
+    assert visits.RequestKind.FORM in {view.kind for view in requests}
     assert len({commit.server for commit in commits.seen()}) == 2, "the database has moved once"
     assert set(before).isdisjoint(boots(site))
     assert [site.run(node, "cat /var/log/patched") for node in site.nodes] == ["patched\n"] * 3
