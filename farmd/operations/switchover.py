@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+import math
+import time
+
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.findings.catalogue.operations import (
@@ -16,6 +19,9 @@ from farmd.model.answers import ModuleData
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure
 from farmd.operations.progress import wait_until
+
+_NOTICED_S = 5.0
+"""By then a primary has noticed that its standby is ready."""
 
 
 def primary_of(cluster: Clients, module: str) -> str:
@@ -35,9 +41,10 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
     mine, me, peer = first.data, first.node, first.data["peer"]
     failure = on_peer = ""
     has_left = is_back = runs_there = False
+    resyncing_s = -math.inf
 
     def is_settled() -> bool:
-        nonlocal mine, on_peer, failure, has_left, is_back, runs_there
+        nonlocal mine, on_peer, failure, has_left, is_back, runs_there, resyncing_s
         try:
             theirs = there.module(module).data
             on_peer = f"there {condition(theirs)}"
@@ -51,7 +58,11 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
             return is_back
         failure, runs_there = start_failure(theirs), theirs["serving"]
         if failure:
-            return mine["serving"] or bool(theirs.get("fails") or start_failure(mine))
+            # The peer tries again and again only until this replica is in sync. Then it gives the module back.
+            if (mine["state"], mine["readiness"]) == ("SECOND", "Transient"):
+                resyncing_s = time.monotonic()
+            stays_there = bool(theirs.get("fails")) and time.monotonic() > resyncing_s + _NOTICED_S
+            return mine["serving"] or stays_there or bool(start_failure(mine))
         return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
 
     is_over = wait_until(is_settled, wait_s)

@@ -90,6 +90,13 @@ def test_a_swap_fails_when_the_module_comes_back(monkeypatch: pytest.MonkeyPatch
         swap(SESSION, "db")
 
 
+def test_a_swap_waits_for_the_way_back_if_the_start_fails_before_this_replica_is_in_sync(monkeypatch) -> None:
+    resyncs, retries = SECOND | {"readiness": "Transient"}, WAITS | {"fails": True}
+    nodes_say(monkeypatch, [PRIM, *[resyncs] * 4, *[SECOND] * 4, PRIM], [SECOND, *[retries] * 6, GAVE_UP])
+    with raises_kind(SWITCHOVER_DID_NOT_START, is_back=True):
+        swap(SESSION, "db")
+
+
 @pytest.mark.parametrize(
     ("here", "there", "cause"),
     [
