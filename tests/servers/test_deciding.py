@@ -210,7 +210,7 @@ def test_without_a_tiebreaker_a_blocked_port_leads_to_no_second_primary(lab: Lab
     with counting(lab, tmp_path) as told:
         netns.nft(namespace, f"table inet blocked {{ chain in {{ {rules} }}; }}")
         try:
-            wait_said(lab, other(node), f"{node} serves it, but", "Open TCP port 7800")
+            wait_said(lab, other(node), "does not reach TCP port 7800", "farmctl node firewall --open")
             refused = lab.server(other(node)).run(["farmctl", "module", "prim", "db", "--accept", "stale"])
             assert (refused.returncode, f"it runs on {node}" in refused.stderr) == (ExitCode.REFUSED, True)
             go_on(lab, told)
@@ -301,6 +301,7 @@ def test_an_old_replica_serves_only_when_a_person_accepts_the_loss(lab: Lab) -> 
     with without_power(lab, newest):
         get_power(lab, old)
         wait_said(lab, old, "would be lost", "run `farmctl recover`")
+        Farm(lab).wait("it has a lease", lambda: Farm(lab).status(old)["lease"]["valid"])
         refused = lab.server(old).run(["farmctl", "module", "prim", "db"])
         assert refused.returncode == ExitCode.REFUSED
         for words in ("this replica is stale", "would be lost", f"Start {newest} instead", "--accept stale"):
