@@ -48,6 +48,19 @@ def test_no_node_is_given_up(carrier: bool, off_ms: int, gap_ms: int, seed: int)
     assert world.whole()
 
 
+def test_no_node_is_given_up_when_frames_pass_again_before_any_node_notices_its_carrier() -> None:
+    for seed in range(3):
+        rng, world = random.Random(seed), formed(Farm(3, timing=TIMINGS["default"]), seed)
+        for node in NODES:
+            world.service(node, False)
+            world.at(world.now_ns + 900 * MS, world.service, node, True)
+        wait(world, 10 * MS)
+        switch_off(world, rng, 600, dict(zip(NODES, (0, 0, 200), strict=True)), carrier=False)
+        for _ in range(15):
+            wait(world, 100 * MS)
+            assert status(world, 0).view.members == set(NODES), seed
+
+
 def test_a_node_whose_port_stays_down_is_given_up_after_three_seconds() -> None:
     world = formed(Farm(3, timing=TIMINGS["default"]))
     switch_off(world, random.Random(0), 20_000, dict.fromkeys(NODES[:2], 0), carrier=True)

@@ -36,6 +36,7 @@ class SwitchPatience:
     """When the last outage ended."""
     _left_ns: int = 0
     """For how long that member could still be waited for at `_back_ns`."""
+    _had_majority: bool = True
 
     def note(
         self,
@@ -56,7 +57,10 @@ class SwitchPatience:
         since_ns = self._outage_ns
         # If all carriers are lost for a moment only, the majority remains. So wait until they could be back.
         self.unfit_ns = min(self.unfit_ns, now_ns + notice_ns) if unfit else FAR_NS
+        has_regained, self._had_majority = has_majority and not self._had_majority, has_majority
         if not has_majority or (unfit and unfit == members):
+            if has_regained:  # Frames pass again before the nodes notice their carriers, and all promises have run out.
+                self.silent_ns = max(self.silent_ns, now_ns + promise_ns)
             self._outage_ns = now_ns if since_ns is None else since_ns
             return
         self._outage_ns = None
