@@ -31,7 +31,7 @@ ROOT = Path(__file__).parents[2]
 OPEN_STORES_LATE = """
 import sys
 import farmd.mirror.node.__main__
-from farmd.registers.store import open_store
+from farmd.registers.opening import open_store
 
 for name, module in list(sys.modules.items()):  # The package is replaced under the running agent.
     if name.split(".")[0] == "farmd" and hasattr(module, "__path__"):

@@ -177,6 +177,10 @@ class ReplicaSnapshot:
         except OSError as error:
             self.note_failure(reason_and_file(error))
             raise NOT_RECEIVING.error() from error
+        except FarmError as error:
+            if not child.is_gone:  # It refuses, and so would the next. After a downgrade, children may know no logs.
+                self.note_failure(error.cause)
+            raise
         self._child = child
 
     async def check_room(self, expected_bytes: int | None) -> None:
