@@ -30,6 +30,7 @@ class Wishes:
     weight: int = 100
     group_weight: int = 100
     affinity: str = "client-ip"
+    limits: bool = False
     group: bool = False
     rule: bool = False
     vip: bool = False
@@ -72,6 +73,8 @@ class Wishes:
         text = text.replace(f'/{SOCKETS[0]}"', f'/{self.socket}"')
         if not self.names_interface:
             text = text.replace('interfaces = ["eth0"]\n', "")
+        if self.limits:  # So high that no client of the lab is refused.
+            text = text.replace("port = 80\n", "port = 80\nclient_limits = { connections = 10000 }\n")
         if self.group:
             text = text.replace("port = 80\n", 'port = 80\ngroup = "web"\n') + '\n[[group]]\nname = "web"\n'
         if self.absent:
@@ -115,6 +118,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "a weight": ("weight", (50, 100, 200)),
     "a weight in a group": ("group_weight", (50, 100, 200)),
     "an affinity": ("affinity", ("client-ip", "client-network", "client-ip-port")),
+    "the limits of clients": ("limits", _EITHER),
     "a group": ("group", _EITHER),
     "a rule": ("rule", _EITHER),
     "a VIP": ("vip", _EITHER),
@@ -137,7 +141,7 @@ CHOICES: dict[str, tuple[str, tuple[object, ...]]] = {
     "the interfaces": ("names_interface", _EITHER),
 }
 """By duty: the wish that it changes, and the values to choose from."""
-UNAGREED = frozenset({"balance", "key_file", "metrics", "health", "notify", "login", "names_interface"})
+UNAGREED = frozenset({"balance", "limits", "key_file", "metrics", "health", "notify", "login", "names_interface"})
 """Wishes that need no view: each node follows them by itself."""
 LEFT_ALONE = {
     "farm.name": "another name is refused",
