@@ -74,9 +74,12 @@ def wait_healthy(lab: Lab) -> None:
 
 
 def swap_there_and_back(lab: Lab, commits: database.Commits) -> None:
-    """The first swap uses children that the agents have kept ready. For the second they start the installed code."""
+    """node1's agent starts children of the installed code, and is itself replaced once it is an up-to-date standby."""
+    outdated = agents(lab)[0]
     for node in PAIR:
         ctl(lab, node, "module", "swap", "db")
+        Farm(lab).wait("node1 has another agent", lambda: agents(lab)[0] not in (outdated, "0\n"), seconds=90)
+        wait_healthy(lab)
         in_order(lab, other(node))
         goes_on(lab, commits)
 
@@ -170,7 +173,7 @@ def test_a_primary_that_goes_back_serves_on_and_can_hand_over(lab: Lab, previous
 
 
 def test_this_version_ends_its_upgrade_when_the_agents_are_new(lab: Lab, package: Path, tmp_path: Path) -> None:
-    """node1 has gone back. Its agent still runs the code of `package`, so only a later build replaces it."""
+    """node1 has gone back, and the others run `package`. So only a later build is new for all."""
     lab.server("node2").path("/var/tmp/new.deb").write_bytes(newer(package, tmp_path).read_bytes())
     in_order(lab, "node1")
     before = agents(lab)
