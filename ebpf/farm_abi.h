@@ -271,6 +271,7 @@ struct farm_syn {
 	__u8 length;
 	__u8 answered; // another segment of the connection came, or we gave the SYN to our stack
 	__u8 frame[FARM_SYN_BYTES];
+	__u16 earlier; // slot + 1 of another client's SYN that waits under the same note; 0: none
 };
 
 // A ring: the newest is at next - 1.
@@ -280,7 +281,7 @@ struct farm_syns {
 	struct farm_syn slots[FARM_SYN_SLOTS];
 };
 
-// Finds the SYN that a segment follows: slot + 1 by bucket and client port; 0: none waits there.
+// Finds the SYN that a segment follows: slot + 1 of the newest by bucket and client port; 0: none waits there.
 struct farm_notes {
 	__u16 slot[FARM_NOTES];
 };

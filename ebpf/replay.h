@@ -13,7 +13,8 @@
 
 enum replay_constant {
 	NOTES_MASK = FARM_NOTES - 1,
-	FIRST_HOP = 1, // a trail
+	SYNS_OF_A_NOTE = 4, // waiting at once; an older one is not found, and may be answered twice
+	FIRST_HOP = 1,	    // a trail
 	KEPT_HEAD_BYTES = sizeof(struct ethernet) + VLAN_TAGS * sizeof(struct vlan_tag) + sizeof(struct iphdr),
 };
 
@@ -49,18 +50,29 @@ static __always_inline __u64 note_of(__u32 bucket, __be16 client_port)
 // Marks a SYN that we kept as answered, if this segment belongs to its connection.
 __noinline int farm_mark_answered(frame_context *ctx, __u32 note)
 {
-	__u32 slot = farm_notes.slot[note & NOTES_MASK];
-	struct farm_syn *syn = &farm_syns.slots[(slot - 1) & (FARM_SYN_SLOTS - 1)];
-	int stale;
+	__u16 *link = &farm_notes.slot[note & NOTES_MASK];
+	__u64 flow;
 
-	if (!slot)
+	if (!*link)
 		return 0;
-	stale = syn->note != (note & NOTES_MASK);
-	if (!stale && syn->flow != flow_of(ctx))
-		return 0; // another client's SYN is noted in the same place
-	if (!stale)
-		syn->answered = 1;
-	farm_notes.slot[note & NOTES_MASK] = 0;
+	flow = flow_of(ctx);
+	for (int i = 0; i < SYNS_OF_A_NOTE; i++) {
+		__u32 slot = *link;
+		struct farm_syn *syn = &farm_syns.slots[(slot - 1) & (FARM_SYN_SLOTS - 1)];
+
+		if (!slot)
+			break;
+		if (syn->note != (note & NOTES_MASK)) { // the ring has come round
+			*link = 0;
+			break;
+		}
+		if (syn->flow == flow) {
+			syn->answered = 1;
+			*link = syn->earlier;
+			break;
+		}
+		link = &syn->earlier;
+	}
 	return 0;
 }
 
@@ -88,6 +100,7 @@ __noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note)
 	syn->note = note;
 	syn->length = size;
 	syn->answered = 0;
+	syn->earlier = farm_notes.slot[note & NOTES_MASK];
 	farm_notes.slot[note & NOTES_MASK] = slot + 1;
 	if (!copy_frame(ctx, syn->frame, size))
 		*(volatile __u64 *)&syn->at_ns = bpf_ktime_get_boot_ns();

@@ -7,6 +7,7 @@ import select
 import socket
 import time
 from collections.abc import Iterator
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +22,8 @@ from farmd.filter.guard import KernelGuard
 from farmd.filter.kernel import Map
 from farmd.filter.syns import KernelSyns
 from farmd.model.buckets import ALL_BUCKETS
+from farmd.model.rules import Affinity
+from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.packet.decision import to_vip
 
@@ -174,6 +177,22 @@ def test_who_was_answered_is_left_alone(rig: Rig, client: Client, listener: sock
     client.send(syn(4, 5043, seq=101, flags="A", ack=7))
     assert client.replay() == 5
     assert sorted(a.dport for a in client.answers()) == [5040, 5040, 5041, 5042, 5043]
+
+
+@pytest.mark.parametrize(("port", "answered"), [(5046, (4,)), (5047, (6,)), (5048, (4, 6)), (5049, (6, 4))])
+def test_of_two_clients_whose_syns_share_a_note_each_is_left_alone_after_its_own_answer(
+    rig: Rig, client: Client, listener: socket.socket, port: int, answered: tuple[int, ...]
+) -> None:
+    first, second = (bucket_of(KEY, Affinity.CLIENT_IP, ip_address(address), 0) for address in (CLIENT4, CLIENT6))
+    ports = {4: port, 6: port ^ socket.ntohs((first ^ second) << 4)}  # As `note_of` in ebpf/replay.h.
+    rig.state("none")
+    for version in (4, 6):
+        client.send(syn(version, ports[version]))
+    for version in answered:
+        client.send(syn(version, ports[version], seq=101, flags="A", ack=7))
+    rig.state("own")
+    assert client.replay() == 2 - len(answered)
+    assert {answer.dport for answer in client.answers()} == {ports[version] for version in {4, 6} - set(answered)}
 
 
 def test_a_client_that_had_to_ask_twice_is_left_alone_after_its_answer(rig: Rig, client: Client) -> None:
