@@ -393,7 +393,7 @@ def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) ->
     slowest = max(done, key=lambda one: one.failover_ms)
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
-    takers = listed(sorted({one.node for one in done}))
+    takers = listed(sorted({one.node for one in done if not one.data.get("drained")}) or ["other nodes"])
     if down:
         rest = f"Any other service went to {takers} after {span(waited_ms)}"
         return StoryText(cause, (first, *pending, rest), needs_help=bool(dead))

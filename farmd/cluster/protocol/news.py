@@ -74,7 +74,7 @@ def emit_failover(state: State, now_ns: int) -> None:
         "program_ns": now_ns - started_ns,
     }
     text = f"takeover done {(now_ns - heard_ns) / 1e9:.3f} s after the last heartbeat"
-    state.emit(EventType.FAILOVER_DONE, text, epoch=state.view.epoch, **phases)
+    state.emit(EventType.FAILOVER_DONE, text, epoch=state.view.epoch, drained=state.me in state.view.drained, **phases)
 
 
 def _changes(state: State, before: View, view: View) -> None:

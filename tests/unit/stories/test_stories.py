@@ -153,13 +153,13 @@ def test_an_engine_that_ended_on_command_has_not_crashed() -> None:
     assert compose(book.drafts[0], moments).text == said
 
 
-def lost(*numbers: int, cut: int = 0) -> list[EventData]:
+def lost(*numbers: int, cut: int = 0, drained: bool = False) -> list[EventData]:
     left = [number for number in NODES if number not in numbers]
     phases = {"detect_ns": 412 * SECOND_MS, "agree_ns": 60 * SECOND_MS, "program_ns": 8 * SECOND_MS}
     return [
         event(1, 1000, "view.started", members=left),
         *(event(2 + n, 1001, "member.failed", f"{NODES[n]} failed", member=n, connections=cut) for n in numbers),
-        event(9, 1010, "failover.done", "takeover done", **phases),
+        event(9, 1010, "failover.done", "takeover done", drained=drained, **phases),
         event(10, 1020, "clients.answered", clients=3),
     ]
 
@@ -192,6 +192,12 @@ def test_a_lost_nodes_story_says_what_the_node_itself_tells_later(confession: li
         "3 new clients waited up to 0.48 s."
     )
     assert [ms for ms, _ in story.budget] == [412, 60, 8]
+
+
+def test_a_drained_node_is_not_said_to_have_taken_clients_over() -> None:
+    book, moments = hear("node2", lost(0, drained=True))
+
+    assert "so other nodes took its clients over" in compose(book.drafts[0], moments).text
 
 
 def test_a_lost_node_that_hears_no_other_one_does_not_say_whether_it_had_clients() -> None:
