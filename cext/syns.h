@@ -135,6 +135,12 @@ static uint64_t farm_replay_syns(const struct farm_programs *programs, void *mem
 		if (reason == FARM_DROP_FRESH_UNKNOWN ||
 		    reason == FARM_SENT_TO_PREVIOUS) // the old owner has answered it
 			continue;
+		// Only the node that the client sends to sees whether this SYN is answered, so only that one sends it
+		// on.
+		if (reason == FARM_SENT_TO_OWNER && syn.was_sent_on) {
+			slot->answered = 1;
+			continue;
+		}
 		if (reason == FARM_DROP_BLOCKED || reason == FARM_DROP_OVER_LIMIT)
 			continue;
 		if (reason == FARM_DROP_NO_LISTENER) {

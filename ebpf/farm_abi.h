@@ -271,7 +271,8 @@ struct farm_syn {
 	__u8 length;
 	__u8 answered; // another segment of the connection came, or we gave the SYN to our stack
 	__u8 frame[FARM_SYN_BYTES];
-	__u16 earlier; // slot + 1 of another client's SYN that waits under the same note; 0: none
+	__u16 earlier;	  // slot + 1 of another client's SYN that waits under the same note; 0: none
+	__u8 was_sent_on; // by another node, which has kept it too
 };
 
 // A ring: the newest is at next - 1.

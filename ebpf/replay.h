@@ -100,6 +100,7 @@ __noinline int farm_keep_syn(frame_context *ctx, __u32 place, __u32 note)
 	syn->note = note;
 	syn->length = size;
 	syn->answered = 0;
+	syn->was_sent_on = t->directed && farm_trail_of(ctx);
 	syn->earlier = farm_notes.slot[note & NOTES_MASK];
 	farm_notes.slot[note & NOTES_MASK] = slot + 1;
 	if (!copy_frame(ctx, syn->frame, size))

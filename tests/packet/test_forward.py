@@ -530,6 +530,27 @@ def test_a_syn_that_was_sent_on_is_sent_to_the_next_owner(directed: DirectedRig,
     expect_kept_syn(directed, version, reads_ttl=reads_ttl)
 
 
+def test_a_syn_that_another_node_has_sent_here_goes_no_further_when_its_bucket_moves_on(directed: DirectedRig) -> None:
+    """That node sends it to the next owner itself, and only it sees the client's next segment."""
+    rig, everything, since_ns = directed.rig, (ALL_BUCKETS, ALL_BUCKETS), boot_ns()
+    directed.meet(reads_ttl=True)
+    rig.state("none")
+    directed.take(0, 0)
+    with closing(KernelSyns(rig.pin_dir)) as syns:
+        first = syns.first(since_ns)
+        rig.run(
+            rig.attached.run_xdp,
+            mac_bytes(NODE_MAC) + forwarded(packet("syn", 4), 1, MACS[OWNER])[6:],
+            rig.facts.ifindex,
+        )
+        assert syns.first(boot_ns()) == first + 1, "it is kept"
+        directed.take(HOLDER, 0)
+        assert rig.run(syns.replay, everything, first, 9) == (0, 0)
+        directed.take(0, 0)
+        rig.state("own")
+        assert rig.run(syns.replay, everything, first, 9) == (0, 0), "nor is it answered when the bucket comes back"
+
+
 def expect_kept_syn(directed: DirectedRig, version: int = 4, *, reads_ttl: bool = True) -> None:
     """Nobody but us has seen this client, so the next owner gets its SYN from us."""
     rig, frame = directed.rig, packet("syn", version)
