@@ -8,8 +8,11 @@ has seen its ACKs (`ebpf/fence.h`), so this node can wake it. A connection that 
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from functools import partial
 
+from farmd.base.errors import FarmError
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
@@ -54,22 +57,36 @@ class OrphanedClients(Controller):
         if before is not None and before.members - view.members and self._config.me.id in view.members:
             is_ours = partial(self._is_ours_to_wake, before, view)
             if clients := await asyncio.to_thread(take_shared_connections, self._config.pin_dir, is_ours):
-                self._rounds.create_task(_wake_in_rounds(clients))
+                self._rounds.create_task(self._wake_in_rounds(clients))
         self._view = view
         return StepResult()
 
     def _is_ours_to_wake(self, before: View, view: View, connection: ClientConnection) -> bool:
         """A bucket's owner wakes its clients, whichever node had them. In `directed` it may not have seen them."""
+        if (place := self._place(connection)) is None:
+            return False
+        group, bucket = place
+        if view.owners[group][bucket] == self._config.me.id:
+            return True
+        return self._config.delivery is Delivery.DIRECTED and before.owners[group][bucket] not in view.members
+
+    def _place(self, connection: ClientConnection) -> tuple[int, int] | None:
+        """Return the group and the bucket, if the connection has a rule."""
         rule = self._book.find(connection.vip, Protocol.TCP, connection.vip_port)
         if rule is None:
-            return False
-        bucket = bucket_of(self._hash_key, rule.affinity, connection.client, connection.client_port)
-        if view.owners[rule.group][bucket] == self._config.me.id:
-            return True
-        return self._config.delivery is Delivery.DIRECTED and before.owners[rule.group][bucket] not in view.members
+            return None
+        return rule.group, bucket_of(self._hash_key, rule.affinity, connection.client, connection.client_port)
 
+    async def _wake_in_rounds(self, clients: list[ClientConnection]) -> None:
+        for pause_s in _PAUSES_S:
+            await asyncio.sleep(pause_s)
+            with suppress(FarmError):  # The engine restarts. The next round may find it.
+                await asyncio.to_thread(self._wake, clients, await self._engine.report())
 
-async def _wake_in_rounds(clients: list[ClientConnection]) -> None:
-    for pause_s in _PAUSES_S:
-        await asyncio.sleep(pause_s)
-        await asyncio.to_thread(wake_each, clients)
+    def _wake(self, clients: list[ClientConnection], report: EngineReport) -> None:
+        """Leave out fresh buckets. There the filter would take a client's answer as a sign that a holder serves it."""
+        due = []
+        for client in clients:
+            if (place := self._place(client)) and not report.bitmaps[place[0]].fresh >> place[1] & 1:
+                due.append(client)
+        wake_each(due)
