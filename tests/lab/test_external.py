@@ -225,6 +225,10 @@ def test_changing_to_a_filter_and_back(balanced: Farm) -> None:
     balanced.lab.api("node1").reload()
     balanced.wait("the filter is on", lambda: bool(balanced.status("node1")["filter"]))
     assert f"{VIP}/32" in balanced.lab.exec("node1", ["ip", "address", "show", "lo"]).stdout
+    balanced.wait(
+        "its new engine hears the others",
+        lambda: sum(member["state"] == "up" for member in balanced.status("node1")["members"]) >= 2,
+    )
     path.write_text(external)
     balanced.lab.api("node1").reload()
     balanced.wait("the filter is off", lambda: not balanced.status("node1")["filter"])
