@@ -114,7 +114,7 @@ def test_a_killed_take_over_goes_on_where_the_directors_are_nodes_and_have_a_flo
     floating = "10.77.0.151"
     lines = ("interface eth0", "virtual_router_id 51", "@node1 priority 150")
     conf = block("vrrp_instance front", *lines, block("virtual_ipaddress", lvs.VIP, floating))
-    keepalived = Keepalived(farm, conf + lvs.virtual_server(80, check=block("TCP_CHECK")))
+    keepalived = Keepalived(farm, conf + lvs.virtual_server(80, "protocol TCP", check=block("TCP_CHECK")))
     with described_on_failure(farm), keepalived.running([floating]), ThreadPoolExecutor() as threads:
         keepalived.import_files()
         killed = threads.submit(keepalived.take_over)
