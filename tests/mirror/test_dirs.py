@@ -250,8 +250,8 @@ DIES_BETWEEN_TWO_MOUNTS = """
 import os, signal
 from farmd.mirror.datapath import kernel_mounts
 bind = kernel_mounts.bind
-def last(source, directory):
-    bind(source, directory)
+def last(source, directory, **options):
+    bind(source, directory, **options)
     if "node.worker" in open("/proc/self/cmdline").read():  # The agent, whose parent is this test, mounts guards.
         os.kill(0, signal.SIGKILL)  # The agent's group. Process 1 of a namespace ignores its own signal.
         os._exit(9)
