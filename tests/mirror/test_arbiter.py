@@ -296,7 +296,7 @@ def test_an_edit_that_is_not_in_force_shows_until_it_is_taken_back() -> None:
 
         shows(good + 'arbiter = "witness:10.93.0.1:7900"\n', 'unknown key "arbiter"')
         shows(good.replace('"operator"', '"witness:10.93.0.1:7900"'), "still asks operator")
-        shows('ack = "async"\n' + good, "until you stop and start it")
+        shows("hold_s = 7\n" + good, "until you stop and start it")
         shows(good.replace('path = "/', 'path = "/other/'), "cannot change")
         path.unlink()
         nodes.one.wait("missing its file", lambda status: "it is missing" in status["trouble"])
