@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import itertools
 import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -20,6 +21,8 @@ RULE = {4: 1, 6: 4}
 VIP = {4: VIP4, 6: VIP6}
 CLIENT = {4: CLIENT4, 6: CLIENT6}
 FAMILY = {4: socket.AF_INET, 6: socket.AF_INET6}
+_CLIENT_PORTS = itertools.count(20000, 2)
+"""A connection leaves a TIME_WAIT socket behind. Linux might choose a port that a later test takes to be unused."""
 
 
 def listener(rig: Rig, version: int) -> socket.socket:
@@ -31,7 +34,7 @@ def connection(rig: Rig, version: int) -> Iterator[tuple[socket.socket, socket.s
     """An established connection: the server's end, the client's end, the client's port."""
     with listener(rig, version) as listening, ExitStack() as stack:
         client = stack.enter_context(rig.run(socket.socket, FAMILY[version], socket.SOCK_STREAM))
-        client.bind((CLIENT[version], 0))
+        client.bind((CLIENT[version], next(_CLIENT_PORTS)))
         client.connect((VIP[version], PORTS[version]))
         server = stack.enter_context(listening.accept()[0])
         yield server, client, client.getsockname()[1]
