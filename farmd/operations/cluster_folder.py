@@ -9,6 +9,7 @@ modules/NAME.safe           a package
 from __future__ import annotations
 
 import shutil
+import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -66,14 +67,17 @@ def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
     if not replaces and any((folder / name).exists() for name in (FARM_TOML, MODULES)):
         raise found.EXPORT_OVERWRITES.error(folder=folder)
     with writing(folder, "Name a folder that you may write to"):
-        folder.mkdir(parents=True, exist_ok=True)
-        for old in _modules_in(folder / MODULES):  # Other files there, such as a README, stay.
-            if old.is_dir() and not old.is_symlink():
-                shutil.rmtree(old)
-            else:
-                old.unlink()
-        cluster_files.write_modules(now.files.modules, folder)
-        (folder / FARM_TOML).write_text(portable.for_folder(now.files.farm_toml))
+        (folder / MODULES).mkdir(parents=True, exist_ok=True)
+        # All is written before anything is replaced, so that a full disk leaves the folder as it was.
+        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder / MODULES) as name:
+            staging = Path(name)
+            cluster_files.write_modules(now.files.modules, staging)
+            (staging / FARM_TOML).write_text(portable.for_folder(now.files.farm_toml))
+            for old in _modules_in(folder / MODULES):  # Other files there, such as a README, stay.
+                old.rename(staging / f"old-{old.name}")
+            for new in _modules_in(staging / MODULES):
+                new.rename(folder / MODULES / new.name)
+            shutil.move(staging / FARM_TOML, folder / FARM_TOML)
     return [module.name for module in now.config.modules]
 
 
