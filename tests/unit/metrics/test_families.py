@@ -39,7 +39,7 @@ def samples(snapshot: Scrape, facts: ExporterFacts = NODE) -> dict[tuple[str, fr
     }
 
 
-def value(snapshot: Scrape, name: str, facts: ExporterFacts = NODE, **labels: str) -> float | None:
+def value(snapshot: Scrape, name: str, /, facts: ExporterFacts = NODE, **labels: str) -> float | None:
     return samples(snapshot, facts).get((name, frozenset(labels.items())))
 
 
@@ -244,3 +244,11 @@ def test_response_times_are_a_cumulative_histogram_in_seconds() -> None:
         value(everything(), f"{name}_bucket", service="web", le=le) for le in ("0.001", "0.002", "8.192", "+Inf")
     ]
     assert (buckets, value(everything(), f"{name}_sum", service="web")) == ([1, 3, 3, 7], 40)
+
+
+def test_refusals_are_counted_by_their_limit() -> None:
+    refused = [
+        value(everything(), "farm_client_limit_exceeded_total", limit=limit, action="refused", name="web")
+        for limit in ("connections", "connections_per_second")
+    ]
+    assert (refused, value(everything(), "farm_blocked_networks")) == ([7, 0], 2)
