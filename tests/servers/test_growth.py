@@ -192,7 +192,8 @@ def test_a_power_cut_in_the_middle_promotes_no_node_without_the_directory(lab: L
 
         Farm(lab).wait("the agent has stopped", has_begun, seconds=60)
         lose_power(lab, "node2")
-        Farm(lab).wait("node1 is refused", lambda: "--accept" in sh(lab, "node1", "farmctl status || :"), seconds=120)
+        refusal = "[no-current-replica]"
+        Farm(lab).wait("node1 is refused", lambda: refusal in sh(lab, "node1", "farmctl status || :"), seconds=120)
         assert state(lab, "node1") not in SERVES
         get_power(lab, "node2")
         in_sync(lab, "node2", "node1")
