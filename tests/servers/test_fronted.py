@@ -33,6 +33,7 @@ from tests.servers.campaign import Campaign
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, PAIR, Commits, committing_clients, goes_on, in_order, must, other
 from tests.servers.documents import recipe
+from tests.servers.harms import Victims
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="networks", by="file")]
 
@@ -127,6 +128,19 @@ def test_haproxy_leaves_a_primary_that_runs_on(lab: Lab, tmp_path: Path, harm: s
     with watching_health(lab) as said_yes:
         (turn,) = Campaign(lab, tmp_path).turns([harm])
     assert [node for node, _ in groupby(said_yes)] == [turn.node, other(turn.node)]
+
+
+def test_a_reply_that_the_fence_has_held_back_is_never_delivered(lab: Lab) -> None:
+    """The client is one of a balancer that does not close its connections to a node that is down."""
+    node, victims = database.primary(lab), Victims(lab, {"db": "postgresql@15-main"})
+    with database.asking_on(lab, "client1", str(lab.plan.host(node).addresses[0].ip), "1") as newest_answer:
+        victims.signal(node, "STOP", *victims.daemons)
+        database.wait_state(lab, other(node), "ALONE (Ready)")
+        before = newest_answer()
+        victims.signal(node, "CONT", *victims.daemons)
+        in_order(lab, other(node))
+        Farm(lab).wait("no socket is left", lambda: not must(lab, node, "ss", "-Htn", "sport", "5432"))
+        assert newest_answer() == before
 
 
 def test_no_server_asks_for_the_clients_of_a_stopped_module(lab: Lab) -> None:
