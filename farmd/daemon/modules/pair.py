@@ -406,6 +406,8 @@ class PrimaryStandby(Controller, Placement):
                     is_early = self.colocation and self.colocation.waits_for
                     is_held = is_updated or is_early or self.change.holds_application or self._is_restoring
                     self._supervisor.allow(allowed and not is_held, at_once=at_once)
+                    if at_once:
+                        await self.clients.discard_replies()
                 case ReportPair(kind, _, cause, refused) as news:
                     data = None if refused is None else {"verb": refused.name.lower()}
                     self._emit_about(

@@ -19,6 +19,7 @@ from ipaddress import ip_address
 from farmd.base.errors import FarmError
 from farmd.client import module_path
 from farmd.config.farm.values import Delivery, FarmConfig
+from farmd.daemon.network.client_sockets import tcp_rules
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
@@ -52,7 +53,7 @@ class PairClients(Controller):
         super().__init__()
         self._is_standby, self._is_first_round = is_standby, True
         self._path = f"{module_path(module)}/clients"
-        self._peer, self._nodes = peer, nodes
+        self._module, self._peer, self._nodes = module, peer, nodes
         self._config, self._book, self._filter = config, rule_book(config, module), filter_
         self._file = StateFile[frozenset[ClientConnection]](
             config.state_dir / f"clients-of-{module}", frozenset(), _decode, _encode
@@ -145,6 +146,16 @@ class PairClients(Controller):
             conntrack.forget(one)
         return {one for one in ours if found[one]}
 
+    async def discard_replies(self) -> None:
+        """The application is being killed. Behind a load balancer, reset its connections.
+
+        Otherwise: 1. The fence holds back a reply of the old primary. 2. The application ends, and with it the control
+        group by which the fence knows its packets. 3. TCP sends the reply, although the other node has newer data.
+        """
+        if not self._config.filters:
+            with suppress(FarmError, OSError):
+                await asyncio.to_thread(_end_connections, self._config, self._module)
+
     async def wake_all(self) -> int:
         """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
         found = await asyncio.to_thread(self._take)
@@ -195,6 +206,14 @@ def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False)
     with suppress(FarmError):
         found += conntrack.passed_on(config.vips)
     return _of_book(found, book)
+
+
+def _end_connections(config: FarmConfig, module: str) -> None:
+    """Also those that the application has closed: they may have unsent data. Raises KernelError."""
+    rules = [rule for rule in tcp_rules(config) if config.groups[rule.group].name == module]
+    book = RuleBook(rules)
+    found = sockets.connections({rule.vip for rule in rules})
+    sockets.end(one for one in found if not one.lingering and book.find(one.vip, Protocol.TCP, one.vport))
 
 
 def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:

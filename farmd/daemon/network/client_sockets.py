@@ -37,16 +37,22 @@ class ClientSocket:
         return ClientConnection(self.connection.client, self.connection.cport, self.rule.vip, self.connection.vport)
 
 
+def tcp_rules(config: FarmConfig) -> list[Rule]:
+    """Return the TCP rules, once for each address at which their clients have sockets on this node."""
+    rules = [rule for rule in config.rules if rule.protocol is Protocol.TCP]
+    if not config.filters:  # A load balancer outside may rewrite the VIP to an address of the node.
+        with_ports = [rule for rule in rules if rule.ports != ALL_PORTS]
+        rules += [replace(rule, vip=own) for rule in with_ports for own in config.me.addresses]
+    return rules
+
+
 class ClientSockets:
     """Its methods block, and raise KernelError."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
         self._hash_key = hash_key
-        self._rules = [rule for rule in config.rules if rule.protocol is Protocol.TCP]
-        if not config.filters:  # A load balancer outside may rewrite the VIP to an address of the node.
-            with_ports = [rule for rule in self._rules if rule.ports != ALL_PORTS]
-            self._rules += [replace(rule, vip=own) for rule in with_ports for own in config.me.addresses]
+        self._rules = tcp_rules(config)
         self._routes: tuple[float, Callable[[Address], bool]] | None = None
 
     def sockets(self, groups: Collection[int], *, only_unread: bool = False) -> list[ClientSocket]:
