@@ -98,12 +98,18 @@ frontend site
     http-request return content-type text/plain lf-string %[var(txn.proof)] if {{ var(txn.proof) -m found }}
 {forwarded}
     http-request set-header X-Forwarded-For %[src]
-    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){unless_cookie}
+    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){unless_cookie}{set_cookie}
     default_backend {requests}
 {frontend_lines}
     use_backend {streams} if {{ req.hdr(upgrade) -m found }} || {{ req.hdr(accept) -m beg text/event-stream }}
 {sections}
 """
+_SET_COOKIE = """
+    # `cookie insert` alone would set none where `use-server` has chosen.
+    http-request set-var(txn.cookie) req.cook({name})
+    acl has_cookie srv_name,strcmp(txn.cookie) eq 0
+    http-response add-header Set-Cookie "{name}=%[srv_name]; path=/; HttpOnly; SameSite=Lax{secure}" if !has_cookie
+    http-response add-header Cache-Control private if !has_cookie"""
 _SECTION = re.compile(r"^[ \t]*(backend|listen|frontend|global|defaults|userlist|resolvers|cache|http-errors)\b", re.M)
 _FORGEABLE = ("Forwarded", "X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto")
 
@@ -156,10 +162,6 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
     for host, port in site.binds:
         tls = f" ssl{crt} alpn h2,http/1.1" if port in HTTPS_PORTS else ""
         binds.append(f"    bind {host}:{port}{tls}")
-    cookie = ""
-    if settings.cookie:
-        cookie = f"\n    cookie {settings.cookie} insert indirect nocache httponly attr SameSite=Lax"
-        cookie += " secure" if site.has_tls else ""
     section = _SECTION.search(settings.lines)
     frontend_end = section.start() if section else len(settings.lines)
     return _TEXT.format(
@@ -169,7 +171,10 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         timeout_ms=round(1000 * settings.timeout_s),
         client_timeout_ms=max(round(1000 * settings.timeout_s), _LEAST_CLIENT_TIMEOUT_MS),
         own_address=f"{site.addresses[site.me]}:",
-        cookie=cookie,
+        cookie=f"\n    cookie {settings.cookie} insert indirect preserve" if settings.cookie else "",
+        set_cookie=_SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls)
+        if settings.cookie
+        else "",
         unless_cookie=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
         requests=REQUESTS,
         streams=STREAMS,

@@ -202,6 +202,20 @@ async def test_a_canary_gets_its_share_of_requests_and_a_light_node_less_than_al
         assert await rig.nodes_of(50) == {"node1": 50}
 
 
+@pytest.mark.parametrize("accept", ["text/html", "text/event-stream"])
+@pytest.mark.parametrize("weights", [(100, 100, 100), (100, 10, 100), (0, 100, 100)])
+async def test_each_new_visitor_gets_the_cookie_once_and_the_application_does_not_see_it(weights, accept):
+    async with proxy_rig() as rig, rig.farmd('cookie = "node"'):
+        await rig.give(weights)
+        for _ in range(30):
+            first = await rig.ask("GET", "/page", f"Accept: {accept}")
+            cookie, *attributes = first.headers["set-cookie"].split("; ")
+            assert (attributes, first.headers["cache-control"]) == (["path=/", "HttpOnly", "SameSite=Lax"], "private")
+            second = await rig.ask("GET", "/page", f"Accept: {accept}", f"Cookie: {cookie}")
+            assert (second.node, second.headers.keys() & {"set-cookie", "cache-control"}) == (first.node, set())
+        assert not any("cookie" in headers for each in rig.applications.values() for _, _, headers in each.seen)
+
+
 async def test_a_cookie_keeps_a_visitor_on_a_node_until_that_is_out():
     async with proxy_rig() as rig, rig.farmd('cookie = "node"'):
         await rig.give((0, 100, 0))
