@@ -27,7 +27,8 @@ BOXED = ("tests/mirror/", "tests/checksum/")
 """They use fixed ports, and mounts that must not reach other tests."""
 AT_ONCE = 3
 LABS_AT_ONCE = 2
-FILE_LIMIT_S = 3600
+SILENCE_LIMIT_S = 3600
+"""A pytest hangs if it reports no test for so long. A whole fault matrix may take longer."""
 CLEAN_UP_S = 120
 
 
@@ -110,7 +111,7 @@ class Running:
 
     def is_due(self) -> bool:
         """Return whether it has ended, or has to."""
-        return self._process.poll() is not None or time.monotonic() - self._began_s > FILE_LIMIT_S
+        return self._process.poll() is not None or time.time() - self._log.stat().st_mtime > SILENCE_LIMIT_S
 
     def finish(self) -> Outcome:
         """End it if it still runs, as Ctrl-C would so that it removes its labs, and return the outcome."""

@@ -5,12 +5,13 @@ import json
 import os
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
 
 from tests.long import durations
-from tests.long.running import Job, Outcome, next_job
+from tests.long.running import SILENCE_LIMIT_S, Job, Outcome, Running, next_job
 
 ROOT = Path(__file__).parents[3]
 MATRIX = """
@@ -140,3 +141,18 @@ def test_a_run_rewrites_only_the_records_of_files_that_have_passed(tmp_path):
     durations.record(durations.measured([passed, failed]), file)
 
     assert durations.read(file) == before | {"passed": {"seconds": 7, "tests": 2}}
+
+
+def test_a_pytest_is_ended_for_its_silence_and_not_for_its_age(tmp_path):
+    (file := tmp_path / "test_hangs.py").write_text("import time\ndef test_it(): time.sleep(120)")
+    running = Running(Job("hangs", tests=[str(file)]), tmp_path)
+    try:
+        running._began_s -= 2 * SILENCE_LIMIT_S
+        assert not running.is_due()
+        while "test_it" not in (log := tmp_path / "hangs.log").read_text():
+            time.sleep(0.05)
+        os.utime(log, (time.time() - 2 * SILENCE_LIMIT_S,) * 2)
+        assert running.is_due()
+    finally:
+        running._process.kill()
+        running.finish()
