@@ -72,8 +72,7 @@ def test_an_ordered_resync_ends_if_the_peer_has_no_room_and_the_next_order_forge
         trouble = one.status()["trouble"]
         assert f"{two.places['data']}: " in trouble
         assert "/proc/" not in trouble
-        between = two.wait("between two tries", lambda status: status["full"] and not status["peer"]["connected"])
-        assert "this disk is full: make room here" in between["why"]
+        assert "this disk is full: make room here" in two.wait("full", lambda status: status["full"])["why"]
         assert "mirror.no-primary" not in [event["type"] for event in two.api().events().data["events"]]
 
         two.ctl("stop")

@@ -138,7 +138,8 @@ def _why(state: MirrorState, promotion: Promote) -> Why:
     if state.phase is MirrorPhase.SECONDARY:
         return Why("in sync: this replica may be promoted")
     if state.phase is MirrorPhase.TARGET:
-        return Why(f"{peer} is bringing this replica up to date")
+        remedy = "; this disk is full: make room here" if state.is_full else ""
+        return Why(f"{peer} is bringing this replica up to date{remedy}")
     if state.record.half_synced:
         return _why_half_synced(state, promotion)
     if not state.record.consistent:
