@@ -209,7 +209,10 @@ def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False)
 
 
 def _end_connections(config: FarmConfig, module: str) -> None:
-    """Also those that the application has closed: they may have unsent data. Raises KernelError."""
+    """Reset the TCP connections at a module's ports. Raises KernelError.
+
+    That includes those that the application has closed, because they may have unsent data.
+    """
     rules = [rule for rule in tcp_rules(config) if config.groups[rule.group].name == module]
     book = RuleBook(rules)
     found = sockets.connections({rule.vip for rule in rules})
