@@ -105,8 +105,14 @@ class MirrorNode:
         If the agent is stopped, this mounts the replicas as the agent would.
         """
         folder = self.state / "m"
-        if is_guarded(self.places["data"]) and not guard_mounts.own_mounts(folder) and not self.pids():
-            guard_mounts.open_replicas(load(folder), folder)
+        end = time.monotonic() + DEADLINE_S
+        while is_guarded(self.places["data"]) and not guard_mounts.own_mounts(folder):
+            if not self.pids():
+                guard_mounts.open_replicas(load(folder), folder)
+                break
+            # `stop` returns when the agent has unmounted, a moment before its process ends.
+            assert time.monotonic() < end, "the agent runs without its mounts"
+            time.sleep(0.01)
         below = self.backing
         return [
             (below / name if self.several else below) if is_guarded(place) else place
