@@ -444,6 +444,7 @@ def test_verify_does_not_call_equal_what_lies_too_deep_to_be_compared() -> None:
             with scoped(fd) as above:
                 os.mkdir("d" * 250, dir_fd=above)
                 fd = os.open("d" * 250, os.O_RDONLY, dir_fd=above)
+        os.fsync(fd)  # Folders that are still on their way are findings, too, and such long names fill the report.
         os.close(fd)
         result = nodes.one.ctl("verify", code=3)
         assert not result["equal"]
