@@ -52,6 +52,9 @@ chroot "$root" sh -ec 'apt-get -q download $(apt-cache depends linux-image-amd64
 dpkg-deb --fsys-tarfile "$root"/linux-image-*.deb | tar -x -C "$target" --transform s,^./usr/,./, --wildcards "$@"
 """
 
+EMULATION = "tcg,thread=single"
+"""With a thread for each processor, QEMU 7.2 can run stale code while Linux patches itself, and the guest panics."""
+
 GUESTS_ONLY = ("tests/kernels/flowtable.py", "tests/kernels/bond.py", "tests/kernels/image_growth.py")
 TESTS = (
     *GUESTS_ONLY,
@@ -132,7 +135,7 @@ def run_in_guest(
     modules: Sequence[str] = MODULES,
     disk: Path | None = None,
     devices: Sequence[str] = (),
-    accelerator: str = "tcg",
+    accelerator: str = EMULATION,
     limit_s: float = LIMIT_S,
     show: Callable[[str], object] = lambda _: None,
 ) -> Result:
@@ -221,7 +224,7 @@ def main() -> int:
         result = run_in_guest(
             find_kernel(chosen.debian),
             pytest_command(tests),
-            accelerator=chosen.accelerator,
+            accelerator=EMULATION if chosen.accelerator == "tcg" else chosen.accelerator,
             limit_s=limit_s,
             show=partial(print, end="", flush=True),
         )

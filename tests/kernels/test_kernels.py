@@ -19,6 +19,19 @@ def test_how_a_command_ends_is_told() -> None:
     assert (result.status, "said" in result.console) == (7, True)
 
 
+@pytest.mark.root
+def test_a_guest_survives_that_linux_patches_its_own_code() -> None:
+    """Each switch of the scheduler's statistics rewrites code that the other processor runs."""
+    command = """
+        while :; do /bin/true; done &
+        for _ in $(seq 200); do for on in 1 0; do echo $on >/proc/sys/kernel/sched_schedstats || exit 1; done; done
+        kill $!
+    """
+    result = run_in_guest(find_kernel(13), command, limit_s=200)
+
+    assert result.status == 0, result.console
+
+
 def test_modules_come_after_those_they_need() -> None:
     kernel = find_kernel()
     order = [module_name(path) for path in closure(kernel.modules, MODULES)]
