@@ -35,7 +35,8 @@ from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, retry, wait
 
 _PIECE = 512 << 10
-_SERVER_S = 600.0
+_STEP_S = 600.0
+"""For each step of a server's upgrade. A slow server may take longer for all of them."""
 _POLL_S = 0.5
 _START_S = 60.0
 _ANSWER_S = 30.0
@@ -141,19 +142,19 @@ def _state_of(client: Client) -> dict[str, Any]:
 
 def _follow(client: Client, name: str) -> Steps[str]:
     """Wait for a server's upgrade, and return its new version. Raises FarmError if the upgrade fails or is undone."""
-    state = version = ""
+    state = version = code = ""
 
-    def has_ended() -> Steps[bool]:
+    def has_moved_on() -> bool:
         nonlocal state, version
-        now = client.upgrade_state().data
-        code = now["state"].partition(":")[0]
-        if now["state"] != state:
-            yield Progress("install", f"{name}: {now['state']}", name, {"state": code})
-        state, version = now["state"], now["version"]
+        before, now = state, client.upgrade_state().data
+        state, version = str(now["state"]), now["version"]
+        return state != before
+
+    while code != _DONE:
+        if not (yield from wait(has_moved_on, _STEP_S, every_s=_POLL_S, ignores=_AWAY)):
+            raise UPGRADE_TIMED_OUT.error(node=name, within_s=_STEP_S)
+        code = state.partition(":")[0]
+        yield Progress("install", f"{name}: {state}", name, {"state": code})
         if code in _FAILURES:
             raise NODE_UPGRADE_FAILED.error(node=name, state=state)
-        return bool(code == _DONE)
-
-    if not (yield from wait(has_ended, _SERVER_S, every_s=_POLL_S, ignores=_AWAY)):
-        raise UPGRADE_TIMED_OUT.error(node=name, within_s=_SERVER_S)
     return version

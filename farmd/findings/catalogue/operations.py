@@ -218,7 +218,7 @@ NODE_UPGRADE_FAILED = UPGRADE_FAILED.variant(
 UPGRADE_TIMED_OUT = refusal(
     "upgrade-timed-out",
     "the upgrade of {node}",
-    "it takes longer than {within_s:.0f} s",
+    "it has made no progress for {within_s:.0f} s",
     "See `journalctl -u farm-upgrade` on {node}",
     raises=TimedOut,
 )
