@@ -320,11 +320,19 @@ class GroupBalancer:
         self._streaks = {symptom: FailureStreak() for symptom in COUNTED}
         self._erred_s = -inf
         self._has_symptoms = False
+        self._has_clients = False
+
+    @property
+    def is_in_doubt(self) -> bool:
+        """Whether anything speaks against this node. Then it reports and decides even without clients."""
+        return self._has_symptoms or self.state.evidence is not None or self.state.suspect_since_s is not None
 
     @property
     def is_alert(self) -> bool:
         """Whether to decide now, and ask the peers for reports. Otherwise a report every `CALM_S` is enough."""
-        return self._has_symptoms or self.state.evidence is not None or self.state.suspect_since_s is not None
+        # Back at its whole share, only new clients can clear a node, and they may not come for days.
+        awaits_clients = self.state.percent == FULL and self.state.suspect_since_s is None and not self._has_clients
+        return self.is_in_doubt and not awaits_clients
 
     def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes], requests: Mapping[Symptom, Votes]) -> None:
         """Take in a sample: its clients, and its requests for the symptoms of `COUNTED`."""
@@ -333,6 +341,7 @@ class GroupBalancer:
             streak.add(now_s, requests.get(symptom, Votes()))
         if any(symptoms[symptom].bad for symptom in ERRORS if symptom in symptoms):
             self._erred_s = now_s
+        self._has_clients = any(outcomes.good or outcomes.bad for outcomes in symptoms.values())
         judged = (one for symptom, one in symptoms.items() if one.bad and symptom in _JUDGED)
         self._has_symptoms = any(one.bad.bit_count() > _ALERT_FRACTION * one.good.bit_count() for one in judged)
 

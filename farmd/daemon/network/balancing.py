@@ -228,7 +228,7 @@ class LoadBalancing(Controller):
             ceiling = self._weights.ceiling(group, view.weights[group][self._config.me.id])
             has_sessions = now_s - self._sampler.sessions_s[group] < _SESSION_S
             own = balancer.report(now_s, self._own[group], ceiling, has_sessions=has_sessions)
-            if own.tallies != NO_TALLIES or balancer.is_alert or own.blames_clients or is_asked:
+            if own.tallies != NO_TALLIES or balancer.is_in_doubt or own.blames_clients or is_asked:
                 reports[group] = own
         clients = (windows[Window.SECOND].total for own in reports.values() for windows in own.tallies)
         if has_many_requests or max(clients, default=0) >= _BUSY_CLIENTS:

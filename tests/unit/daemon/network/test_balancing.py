@@ -110,6 +110,43 @@ async def test_a_node_whose_clients_fare_well_reports_once_a_second_unless_a_pee
     assert not shell.wake.called  # Its reply would ask the peer again.
 
 
+async def test_a_past_failure_in_an_idle_service_does_not_hurry_the_reports_of_a_busy_one(monkeypatch):
+    now_ns, busy_group, asked = 10**12, 0, []
+
+    async def ask(what, *, packed, wants_reply):
+        if packed:
+            asked.append(wants_reply)
+        well = pack_reports(farms.view().config_id, {busy_group: WELL, GROUP: WELL}).hex()
+        return {"heard": [{"node": node, "at_ns": now_ns, "packed": well} for node in (1, 2)]}
+
+    monkeypatch.setattr(balancing, "boot_ns", lambda: now_ns)
+    config = farms.config()
+    monkeypatch.setattr(type(config), "balanced", frozenset({busy_group, GROUP}))
+    weights = Mock(ceiling=Mock(return_value=100))
+    shell = balancing.LoadBalancing(config, NO_SOCKETS, FakeEngine(ask=ask), Mock(), weights, Mock())
+    clients = random.Random(1).getrandbits(200)
+
+    async def sent(steps, result):
+        nonlocal now_ns
+        asked.clear()
+        in_time = dict.fromkeys(DEADLINES_MS, Outcomes())
+        samples = {busy_group: GroupSample(in_time, Outcomes(good=clients)), GROUP: GroupSample(in_time, result)}
+        shell._meter = meter_with(None)
+        shell._meter.sample = lambda _: samples
+        for _ in range(steps):
+            now_ns += 100_000_000
+            await shell.poll()
+        return asked
+
+    await sent(30, Outcomes(bad=clients))
+    assert shell.is_lowered(GROUP)
+    await sent(1200, Outcomes())
+    assert [finding.kind.code for finding in (await shell.show()).findings] == ["node-fails-clients"]
+
+    assert await sent(20, Outcomes()) == [False, False]
+    assert await sent(1, Outcomes(bad=clients)) == [True]
+
+
 def test_reports_count_only_under_the_same_configuration_and_format():
     reports = {
         0: WELL,
