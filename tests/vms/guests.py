@@ -27,7 +27,6 @@ from farmd.lab.lab import Lab
 from farmd.lab.network_managers import NETWORKD_UNITS, UDEV_UNITS, networkd_files
 from farmd.lab.plan import Host, LabPlan
 from farmd.lab.servers import Server
-from tests.kernels.run import EMULATION
 
 _BOOT_AND_LOGIN = ("linux-image-cloud-amd64", "tiny-initramfs", "openssh-server")
 _PACKAGES = {12: _BOOT_AND_LOGIN, 13: (*_BOOT_AND_LOGIN, "selinux-policy-default", "policycoreutils")}
@@ -129,7 +128,8 @@ class Guest(Server):
         selinux = ["security=selinux", "enforcing=1"] if (self.home / "selinux").exists() else []
         identity = f"systemd.hostname={self.name} systemd.machine_id={self._host.number + 1:032x}"
         qemu = ["qemu-system-x86_64", "-nodefaults", "-display", "none", "-serial", "stdio", "-m", "1536"]
-        qemu += ["-accel", EMULATION, "-smp", "2", "-cpu", _PROCESSOR, "-device", "virtio-rng-pci"]
+        # A whole server needs both cores, although threads risk a rare panic (see `tests.kernels.run.EMULATION`).
+        qemu += ["-accel", "tcg", "-smp", "2", "-cpu", _PROCESSOR, "-device", "virtio-rng-pci"]
         qemu += ["-kernel", f"{self.home}/kernel", "-initrd", f"{self.home}/initrd"]
         qemu += ["-append", " ".join([*_KERNEL_OPTIONS, *selinux, identity])]
         # A power cut takes the guest's cache. This machine's cache stands for the disk, and needs no flush.
