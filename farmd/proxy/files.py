@@ -16,6 +16,7 @@ from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.base.terminal import printable
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
+from farmd.config.module.values import CertificateSource
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_LACKS_CERTIFICATE
 from farmd.proxy import template
 from farmd.proxy.routing import ProxyRouting
@@ -48,12 +49,13 @@ def certbot_certificates() -> list[Path]:
 def find(site: ProxySite) -> ProxyFiles:
     """Look at the certificates and the challenges."""
     links = {}
-    places = [Path(path) for path in site.settings.certificates] or certbot_certificates()
-    for number, place in enumerate(places if site.has_tls else ()):
+    sources = site.settings.certificates or [CertificateSource(str(folder)) for folder in certbot_certificates()]
+    for number, source in enumerate(sources if site.has_tls else ()):
+        place = Path(source.path)
         name = f"certificate{number}.pem"
         links[name] = place / "fullchain.pem" if os.path.isdir(place) else place
         keys = (place / "privkey.pem", Path(f"{place}.key"), place.with_suffix(".key"))
-        if key := next(filter(os.path.isfile, keys), None):
+        if key := Path(source.key_path) if source.key_path else next(filter(os.path.isfile, keys), None):
             links[f"{name}.key"] = key
     digest = hashlib.sha256(template.render(site, None, list(links), "").encode())
     for target in links.values():

@@ -42,6 +42,7 @@ from farmd.config.module.values import (
     BackupSettings,
     Balance,
     BootPolicy,
+    CertificateSource,
     CheckPhase,
     HookState,
     ModuleAction,
@@ -339,11 +340,27 @@ def _proxy_target(value: object) -> tuple[str, int]:
     return found[1], int(found[2])
 
 
-def _certificate(value: object) -> str:
+def _certificate_path(value: object) -> str:
     if not isinstance(value, str) or not re.fullmatch(r"/.*[^/\s]/?", value) or not value.isprintable():
         hint = 'Write one such as "/etc/ssl/shop.pem" or "/etc/letsencrypt/live/example.com".'
         raise refuse(f"is {shown(value)}, not an absolute path", hint, trimmed(value))
     return value
+
+
+def _certificate_source(value: object) -> CertificateSource:
+    if not isinstance(value, dict):
+        return CertificateSource(_certificate_path(value))
+    if value.keys() != {"certificate", "key"}:
+        hint = 'Write { certificate = "/etc/ssl/shop.crt", key = "/etc/ssl/private/shop.key" }, or one path.'
+        raise refuse('needs exactly the keys "certificate" and "key"', hint)
+    return CertificateSource(_certificate_path(value["certificate"]), _certificate_path(value["key"]))
+
+
+def _path_prefix(value: object) -> str:
+    if not isinstance(value, str) or not re.fullmatch(r"/[^?#*]{0,999}", value.strip()) or not value.isprintable():
+        hint = 'Write one such as "/reports/", without a query or "*". It covers all paths that begin so.'
+        raise refuse(f"is {shown(value)}, not the beginning of a path", hint)
+    return value.strip()
 
 
 def _cookie(value: object) -> str:
@@ -352,23 +369,25 @@ def _cookie(value: object) -> str:
     return value
 
 
-CertificatePath = Annotated[str, PlainValidator(_certificate)]
+CertificateEntry = Annotated[CertificateSource, PlainValidator(_certificate_source)]
+PathPrefix = Annotated[str, PlainValidator(_path_prefix)]
 
 
 class ProxyTable(Table):
     """`[proxy]`: the module runs HAProxy before another one."""
 
     to: Annotated[tuple[str, int], PlainValidator(_proxy_target)]
-    certificates: Annotated[list[CertificatePath], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
+    certificates: Annotated[list[CertificateEntry], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
     trusted_proxies: Annotated[list[NetworkText], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
     cookie: Annotated[str, PlainValidator(_cookie)] = ""
     timeout: Annotated[float, _timeout(1)] = PROXY_TIMEOUT_S
+    no_retry: Annotated[list[PathPrefix], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
     lines: str = ""
 
     def value(self) -> ProxySettings:
         """What it says."""
         lists = (tuple(self.certificates), tuple(self.trusted_proxies))
-        return ProxySettings(*self.to, *lists, self.cookie, self.timeout, self.lines)
+        return ProxySettings(*self.to, *lists, self.cookie, self.timeout, self.lines, no_retry=tuple(self.no_retry))
 
 
 class ModuleFile(Table):

@@ -352,18 +352,29 @@ class PairConfig:
 
 
 @dataclass(frozen=True, slots=True)
+class CertificateSource:
+    """An entry of a proxy's `certificates`: a PEM file or a folder of certbot."""
+
+    path: str
+    key_path: str = ""
+    """Empty if the key is in the file or beside it."""
+
+
+@dataclass(frozen=True, slots=True)
 class ProxySettings:
     """`[proxy]`: the module is a HAProxy before `port` of another `module`."""
 
     module: str
     port: int
-    certificates: tuple[str, ...] = ()
+    certificates: tuple[CertificateSource, ...] = ()
     """Without any, those of certbot."""
     trusted_proxies: tuple[str, ...] = ()
     cookie: str = ""
     timeout_s: float = PROXY_TIMEOUT_S
     lines: str = ""
     """In HAProxy's language."""
+    no_retry: tuple[str, ...] = ()
+    """Prefixes of the paths whose requests are never sent twice."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -146,12 +146,17 @@ def _pair(pair: PairConfig) -> dict[str, tuple[object, object]]:
 
 
 def _proxy(proxy: ProxySettings) -> Iterator[str]:
+    certificates = [
+        {"certificate": source.path, "key": source.key_path} if source.key_path else source.path
+        for source in proxy.certificates
+    ]
     for name, value, default in (
         ("to", f"{proxy.module}:{proxy.port}", ""),
-        ("certificates", list(proxy.certificates), []),
+        ("certificates", certificates, []),
         ("trusted_proxies", list(proxy.trusted_proxies), []),
         ("cookie", proxy.cookie, ""),
         ("timeout", _duration(proxy.timeout_s), _duration(PROXY_TIMEOUT_S)),
+        ("no_retry", list(proxy.no_retry), []),
         ("lines", proxy.lines, ""),
     ):
         if value != default:

@@ -92,6 +92,11 @@ def test_the_application_must_run_on_all_nodes(others):
         'trusted_proxies = ["192.0.2.1 || TRUE"]',
         'certificates = ["/a\\nuser root"]',
         'certificates = ["shop.pem"]',
+        'certificates = [{ certificate = "/a" }]',
+        'certificates = [{ certificate = "/a", key = "a.key" }]',
+        'no_retry = ["/a\\n/b"]',
+        'no_retry = ["reports"]',
+        'no_retry = ["/reports/*"]',
         'timeout = "2h"',
     ],
 )
@@ -102,6 +107,7 @@ def test_no_value_can_become_a_directive(setting):
 
 def test_it_is_written_as_it_is_read():
     settings = 'cookie = "node"\ntimeout = "5s"\ntrusted_proxies = ["2001:db8::/32"]\nlines = "a\\nb"'
+    settings += '\nno_retry = ["/reports/"]\ncertificates = ["/a.pem", { certificate = "/b.crt", key = "/keys/b" }]'
     read = module("proxy", PROXY.replace("SETTINGS", settings))
     assert module("proxy", render_module(read)) == read
 
