@@ -19,7 +19,7 @@ _LEAST_FRACTION = 0.4
 _LEAST_S = 0.25
 """The broken pictures of one page fail all at once."""
 _GOOD_ANSWERS = 10
-"""So many in a row end a streak."""
+"""This many good answers in a row end a streak."""
 _PAUSE_S = 8.0
 _MEMORY_S = 30.0
 
@@ -28,6 +28,7 @@ class FailureStreak:
     """The requests of one group on this node since they began to fail in one way."""
 
     def __init__(self) -> None:
+        """Start without a streak."""
         self._votes = Votes()
         self._began_s = 0.0
         self._failed_s = 0.0
@@ -47,11 +48,11 @@ class FailureStreak:
 
     @property
     def began_s(self) -> float:
-        """When the streak began, however short it is; infinite without one."""
+        """The time at which the streak began, however short the streak is; infinite if there is no streak."""
         return self._began_s if self._votes.bad else inf
 
     def add(self, now_s: float, requests: Votes) -> None:
-        """Take in the requests of one sample."""
+        """Count the requests of one sample, and end the streak if the failures have stopped or become rare."""
         while self._recent and now_s - self._recent[0][0] > _MEMORY_S:
             self._recent.popleft()
         if requests.bad:
@@ -61,10 +62,10 @@ class FailureStreak:
             self._failed_s = now_s
         self._good_in_a_row = 0 if requests.bad else self._good_in_a_row + requests.total
         self._votes = Votes(self._votes.bad + requests.bad, self._votes.total + requests.total)
-        is_over = self._good_in_a_row >= _GOOD_ANSWERS or now_s - self._failed_s > _PAUSE_S
-        if is_over or self._votes.fraction < _LEAST_FRACTION:
+        has_stopped = self._good_in_a_row >= _GOOD_ANSWERS or now_s - self._failed_s > _PAUSE_S
+        if has_stopped or self._votes.fraction < _LEAST_FRACTION:
             self.end()
 
     def end(self) -> None:
-        """End the streak. Its failures stay known."""
+        """End the streak. Its failures still count in `failures`."""
         self._votes = Votes()
