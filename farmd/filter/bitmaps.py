@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine changes in the filter: the bitmaps of every group, and the lease."""
+"""Lets the engine write each group's bucket bitmaps and the lease into the kernel filter."""
 
 from __future__ import annotations
 
@@ -20,10 +20,10 @@ _STATES = tuple(int(state) for state in (lib.FARM_OWN, lib.FARM_HELD, lib.FARM_F
 
 
 class KernelBitmaps:
-    """Bitmaps and lease of the filter."""
+    """Access to the bucket bitmaps and the lease of a pinned filter."""
 
     def __init__(self, pin_dir: Path) -> None:
-        """Raises KernelError if no filter is pinned there."""
+        """Open the bitmaps of the filter pinned in `pin_dir`. Raises KernelError if no filter is pinned there."""
         with open_pin(Map, pin_dir / "planes") as bitmaps:
             self._memory = bitmaps.memory()
         self._words = ffi.from_buffer("uint64_t[]", self._memory, require_writable=True)
@@ -32,53 +32,58 @@ class KernelBitmaps:
         self._tick_ns = round(time.clock_getres(CLOCK_MONOTONIC_COARSE) * 1e9)
 
     def write(self, group: int, bitmaps: Bitmaps) -> None:
-        """Make `bitmaps` those of `group`. Each bucket changes in one step, but not all buckets in the same moment."""
+        """Write the bucket bitmaps of `group` into the filter. Each bucket changes atomically, but not all at once."""
         _put(self._words + _place(group).start // 8, bitmaps, self._sends_on)
 
     def send_on(self) -> None:
-        """From now on, a packet that reached only this node is sent on to the owner of its bucket."""
+        """Make the filter forward a packet that reached only this node to the owner of the packet's bucket."""
         self._sends_on = True
         for group in range(int(lib.FARM_GROUPS)):
             self.write(group, self.read(group))
 
     def read(self, group: int) -> Bitmaps:
-        """The bitmaps that the filter has."""
+        """Return the bucket bitmaps that the filter currently has for `group`."""
         return decode(self._memory[_place(group)])
 
     def renew(self, deadline_boot_ns: int) -> None:
-        """Serve until `deadline_boot_ns` (CLOCK_BOOTTIME), and not an instant longer; 0 closes at once."""
+        """Renew the lease: the filter accepts packets until `deadline_boot_ns` (CLOCK_BOOTTIME). 0 ends it at once."""
         self._call(lib.FARM_LEASE_WRITE, deadline_boot_ns)
 
     def lease_left_ns(self) -> int:
-        """How long the filter will go on accepting; 0 or less when the lease is over."""
+        """Return how long the filter will go on accepting packets; 0 or less if the lease has expired."""
         return self._call(lib.FARM_LEASE_READ, 0)
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         ffi.release(self._words)
         self._memory.close()
         self._renew.close()
 
     def _call(self, verb: int, deadline_ns: int) -> int:
+        """Run the BPF program that reads or writes the lease, and return the nanoseconds left of the lease."""
         call = ffi.new("struct farm_lease_call *", {"deadline_ns": deadline_ns, "tick_ns": self._tick_ns, "verb": verb})
         self._renew.run_syscall(call)
         return int(call.left_ns)
 
 
 def _place(group: int) -> slice:
+    """Return the byte range of `group` in the bitmaps map. Raises ValueError if the number is out of range."""
     if not 0 <= group < int(lib.FARM_GROUPS):
         raise ValueError(f"there is no group {group}")
     return slice(group * BUCKETS, (group + 1) * BUCKETS)
 
 
 def _put(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
-    """In C, because a takeover waits for it."""
-    each = (bitmap_bytes(bitmap) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh, bitmaps.bereft))
-    lib.farm_write_bitmaps(at, *each, directed)
+    """Write one group's bitmaps to the C pointer `at`. Done in C, because a takeover waits for it."""
+    packed_bitmaps = (bitmap_bytes(bitmap) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh, bitmaps.bereft))
+    lib.farm_write_bitmaps(at, *packed_bitmaps, directed)
 
 
 def bitmap_of(owners: bytes, node: NodeId) -> int:
-    """The fast twin of `farmd.model.buckets.bitmap_of`: a takeover waits for it."""
+    """Return the bitmap of the buckets that `node` owns in the owner map `owners`.
+
+    A faster C version of `farmd.model.buckets.bitmap_of`, because a takeover waits for it.
+    """
     if len(owners) != BUCKETS:
         raise ValueError(f"an owner map has {BUCKETS} bytes, not {len(owners)}")
     bitmap = bytearray(BITMAP_BYTES)
@@ -87,10 +92,11 @@ def bitmap_of(owners: bytes, node: NodeId) -> int:
 
 
 def decode(state: bytes) -> Bitmaps:
-    """What the filter holds, as bitmaps: the inverse of `_put`."""
+    """Convert the filter's state of a group, one byte per bucket, to bitmaps. The inverse of `_put`."""
     return Bitmaps(*(_gather(state, bit) for bit in _STATES))
 
 
 def _gather(state: bytes, bit: int) -> int:
+    """Return the bitmap of the buckets whose byte in `state` has `bit` set."""
     digits = state[::-1].translate(bytes(ord("1") if value & bit else ord("0") for value in range(256)))
     return int(digits, 2)

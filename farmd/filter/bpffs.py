@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file system in which kernel objects are pinned."""
+"""Prepares the BPF file system (bpffs), in which maps and programs are pinned."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BPFFS = Path("/sys/fs/bpf")
 
 
 def prepare(pin_dir: Path) -> None:
-    """Make sure that `pin_dir` exists, on a bpffs, for root only. Mounts one at /sys/fs/bpf if it is to be there."""
+    """Create `pin_dir` for root only, and check that it is on a bpffs. Mounts /sys/fs/bpf first if needed."""
     if pin_dir.is_relative_to(BPFFS) and lib.farm_is_bpffs(os.fsencode(BPFFS)) == 0:
         error = lib.farm_mount_bpffs(os.fsencode(BPFFS))
         if error < 0:

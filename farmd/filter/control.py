@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the daemon does with the filter: load, attach, configure, count, probe, remove."""
+"""The daemon's operations on the kernel filter: load, attach, configure, count, probe and remove."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from farmd.model.view import ConfigId
 OBJECT = Path(__file__).with_name("farm.bpf.o")
 """The XDP filter, the fence and their helper programs, for every supported kernel."""
 PULL_OBJECT = OBJECT.with_name("farm_pull.bpf.o")
-"""The same for kernels that have `bpf_xdp_pull_data`. `ebpf/hook.h` says why it is a build of its own."""
+"""The XDP build for kernels that have `bpf_xdp_pull_data`. `ebpf/hook.h` says why it is a separate build."""
 TC_OBJECT = OBJECT.with_name("farm_tc.bpf.o")
 """The filter for tc ingress."""
 KERNEL_BTF = Path("/sys/kernel/btf/vmlinux")
@@ -40,7 +40,7 @@ KERNEL_BTF = Path("/sys/kernel/btf/vmlinux")
 PROGRAMS = ("farm_filter", "farm_explain", "farm_renew", "farm_replay", "farm_fence")
 TC_PROGRAMS = ("farm_filter",)
 FENCE_PROGRAMS = ("farm_fence", "farm_renew")
-"""What a node without a filter loads."""
+"""The programs that a node without a filter loads."""
 _TC_FILTER, _TIE = "farm_filter_tc", "farm_tie"
 _DAEMON_MAPS = frozenset(
     {"farm_meter", "farm_traffic", "farm_blocked", "farm_exempt", "farm_hosts", "farm_hints", "farm_limits"}
@@ -52,7 +52,7 @@ _SHORTEST_FRAME = 14
 
 @cache
 def xdp_object() -> Path:
-    """Return the XDP build for the running kernel.
+    """Return the path of the compiled XDP filter that suits the running kernel.
 
     The kernel's own table of names decides, not its version: vendors backport.
     """
@@ -64,8 +64,9 @@ def xdp_object() -> Path:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """What the filter does with a frame: the verdict, the frame as it leaves, the reason (None: not for a VIP) and the
-    index of the rule it is counted under (0: none)."""
+    """The result of running a frame through the filter: the verdict, the frame as it leaves, the reason (None: not for
+    a VIP) and the index of the rule that it is counted under (0: none).
+    """
 
     verdict: Verdict
     frame: bytes
@@ -84,7 +85,7 @@ class Filter:
         self.limits = KernelLimits(loaded.maps["farm_limits"], loaded.maps["farm_exempt"])
         self._cpus = int(lib.libbpf_num_possible_cpus())
         self.fresh_maps = fresh_maps
-        """Bitmaps, lease and counters were reset with this start: a running engine has to open the new maps."""
+        """Whether this start reset bitmaps, lease and counters, so that a running engine has to open the new maps."""
         self.attachments: tuple[Attachment, ...] = ()
         self._programs = links.FilterPrograms(loaded.programs["farm_filter"], loaded.programs[_TC_FILTER])
         self._has_waited = False
@@ -99,16 +100,16 @@ class Filter:
         in_force: ConfigId | None = None,
         object_path: Path | None = None,
     ) -> Self:
-        """Load the filter, fill its table, and put it on `config.interfaces`.
+        """Load the filter, write its tables, and attach it to `config.interfaces`. Raises KernelError.
 
-        `in_force`: by which configuration an engine serves now, if one does: only the engine may change that.
+        `in_force` is the id of the configuration that an engine now serves, if any: only the engine may change that.
 
-        Whatever an earlier run pinned in `config.pin_dir` is used again: maps keep bitmaps, lease and counters, and
-        links get the new program without a gap. If the maps have a different layout now, and an engine serves, its
-        filter goes on until the next engine puts this one in place (`farmd.filter.waiting`).
+        Pins of an earlier run in `config.pin_dir` are reused: maps keep bitmaps, lease and counters, and links get the
+        new program without a gap. If the maps' layout has changed and an engine serves, the old filter stays until the
+        next engine activates the new one (`farmd.filter.waiting`).
 
-        `interfaces` are facts of this namespace; those that `config` does not name are ignored; if it names none, all
-        are taken. Raises KernelError.
+        `interfaces` describes this namespace. Those that `config` does not name are ignored; if it names none, all are
+        used.
         """
         chosen = choose(config, interfaces)
         bpffs.prepare(config.pin_dir)
@@ -120,22 +121,22 @@ class Filter:
             loaded = Loaded(pinned | {_TIE: open_pin(Map, config.pin_dir / fence.TIE)}, programs)
         else:
             loaded = load(path, pinned, PROGRAMS)
-            for entry in pinned.values():
-                entry.close()
+            for pinned_map in pinned.values():
+                pinned_map.close()
             _add_tc_filter(loaded, config.pin_dir)
-        made = cls(config.pin_dir, loaded, not pinned, image)
-        waits = made.fresh_maps and in_force is not None
+        new_filter = cls(config.pin_dir, loaded, not pinned, image)
+        waits = new_filter.fresh_maps and in_force is not None
         waiting.forget(config.pin_dir)
-        if made.fresh_maps or in_force is None or in_force == config_id(config, hash_key):
-            made.configure(config, hash_key, chosen)
+        if new_filter.fresh_maps or in_force is None or in_force == config_id(config, hash_key):
+            new_filter.configure(config, hash_key, chosen)
         if not programs:
-            made._pin(waiting.folder(config.pin_dir) if waits else config.pin_dir)
-        made._attach(config, chosen, why_fresh, waits=waits)
-        made._has_waited = waits
-        return made
+            new_filter._pin(waiting.folder(config.pin_dir) if waits else config.pin_dir)
+        new_filter._attach(config, chosen, why_fresh, waits=waits)
+        new_filter._has_waited = waits
+        return new_filter
 
     def configure(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
-        """Let the filter use `config` now. Only call it while no engine serves by another configuration."""
+        """Make the filter use `config` at once. Call this only while no engine serves another configuration."""
         table = self.stage(config, hash_key, interfaces)
         self.generations.publish(config_id(config, hash_key))
         # Update the inactive tables, too. If they have the same id, a new engine takes them for newer ones.
@@ -149,10 +150,10 @@ class Filter:
         retired: Sequence[Address] = (),
         vips_at: bytes | None = None,
     ) -> bytes:
-        """Write the tables of a configuration beside the active ones; `generations.publish` puts them in force.
+        """Write the tables of `config` beside the active ones, and return them. `generations.publish` activates them.
 
-        Only call it while no engine can publish the tables that were staged before.
-        For `retired` and `vips_at` see `tables.encode`. Returns the tables.
+        Call this only while no engine can publish the tables that were staged before. For `retired` and `vips_at` see
+        `tables.encode`.
         """
         table = tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at)
         self.generations.stage(table)
@@ -163,7 +164,10 @@ class Filter:
         return table
 
     def follow(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
-        """Filter as before where interfaces are new, have other MACs, or have lost the filter. Raises KernelError."""
+        """Keep filtering on interfaces that are new, have changed their MAC, or have lost the filter.
+
+        Also restores deleted pins, and detaches from interfaces that are no longer used. Raises KernelError.
+        """
         if not self._pin_dir.is_dir() or not any(self._pin_dir.iterdir()):
             bpffs.prepare(self._pin_dir)
             self._pin(self._pin_dir)
@@ -174,89 +178,112 @@ class Filter:
         for facts in chosen if config.attach_mode is AttachMode.AUTO else ():
             against = links.reasons_against(facts, self._pin_dir, directed=config.delivery is Delivery.DIRECTED)
             if facts.ifindex in present and present[facts.ifindex].mode in against:
-                del present[facts.ifindex]  # Its MTU has grown, for one.
+                del present[facts.ifindex]  # For example, because its MTU has grown.
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
 
     def settle(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
-        """Change the modes that had to stay while this filter waited. Call it once it is in place.
+        """Make the changes of attach mode that were put off while this filter waited to replace the old filter.
+
+        Call this once the filter is active. Raises KernelError.
 
         Raises KernelError.
         """
         has_waited, self._has_waited = self._has_waited, False
-        modes = {one.ifindex: one.mode for one in self.attachments}
+        modes = {attachment.ifindex: attachment.mode for attachment in self.attachments}
         for facts in interfaces if has_waited else ():
-            if facts.ifindex in modes and (made := self._attach_one(config, facts)).mode is not modes[facts.ifindex]:
-                self._note(made)
+            if (
+                facts.ifindex in modes
+                and (attachment := self._attach_one(config, facts)).mode is not modes[facts.ifindex]
+            ):
+                self._note(attachment)
 
     def attach_again(self, config: FarmConfig, facts: InterfaceFacts) -> AttachMode:
-        """Put the filter back where it misses frames; `auto` takes the next mode. Raises KernelError."""
-        failed = next(one.mode for one in self.attachments if one.ifindex == facts.ifindex)
-        made = self._attach_one(config, facts, failed=failed)
-        self._note(replace(made, reason="frames had passed the filter unseen"))
-        return made.mode
+        """Reattach the filter to an interface on which it has missed frames, and return the new mode.
+
+        With the attach mode `auto`, the next mode is tried. Raises KernelError.
+        """
+        failed = next(attachment.mode for attachment in self.attachments if attachment.ifindex == facts.ifindex)
+        new_attachment = self._attach_one(config, facts, failed=failed)
+        self._note(replace(new_attachment, reason="frames had passed the filter unseen"))
+        return new_attachment.mode
 
     def forget_lost(self, present: Collection[int]) -> bool:
-        """Forget attachments that somebody has ended on the `present` interfaces. Returns whether there were any."""
+        """Forget attachments that were removed from outside on the interface indices in `present`.
+
+        Returns whether there were any.
+        """
         before = self.attachments
         self.attachments = tuple(
-            one for one in before if one.ifindex not in present or links.is_attached(self._pin_dir, one.ifindex)
+            attachment
+            for attachment in before
+            if attachment.ifindex not in present or links.is_attached(self._pin_dir, attachment.ifindex)
         )
         return self.attachments != before
 
     def counters(self) -> dict[tuple[int, Reason], int]:
-        """Packets by (rule index, reason), summed over CPUs; index 0 is VIP traffic without a rule. Without zeros."""
-        found = {}
+        """Return the nonzero packet counts by (rule index, reason), summed over all CPUs.
+
+        Rule index 0 is VIP traffic that matches no rule.
+        """
+        counts = {}
         size = int(lib.FARM_REASONS)
         for rule in range(self._rules + 1):
             raw = self._loaded.maps["farm_counters"].read(rule, 8 * size * self._cpus)
             values = struct.unpack(f"={size * self._cpus}Q", raw)
             for number, reason in enumerate(REASONS):
                 if reason is not None and (packets := sum(values[number::size])):
-                    found[rule, reason] = packets
-        return found
+                    counts[rule, reason] = packets
+        return counts
 
     def probe(self, frame: bytes, interface: str | None = None) -> Probe:
-        """Ask the loaded filter about a frame (14 bytes at least) as if it had come in on `interface`.
+        """Return what the filter would do with `frame` (14 bytes at least) if it arrived on `interface`.
 
         The default is the first interface attached. Uses the attached program's twin, which is the same code on the
         same maps but counts nothing.
         """
         if len(frame) < _SHORTEST_FRAME:
             raise ValueError(f"an Ethernet frame has {_SHORTEST_FRAME} bytes at least, not {len(frame)}")
-        known = {attachment.interface: attachment.ifindex for attachment in self.attachments}
-        ifindex = known[interface] if interface is not None else next(iter(known.values()), 0)
+        ifindex_by_name = {attachment.interface: attachment.ifindex for attachment in self.attachments}
+        ifindex = ifindex_by_name[interface] if interface is not None else next(iter(ifindex_by_name.values()), 0)
         run = self._loaded.programs["farm_explain"].run_xdp(frame, ifindex)
         return Probe(VERDICTS[run.result & 0xFF], run.frame, REASONS[run.result >> 8 & 0xFF], run.result >> 16)
 
     def take_connections(self, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
-        """The connections that other nodes had with these rules of fenced groups. Forgotten unless `keep`."""
+        """Return the open connections that other nodes had for `rules`, which are rules of fenced groups.
+
+        The filter then forgets these connections, unless `keep` is set.
+        """
         return fence.take_connections(self._loaded.maps["farm_connections"], rules, keep=keep)
 
     def fence_applications(self, programs: fence.LocalPrograms) -> None:
-        """See `fence.name_programs`."""
+        """Tell the fence the control groups of this server's applications, checks and farmd."""
         fence.name_programs(self._loaded.maps["farm_fenced"], programs)
 
     def mac_of(self, node: NodeId) -> bytes | None:
-        """Where `node` is on the first interface; None unless the farm is a directed one, or if it is not known."""
+        """Return the MAC address of `node` on the first interface; None if unknown or delivery is not `directed`."""
         with self._loaded.maps["farm_macs"].memory() as macs:
             return bytes(macs[8 * node : 8 * node + 6]) if any(macs[8 * node : 8 * node + 6]) else None
 
     def detach(self) -> None:
-        """Remove everything: links, programs, maps, pins. VIP traffic then reaches the stack unfiltered."""
+        """Remove the filter's links, programs, maps and pins. VIP traffic then reaches the stack unfiltered."""
         self.close()
         purge(self._pin_dir)
         self.attachments = ()
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         self.generations.close()
         self._loaded.close()
 
     def _note(self, made: Attachment) -> None:
-        self.attachments = tuple(made if one.ifindex == made.ifindex else one for one in self.attachments)
+        """Replace the recorded attachment of one interface with the new attachment `made`."""
+        self.attachments = tuple(
+            made if attachment.ifindex == made.ifindex else attachment for attachment in self.attachments
+        )
 
     def _pin(self, folder: Path) -> None:
+        """Pin all maps and programs in `folder`, and then record the digest of their object files there."""
         folder.mkdir(mode=0o700, exist_ok=True)
         (folder / waiting.IMAGE).unlink(missing_ok=True)
         for name, descriptor in (self._loaded.maps | self._loaded.programs).items():
@@ -264,21 +291,28 @@ class Filter:
         (folder / waiting.IMAGE).symlink_to(self._image)
 
     def _attach(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts], why_fresh: str, *, waits: bool) -> None:
+        """Attach filter and fence to `interfaces`, detach them from all others, and record the attachments.
+
+        `why_fresh` explains why the maps are new, if they are. With `waits`, an attached old filter stays for now.
+        """
         self._fence_loopback(config, waits=waits)
-        found, kept = [], frozenset(facts.ifindex for facts in interfaces)
+        attachments, kept_ifindexes = [], frozenset(facts.ifindex for facts in interfaces)
         for facts in interfaces:
             try:
-                made = self._attach_one(config, facts, waits=waits)
+                attachment = self._attach_one(config, facts, waits=waits)
             except KernelError:  # Linux refuses XDP below an interface that has it, such as our former VLAN.
-                links.prune(self._pin_dir, kept)
-                made = self._attach_one(config, facts, waits=waits)
-            if made.reattached and why_fresh:
-                made = replace(made, reason=f"{made.reason}; {why_fresh}")
-            found.append(made)
-        links.prune(self._pin_dir, kept)
-        self.attachments = tuple(found)
+                links.prune(self._pin_dir, kept_ifindexes)
+                attachment = self._attach_one(config, facts, waits=waits)
+            if attachment.reattached and why_fresh:
+                attachment = replace(attachment, reason=f"{attachment.reason}; {why_fresh}")
+            attachments.append(attachment)
+        links.prune(self._pin_dir, kept_ifindexes)
+        self.attachments = tuple(attachments)
 
     def _fence_loopback(self, config: FarmConfig, *, waits: bool = False) -> None:
+        """Attach the fence to lo if `config` has fenced groups, else detach it. With `waits`, only
+        mark lo for later.
+        """
         fence.mark(self._pin_dir, [fence.LOOPBACK] if config.fenced else [])
         if not waits:
             fence.put_on_marked(self._loaded.programs["farm_fence"], self._pin_dir)
@@ -286,6 +320,7 @@ class Filter:
     def _attach_one(
         self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False, failed: AttachMode | None = None
     ) -> Attachment:
+        """Attach fence and filter to one interface, and return the attachment. See `links.attach` for the options."""
         directed = config.delivery is Delivery.DIRECTED
         if not waits:
             fence.put(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)
@@ -295,22 +330,24 @@ class Filter:
 
 
 def choose(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[InterfaceFacts, ...]:
-    """The facts of those of `config.interfaces` that there are, in that order; if farm.toml names none, all.
+    """Return the existing interfaces that `config` names, in its order; all interfaces if it names none.
+
+    Raises KernelError if none of the named interfaces exists, or there are too many.
 
     Raises KernelError if there are none.
     """
-    known = {facts.name: facts for facts in interfaces}
-    wanted = config.interfaces or tuple(known)
-    names = [name for name in wanted if name in known]
+    facts_by_name = {facts.name: facts for facts in interfaces}
+    wanted = config.interfaces or tuple(facts_by_name)
+    names = [name for name in wanted if name in facts_by_name]
     if wanted and not names:
-        raise NO_SUCH_INTERFACE.error(interface=wanted[0], known=sorted(known) or ["none"])
+        raise NO_SUCH_INTERFACE.error(interface=wanted[0], known=sorted(facts_by_name) or ["none"])
     if len(names) > tables.MAX_INTERFACES:
         raise TOO_MANY_INTERFACES.error(most=tables.MAX_INTERFACES, count=len(names))
-    return tuple(known[name] for name in names)
+    return tuple(facts_by_name[name] for name in names)
 
 
 def purge(pin_dir: Path) -> None:
-    """Remove every filter, map and pin in `pin_dir`, whoever loaded them. No error if there is nothing."""
+    """Remove every filter, map and pin in `pin_dir`, whoever loaded them. Does nothing if there are none."""
     if not pin_dir.is_dir():
         return
     waiting.forget(pin_dir)
@@ -322,24 +359,28 @@ def purge(pin_dir: Path) -> None:
 
 
 def _pin_path(pin_dir: Path, name: str) -> Path:
+    """Return the path at which the map or program with the C name `name` is pinned."""
     return pin_dir / (fence.TIE if name == _TIE else name.removeprefix("farm_"))
 
 
 def _add_tc_filter(loaded: Loaded, pin_dir: Path) -> None:
-    """Load it with the same maps. It shares its tie with the one that may be attached now."""
+    """Load the tc build of the filter with the maps of `loaded`, and add it to `loaded`.
+
+    The pinned map that keeps a tc filter going (`fence.TIE`) is shared with a filter that may be attached now.
+    """
     with ExitStack() as held:
         reuse = dict(loaded.maps)
         with suppress(FileNotFoundError):
             reuse[_TIE] = held.enter_context(Map.get(pin_dir / fence.TIE))
-        made = held.enter_context(closing(load(TC_OBJECT, reuse, TC_PROGRAMS)))
-        loaded.maps[_TIE] = made.maps.pop(_TIE)
-        loaded.programs[_TC_FILTER] = made.programs.pop("farm_filter")
+        tc_loaded = held.enter_context(closing(load(TC_OBJECT, reuse, TC_PROGRAMS)))
+        loaded.maps[_TIE] = tc_loaded.maps.pop(_TIE)
+        loaded.programs[_TC_FILTER] = tc_loaded.programs.pop("farm_filter")
 
 
 def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
-    """The last run's programs, if they were loaded from the same file and with the pinned maps; else none.
+    """Return the last run's pinned programs if all are there and their digest is `image`; else an empty dict.
 
-    To have the kernel verify them again takes most of a second on a busy server, at each reload.
+    Reusing them spares the kernel's verifier most of a second on a busy server, at each reload.
     """
     mark, pins = pin_dir / waiting.IMAGE, {name: _pin_path(pin_dir, name) for name in (*PROGRAMS, _TC_FILTER)}
     if not mark.is_symlink() or str(mark.readlink()) != image:
@@ -350,27 +391,30 @@ def _pinned_programs(pin_dir: Path, image: str) -> dict[str, Program]:
 
 
 def _pinned_maps(pin_dir: Path, path: Path) -> tuple[dict[str, Map], str]:
-    """The maps of the last run if the filter in `path` can go on with them; else none, and why."""
-    found: dict[str, Map] = {}
+    """Return the last run's pinned maps if the object file at `path` can reuse them, and an empty reason.
+
+    Otherwise return no maps, and the reason why fresh maps are needed.
+    """
+    maps: dict[str, Map] = {}
     for name, shape in declared_maps(path).items():
         try:
-            found[name] = Map.get(_pin_path(pin_dir, name))
+            maps[name] = Map.get(_pin_path(pin_dir, name))
         except FileNotFoundError:
             if name in _DAEMON_MAPS:
                 continue
             why = f"began with fresh maps: {name} was not pinned"
             break
-        if found[name].shape() != shape:
+        if maps[name].shape() != shape:
             if name in _DAEMON_MAPS:
-                found.pop(name).close()
+                maps.pop(name).close()
                 continue
             why = f"began with fresh maps: {name} has a different layout now"
             break
     else:
-        abi = _ACTIVE.unpack(found["farm_active"].read(0, _ACTIVE.size))[1]
+        abi = _ACTIVE.unpack(maps["farm_active"].read(0, _ACTIVE.size))[1]
         if abi == int(lib.FARM_ABI_VERSION):
-            return found, ""
+            return maps, ""
         why = f"began with fresh maps: the last run had layout {abi}, this one has {int(lib.FARM_ABI_VERSION)}"
-    for entry in found.values():
-        entry.close()
+    for pinned_map in maps.values():
+        pinned_map.close()
     return {}, why

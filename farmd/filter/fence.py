@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fence of groups that belong to one node (`ebpf/fence.h`): attaches it, and lists the clients to wake.
+"""Attaches the fence (`ebpf/fence.h`) for groups that belong to one node, and lists the clients to wake.
 
 A node with a filter has the fence also while it has no such group. The same program turns around the frames of
 guests on a macvlan (`ebpf/guests.h`). On lo it is attached only while the farm has such a group, because other
@@ -27,22 +27,24 @@ from farmd.model.rules import ClientConnection, Protocol, RuleBook, unmapped
 _SLOT = struct.Struct("!8x16s16sHH4x")
 """The addresses and ports of a struct farm_connection."""
 _OPEN = 44
-"""Where `is_open` begins."""
+"""The offset of `is_open` in a struct farm_connection."""
 LOOPBACK = 1
 """The index of lo in every network namespace."""
 _MARK = "fenced-"
 """Dangling symbolic links among the pins name the interfaces that have the fence and no filter."""
 TIE = f"{_MARK}0"
-"""The pin that keeps the tc filter going (`ebpf/tie.h`). Release 80bd2e1d takes it for the mark of an interface
-that it does not use, and removes it."""
+"""The name of the pin that keeps the tc filter going (`ebpf/tie.h`).
+
+Note that release 80bd2e1d takes it for the mark of an interface that it does not use, and removes it.
+"""
 _QDISC = "qdisc-"
-"""Such links also name the interfaces on which farmd has made the qdisc `clsact`."""
+"""The prefix of the dangling symbolic links that name the interfaces on which farmd has made the qdisc `clsact`."""
 _NOT_ATTACHED = "the filter for outgoing packets cannot be attached"
 
 
 @dataclass(frozen=True, slots=True)
 class LocalPrograms:
-    """What the fence must know of this server's programs. Control groups are named by id."""
+    """The control groups, by id, that the fence must know to recognize this server's programs."""
 
     applications: frozenset[int] = frozenset()
     """From these control groups, and from below them, nothing leaves the server without a lease."""
@@ -55,9 +57,9 @@ class LocalPrograms:
 
 
 def put(program: Program, ifindex: int, pin_dir: Path) -> None:
-    """Let `program` filter what leaves an interface, in place of an earlier fence. Raises KernelError.
+    """Attach the fence `program` to an interface's egress, replacing an earlier fence. Raises KernelError.
 
-    Before Linux 6.6 the qdisc `ingress` leaves no place for it. That is no error here: `absent` tells.
+    Before Linux 6.6 the qdisc `ingress` leaves no place for the fence. That is no error here: `absent` reports it.
     """
     if linked_program(_tcx_pin(ifindex, pin_dir), ifindex):
         with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
@@ -75,7 +77,7 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
 
 
 def note_qdisc(ifindex: int, pin_dir: Path) -> None:
-    """Note that farmd has made this interface's qdisc, so that `take_away` removes it."""
+    """Record in `pin_dir` that farmd has created this interface's qdisc, so that `take_away` removes it."""
     with suppress(FileExistsError):
         (pin_dir / f"{_QDISC}{ifindex}").symlink_to("clsact")
 
@@ -97,13 +99,13 @@ def take_away(ifindex: int, pin_dir: Path) -> None:
     end_link(_tcx_pin(ifindex, pin_dir))
     lib.farm_log_start()
     lib.farm_fence_detach(ifindex)
-    if (note := pin_dir / f"{_QDISC}{ifindex}").is_symlink():
+    if (marker := pin_dir / f"{_QDISC}{ifindex}").is_symlink():
         _remove_unused_qdisc(ifindex)
-        note.unlink()
+        marker.unlink()
 
 
 def _remove_unused_qdisc(ifindex: int) -> None:
-    """It would keep a traffic shaper from adding the qdisc `ingress`."""
+    """Delete an interface's `clsact` qdisc if it has no filters: it keeps a traffic shaper from adding `ingress`."""
     with suppress(OSError):  # The interface may be gone, or `tc` not installed.
         name = socket.if_indextoname(ifindex)
         if not any(_tc("filter", "show", "dev", name, side) for side in ("ingress", "egress")):
@@ -111,31 +113,33 @@ def _remove_unused_qdisc(ifindex: int) -> None:
 
 
 def _tc(*words: str) -> str:
+    """Run the `tc` command with these arguments, and return its output."""
     return programs.run(["tc", *words], 10).checked().strip()
 
 
 def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:
-    """Without a pinned link, to find a program at tcx again would need CAP_SYS_ADMIN."""
+    """Return the pin of the fence's tcx link. Without a pin, finding the program again needs CAP_SYS_ADMIN."""
     return pin_dir / f"tcx-{ifindex}"
 
 
 def marked(pin_dir: Path) -> set[int]:
-    """The interfaces that should have the fence and no filter."""
+    """Return the indices of the interfaces that are marked to have the fence without a filter."""
     return _indices(pin_dir, _MARK) - {0}
 
 
 def filtered(pin_dir: Path) -> set[int]:
-    """The interfaces that should have the fence because they have a filter, at either hook."""
+    """Return the indices of the interfaces that have a filter, at XDP or tc, and so should have the fence too."""
     return _indices(pin_dir, "link-", "ingress-")
 
 
 def _indices(pin_dir: Path, *prefixes: str) -> set[int]:
+    """Return the interface indices in the names of those pins that begin with one of `prefixes`."""
     names = os.listdir(pin_dir) if pin_dir.is_dir() else []
     return {int(name.split("-")[1]) for name in names if name.startswith(prefixes)}
 
 
 def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
-    """Make these the `marked` interfaces, and take the fence away from the former ones."""
+    """Mark exactly `ifindexes` to have the fence without a filter, and detach it from those marked before."""
     before = marked(pin_dir)
     for ifindex in before.difference(ifindexes):
         take_away(ifindex, pin_dir)  # First: only the mark tells a later farmd of this interface.
@@ -145,19 +149,19 @@ def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
 
 
 def put_on_marked(program: Program, pin_dir: Path) -> None:
-    """`put` for each `marked` interface that still exists. Raises KernelError."""
+    """Attach the fence `program` to each `marked` interface that still exists. Raises KernelError."""
     for ifindex in marked(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
         put(program, ifindex, pin_dir)
 
 
 def wanted(pin_dir: Path) -> dict[int, str]:
-    """The interfaces that should have the fence: their names by index."""
-    known = marked(pin_dir) | filtered(pin_dir)
-    return {index: name for index, name in socket.if_nameindex() if index in known}
+    """Return the names, by index, of the existing interfaces that should have the fence."""
+    ifindexes = marked(pin_dir) | filtered(pin_dir)
+    return {index: name for index, name in socket.if_nameindex() if index in ifindexes}
 
 
 def absent(pin_dir: Path) -> dict[int, str]:
-    """Those of the `wanted` interfaces to whose exit the fence is not attached."""
+    """Return the names, by index, of the interfaces that should have the fence at their egress but do not."""
     lib.farm_log_start()
     return {
         index: name
@@ -167,28 +171,32 @@ def absent(pin_dir: Path) -> dict[int, str]:
 
 
 def name_programs(table: Map, programs: LocalPrograms) -> None:
-    """Tell the fence of `programs`, in place of what it knew."""
-    known = ffi.new("struct farm_fenced *", {"daemon": programs.daemon})
-    known.cgroups = sorted(programs.applications)[: len(known.cgroups)]
+    """Write the control groups in `programs` into the fence's map `table`, replacing what it held."""
+    fenced = ffi.new("struct farm_fenced *", {"daemon": programs.daemon})
+    fenced.cgroups = sorted(programs.applications)[: len(fenced.cgroups)]
     for group, cgroup in programs.checks.items():
-        known.checks[group] = cgroup
+        fenced.checks[group] = cgroup
     for group in programs.starting:
-        known.starts[group] = True
+        fenced.starts[group] = True
     with table.memory() as memory:
-        memory[:] = bytes(ffi.buffer(known))
+        memory[:] = bytes(ffi.buffer(fenced))
 
 
 def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list[ClientConnection]:
-    """The open connections with services of these fenced rules; the table forgets them, unless `keep`."""
+    """Return the open connections in `table` that match the fenced `rules`, and delete them unless `keep`."""
 
     def has_rule(connection: ClientConnection) -> bool:
+        """Return whether one of the rules covers the connection's VIP and port."""
         return rules.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
 
     return _take(table, lib.FARM_FENCED_CONNECTION, has_rule, keep=keep)
 
 
 def take_shared_connections(pin_dir: Path, is_wanted: Callable[[ClientConnection], bool]) -> list[ClientConnection]:
-    """The same for the wanted connections of groups without a fence. Raises KernelError."""
+    """Remove and return the filter's recorded connections of unfenced groups for which `is_wanted` is true.
+
+    Raises KernelError.
+    """
     with open_pin(Map, pin_dir / "connections") as table:
         return _take(table, lib.FARM_SHARED_CONNECTION, is_wanted, keep=False)
 
@@ -196,15 +204,16 @@ def take_shared_connections(pin_dir: Path, is_wanted: Callable[[ClientConnection
 def _take(
     table: Map, kind: int, is_wanted: Callable[[ClientConnection], bool], *, keep: bool
 ) -> list[ClientConnection]:
-    found = []
+    """Return the connections of `kind` in `table` that `is_wanted` accepts, and clear their slots unless `keep`."""
+    connections = []
     with table.memory() as memory:
         # A failover waits for this, and most slots are of no interest.
         kinds = array("I", memory[:])[_OPEN // 4 :: _SLOT.size // 4]
-        for at in compress(range(0, len(memory), _SLOT.size), map(kind.__eq__, kinds)):
-            client, vip, client_port, vip_port = _SLOT.unpack_from(memory, at)
+        for offset in compress(range(0, len(memory), _SLOT.size), map(kind.__eq__, kinds)):
+            client, vip, client_port, vip_port = _SLOT.unpack_from(memory, offset)
             connection = ClientConnection(unmapped(client), client_port, unmapped(vip), vip_port)
             if is_wanted(connection):
                 if not keep:
-                    memory[at : at + _SLOT.size] = bytes(_SLOT.size)
-                found.append(connection)
-    return found
+                    memory[offset : offset + _SLOT.size] = bytes(_SLOT.size)
+                connections.append(connection)
+    return connections

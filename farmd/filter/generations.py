@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The filter's two sets of tables. Packets go by one; the other is written ahead, so that a change is one store."""
+"""The filter's two sets of tables. One is active; the other is written ahead, so that a switch is atomic."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _LISTENED = int(ffi.offsetof("struct farm_guard", "listened"))
 
 
 class Generations:
-    """The tables of a loaded filter. The daemon writes them, the engine says from when on packets go by them."""
+    """The two sets of tables of a loaded filter. The daemon writes them, and the engine decides when to switch."""
 
     def __init__(self, active: Map, tables: Map, guard: Map) -> None:
         self._active = active.memory()
@@ -30,7 +30,7 @@ class Generations:
 
     @classmethod
     def open(cls, pin_dir: Path) -> Self:
-        """Those of the filter that `Filter.attach` pinned. Raises KernelError if there is none."""
+        """Open the tables of the filter pinned in `pin_dir`. Raises KernelError if no filter is pinned there."""
         with (
             open_pin(Map, pin_dir / "active") as active,
             open_pin(Map, pin_dir / "tables") as tables,
@@ -40,11 +40,11 @@ class Generations:
 
     @property
     def active(self) -> ConfigId:
-        """The configuration that the filter uses; NO_CONFIG before there was any."""
+        """The id of the configuration that the filter uses; NO_CONFIG before the first was published."""
         return self._config_id(self.number())
 
     def stage(self, table: bytes) -> None:
-        """Write tables (`farmd.filter.tables.encode`) where the filter does not read."""
+        """Write `table`, from `farmd.filter.tables.encode`, into the inactive generation."""
         # The filter may still read the generation that we are about to write, if it was left just now.
         if lib.farm_rcu_barrier() < 0:
             time.sleep(0.1)  # kernels with nohz_full refuse; an XDP run takes microseconds
@@ -57,10 +57,10 @@ class Generations:
             self._tables[start + _PLACES_AT : start + _PLACES_END] = table[_PLACES_AT:_PLACES_END]
 
     def publish(self, config_id: ConfigId, listened: Collection[int] = ()) -> None:
-        """Let the filter use the tables of `config_id`, for every packet at once. Raises KernelError if it has none.
+        """Switch the filter atomically to the tables of `config_id`. Raises KernelError if no generation has them.
 
-        `listened`: the indices of its rules for which an application has listened here (`set_listened`). If both
-        generations have `config_id`, the inactive one is the newer.
+        `listened` has the indices of the rules for which an application has listened on this node (`set_listened`). If
+        both generations have `config_id`, the inactive one is the newer.
         """
         other = 1 - self.number()
         if self._config_id(other) == config_id != NO_CONFIG:
@@ -73,27 +73,31 @@ class Generations:
             raise FILTER_LACKS_TABLES.error(config_id=f"{config_id:016x}")
 
     def set_listened(self, rule: int, listened: bool) -> None:
-        """Note whether an application has listened here for this rule: only then can the filter miss it."""
+        """Record whether an application has listened on this node for `rule`.
+
+        Only then does the filter treat a missing listener as a failure.
+        """
         self._guard[_LISTENED + rule] = listened
 
     def has(self, config_id: ConfigId) -> bool:
-        """Whether there are tables of `config_id`."""
+        """Return whether either generation has the tables of `config_id`."""
         return bool(self.holding(config_id))
 
     def holding(self, config_id: ConfigId) -> list[int]:
-        """The generations that have the tables of `config_id`."""
+        """Return the numbers of the generations that have the tables of `config_id`."""
         return [generation for generation in (0, 1) if self._config_id(generation) == config_id]
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         self._active.close()
         self._tables.close()
         self._guard.close()
 
     def number(self) -> int:
-        """The generation that the filter uses: 0 or 1."""
+        """Return the number of the active generation of tables: 0 or 1."""
         return int.from_bytes(self._active[:4], "little")
 
     def _config_id(self, generation: int) -> ConfigId:
-        at = generation * _BYTES + _CONFIG_ID_AT
-        return ConfigId(int.from_bytes(self._tables[at : at + 8], "little"))
+        """Return the configuration id that is stored in the tables of `generation`."""
+        offset = generation * _BYTES + _CONFIG_ID_AT
+        return ConfigId(int.from_bytes(self._tables[offset : offset + 8], "little"))

@@ -17,10 +17,10 @@ _WATCH, _NOTIFY, _HOLD = int(lib.FARM_GUARD_WATCH), int(lib.FARM_GUARD_TELL), in
 
 
 class KernelGuard:
-    """What the engine tells the filter about listeners, and hears from it. Rules by index."""
+    """Tells the filter which rules' listeners to watch, and reads its alarms. Rules are given by index."""
 
     def __init__(self, pin_dir: Path) -> None:
-        """Raises KernelError if no filter is pinned there."""
+        """Open the guard maps of the filter pinned in `pin_dir`. Raises KernelError if no filter is pinned there."""
         with open_pin(Map, pin_dir / "guard") as guard:
             self._memory = guard.memory()
         self._alarms = open_pin(Map, pin_dir / "alarms")
@@ -30,31 +30,36 @@ class KernelGuard:
             raise kernel_error("alarm ring", ffi.errno, "cannot be opened")
 
     def watch(self, rules: Collection[int], notify: Collection[int], hold: Collection[int]) -> None:
-        """Look for a listener at each new client of `rules`. If the listener is gone, the filter notifies the engine
-        once (rules in `notify`), and drops the client instead of refusing it (rules in `hold`)."""
+        """Make the filter look for a listening socket at each new client of `rules`.
+
+        If the listener is gone, the filter notifies the engine once (rules in `notify`), and drops the client instead
+        of refusing it (rules in `hold`).
+        """
         bits = bytearray(_RULES)
         for rule in rules:
             bits[rule] = _WATCH | _NOTIFY * (rule in notify) | _HOLD * (rule in hold)
         self._memory[:_RULES] = bytes(bits)
 
     def has_listened(self, rule: int) -> bool:
-        """Whether anybody has ever listened for `rule` here, as far as is known."""
+        """Return whether an application is known to have ever listened for `rule` on this node."""
         return bool(self._memory[_RULES + rule])
 
     def fileno(self) -> int:
-        """Readable when there are alarms."""
+        """Return a file descriptor that becomes readable when the filter reports a missing listener."""
         return self._alarms.fd
 
     def alarms(self) -> set[int]:
-        """The rules that new clients have found without a listener since the last call."""
+        """Return the indices of the rules for which new clients have found no listener since the last call."""
         count = lib.farm_ring_read(self._ring, self._out, 0)
         if count < 0:
             raise kernel_error("alarm ring", count, "cannot be read")
         raw = ffi.buffer(self._out, count * _ALARM_BYTES)
-        return {int.from_bytes(raw[at : at + _ALARM_BYTES], "little") for at in range(0, len(raw), _ALARM_BYTES)}
+        return {
+            int.from_bytes(raw[offset : offset + _ALARM_BYTES], "little") for offset in range(0, len(raw), _ALARM_BYTES)
+        }
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         lib.farm_ring_close(self._ring)
         self._memory.close()
         self._alarms.close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The bucket of a client, by the same C as the filter's: the fast twin of `farmd.model.siphash`."""
+"""Computes a client's bucket with the filter's own C code: a faster version of `farmd.model.siphash`."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from farmd.model.siphash import network_of
 
 
 def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> int:
-    """The bucket of a packet from `client` under the farm's 16-byte `key`.
+    """Return the bucket of a packet from `client` under the cluster's 16-byte hash `key`.
 
-    `extra` is its source port with the affinity `client-ip-port`, its identification with `packet-id`.
+    `extra` is the source port with the affinity `client-ip-port`, and the IP identification with `packet-id`.
     """
     if affinity is Affinity.CLIENT_NETWORK:
         client = network_of(client)
@@ -28,9 +28,9 @@ def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> in
 
 @lru_cache(maxsize=16)
 def prepared(key: bytes) -> Any:
-    """Return the key as the C code takes it."""
+    """Return the 16-byte SipHash `key` as the `struct farm_hash` that the C code takes."""
     if len(key) != 16:
         raise ValueError(f"a SipHash key has 16 bytes, not {len(key)}")
-    made = ffi.new("struct farm_hash *")
-    lib.farm_prepare_hash(ffi.from_buffer("uint64_t[2]", key), made)
-    return made
+    key_struct = ffi.new("struct farm_hash *")
+    lib.farm_prepare_hash(ffi.from_buffer("uint64_t[2]", key), key_struct)
+    return key_struct

@@ -22,12 +22,12 @@ _REMEDY = (
 
 
 def pin_of(pin_dir: Path, ifindex: int) -> Path:
-    """The tcx link. For a filter in the qdisc it is a dangling symbolic link."""
+    """Return the pin of an interface's tc filter: a tcx link, or a dangling symlink for a filter in the qdisc."""
     return pin_dir / f"ingress-{ifindex}"
 
 
 def put(program: Program, ifindex: int, pin_dir: Path) -> None:
-    """Let `program` filter what comes in, in place of an earlier filter and without a gap. Raises KernelError."""
+    """Attach the filter `program` at tc ingress, replacing an earlier filter without a gap. Raises KernelError."""
     pin = pin_of(pin_dir, ifindex)
     if not pin.is_symlink():
         if program_on(ifindex, pin_dir):
@@ -40,7 +40,7 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
 
 
 def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
-    """What `put` does where the kernel has no tcx."""
+    """Attach the filter `program` to the ingress of the `clsact` qdisc, for kernels without tcx."""
     with suppress(FileExistsError):  # First: only this tells a later farmd of the filter.
         pin_of(pin_dir, ifindex).symlink_to("clsact")
     lib.farm_log_start()
@@ -53,7 +53,7 @@ def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
 
 
 def program_on(ifindex: int, pin_dir: Path) -> int:
-    """The kernel's number of our program at this interface's ingress; 0 if it is not there."""
+    """Return the kernel's id of farmd's filter at this interface's tc ingress; 0 if it is not attached."""
     pin = pin_of(pin_dir, ifindex)
     if pin.is_symlink():
         lib.farm_log_start()
@@ -62,7 +62,7 @@ def program_on(ifindex: int, pin_dir: Path) -> int:
 
 
 def take_away(ifindex: int, pin_dir: Path) -> None:
-    """Detach the filter. No error if there is none, or no such interface. The qdisc goes with the fence."""
+    """Detach the filter from tc ingress, if it is there. The qdisc is removed later, with the fence."""
     pin = pin_of(pin_dir, ifindex)
     if not os.path.lexists(pin):
         return
@@ -75,7 +75,7 @@ def take_away(ifindex: int, pin_dir: Path) -> None:
 
 
 def _put_at_tcx(program: Program, ifindex: int, pin: Path) -> bool:
-    """False if the kernel has no tcx."""
+    """Attach `program` at tcx ingress and pin the link. Returns False if the kernel has no tcx."""
     lib.farm_log_start()
     fd = lib.farm_tcx_link_create(program.fd, ifindex, lib.TCX_INGRESS)
     if fd == -errno.EINVAL:

@@ -24,7 +24,7 @@ _AS_ROOT = "Run it as root, or give it CAP_BPF, CAP_PERFMON and CAP_NET_ADMIN"
 
 
 def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dmesg` and report it") -> FarmError:
-    """A KernelError for `-errno` (or errno) `number`, with the last lines that libbpf printed."""
+    """Return a KernelError for the errno `number` (of either sign), with the last lines that libbpf printed."""
     number = abs(number)
     if number in (errno.EPERM, errno.EACCES) and not _may_use_bpf():
         next_step = _AS_ROOT
@@ -34,14 +34,14 @@ def kernel_error(subject: str, number: int, what: str, next_step: str = "See `dm
 
 
 class Descriptor:
-    """A kernel object that lives while this, a pin or an attachment refers to it."""
+    """A file descriptor of a BPF object. The object lives while a descriptor, a pin or an attachment refers to it."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
 
     @classmethod
     def get(cls, path: Path) -> Self:
-        """Open what is pinned at `path`. Raises FileNotFoundError or KernelError."""
+        """Open the BPF object that is pinned at `path`. Raises FileNotFoundError or KernelError."""
         lib.farm_log_start()
         fd = lib.bpf_obj_get(os.fsencode(path))
         if fd < 0:
@@ -61,7 +61,7 @@ class Descriptor:
         new.replace(path)
 
     def close(self) -> None:
-        """Give the descriptor back; safe to call twice."""
+        """Close the file descriptor. Safe to call twice."""
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1
@@ -77,7 +77,7 @@ _D = TypeVar("_D", bound=Descriptor)
 
 
 def open_pin(kind: type[_D], path: Path) -> _D:
-    """A part of the filter that `Filter.attach` pinned. Raises KernelError if there is none."""
+    """Open the filter's map or program that is pinned at `path`. Raises KernelError if there is none."""
     try:
         return kind.get(path)
     except FileNotFoundError as error:
@@ -86,7 +86,7 @@ def open_pin(kind: type[_D], path: Path) -> _D:
 
 @dataclass(frozen=True, slots=True)
 class MapShape:
-    """What makes two maps interchangeable, as far as the kernel knows."""
+    """The type and sizes of a BPF map. To the kernel, maps of equal shape are interchangeable."""
 
     kind: int
     key_size: int
@@ -98,34 +98,35 @@ class Map(Descriptor):
     """An array map: keys are indices. A variable is an array of one."""
 
     def shape(self) -> MapShape:
-        """Type and sizes."""
+        """Return the map's type, key size, value size and number of entries."""
         info = self._info()
         return MapShape(info.type, info.key_size, info.value_size, info.max_entries)
 
     def number(self) -> int:
-        """Its number in this kernel."""
+        """Return the kernel's id of this map."""
         return int(self._info().id)
 
     def _info(self) -> Any:
+        """Return the kernel's `struct bpf_map_info` for this map. Raises KernelError."""
         info = ffi.new("struct bpf_map_info *")
         if (error := lib.farm_map_info(self.fd, info)) < 0:
             raise kernel_error("BPF map", error, "cannot be described")
         return info
 
     def memory(self) -> mmap.mmap:
-        """The value itself of a variable, shared with the filter: what is stored there takes effect at once."""
+        """Map the value of this single-entry map into memory. What is stored there reaches the filter at once."""
         try:
             return mmap.mmap(self.fd, self.shape().value_size)
         except OSError as error:
             raise kernel_error("BPF map", error.errno or 0, "cannot be mapped") from error
 
     def write(self, index: int, value: bytes) -> None:
-        """Replace one value."""
+        """Replace the map's entry at `index` with `value`. Raises KernelError."""
         if lib.bpf_map_update_elem(self.fd, ffi.new("uint32_t *", index), ffi.from_buffer(value), 0) < 0:
             raise kernel_error("BPF map", ffi.errno, f"entry {index} cannot be written")
 
     def read(self, index: int, size: int) -> bytes:
-        """One value of `size` bytes; of a per-CPU map, the values of all CPUs one after another."""
+        """Return the `size` bytes of the entry at `index`. A per-CPU map gives the values of all CPUs in a row."""
         buffer = ffi.new("char[]", size)
         if lib.bpf_map_lookup_elem(self.fd, ffi.new("uint32_t *", index), buffer) < 0:
             raise kernel_error("BPF map", ffi.errno, f"entry {index} cannot be read")
@@ -134,7 +135,7 @@ class Map(Descriptor):
 
 @dataclass(frozen=True, slots=True)
 class TestRun:
-    """What PROG_TEST_RUN gave: the program's result, and the frame as it left."""
+    """The outcome of PROG_TEST_RUN: the program's return value, and the frame as it left."""
 
     result: int
     frame: bytes
@@ -144,14 +145,17 @@ class Program(Descriptor):
     """A loaded program."""
 
     def identity(self) -> tuple[int, str]:
-        """Its number in this kernel, and its name."""
+        """Return the kernel's id of this program, and its name."""
         info = ffi.new("struct bpf_prog_info *")
         if (error := lib.farm_program_info(self.fd, info)) < 0:
             raise kernel_error("BPF program", error, "cannot be described")
         return int(info.id), ffi.string(info.name).decode(errors="replace")
 
     def run_xdp(self, frame: bytes, ifindex: int = 0, repeat: int = 1, *, at_tc: bool = False) -> TestRun:
-        """Run it on `frame` (14 bytes at least) as if from `ifindex` (0: lo). `at_tc`: it is the tc build."""
+        """Test-run the program on `frame` (14 bytes at least) as if it had arrived on `ifindex` (0: lo).
+
+        Set `at_tc` if the program is the tc build.
+        """
         out = ffi.new("char[]", len(frame) + 256)
         size = ffi.new("uint32_t *", len(frame) + 256)
         result = ffi.new("uint32_t *")
@@ -174,7 +178,7 @@ class FilterLink(Descriptor):
 
     @classmethod
     def create(cls, program: Program, ifindex: int, flags: int) -> Self:
-        """Attach. Raises OSError, for the caller to explain."""
+        """Attach the XDP `program` to an interface and return the link. Raises OSError, for the caller to explain."""
         lib.farm_log_start()
         fd = lib.farm_link_create(program.fd, ifindex, flags)
         if fd < 0:
@@ -182,26 +186,26 @@ class FilterLink(Descriptor):
         return cls(fd)
 
     def target(self) -> tuple[int, int]:
-        """The program's number and the interface's index; the index is 0 once the interface is gone."""
+        """Return the id of the linked program and the interface's index, which is 0 once the interface is gone."""
         program, ifindex = ffi.new("uint32_t *"), ffi.new("uint32_t *")
         if (error := lib.farm_link_info(self.fd, program, ifindex)) < 0:
             raise kernel_error("BPF link", error, "cannot be described")
         return int(program[0]), int(ifindex[0])
 
     def update(self, program: Program) -> None:
-        """Put `program` in place of the present one; no frame passes between them unfiltered."""
+        """Replace the link's program with `program`. No frame passes unfiltered meanwhile."""
         lib.farm_log_start()
         if lib.bpf_link_update(self.fd, program.fd, ffi.NULL) < 0:
             raise kernel_error("BPF link", ffi.errno, "cannot be updated")
 
     def detach(self) -> None:
-        """End the attachment now."""
+        """Detach the program from the interface now, even if the link is still pinned or open."""
         if lib.bpf_link_detach(self.fd) < 0 and ffi.errno != errno.ENOLINK:
             raise kernel_error("BPF link", ffi.errno, "cannot be detached")
 
 
 def linked_program(pin: Path, ifindex: int) -> int:
-    """The number of the program that the link at `pin` keeps on this interface; 0 if there is none."""
+    """Return the id of the program that the link at `pin` attaches to this interface; 0 if there is none."""
     with suppress(FileNotFoundError), FilterLink.get(pin) as link:
         number, target = link.target()
         return number if target == ifindex else 0
@@ -217,7 +221,7 @@ def end_link(pin: Path) -> None:
 
 @dataclass(frozen=True, slots=True)
 class XdpPresence:
-    """Numbers of the XDP programs on an interface, by mode; 0 = none."""
+    """The ids of the XDP programs on an interface, by mode; 0 means none."""
 
     native: int
     generic: int
@@ -225,17 +229,17 @@ class XdpPresence:
 
     @property
     def any(self) -> int:
-        """The number of the one that is there, or 0."""
+        """The id of the interface's XDP program in whichever mode; 0 if there is none."""
         return self.native or self.generic or self.offloaded
 
     def word(self, number: int) -> str:
-        """What `ip link` calls the mode of one of them."""
+        """Return the name that `ip link` uses for the mode of the XDP program with the id `number`."""
         words = {self.native: "xdpdrv", self.generic: "xdpgeneric", self.offloaded: "xdpoffload"}
         return words.get(number, "xdp")
 
 
 def xdp_presence(ifindex: int) -> XdpPresence:
-    """Which XDP programs an interface of this namespace carries."""
+    """Return the ids of the XDP programs that are attached to the interface, by mode."""
     ids = [ffi.new("uint32_t *") for _ in range(3)]
     if (error := lib.farm_xdp_query(ifindex, *ids)) < 0:
         raise kernel_error(f"interface {ifindex}", error, "cannot be asked for its XDP program")
@@ -243,7 +247,7 @@ def xdp_presence(ifindex: int) -> XdpPresence:
 
 
 def program_name(number: int) -> str:
-    """The name of the loaded program with this number, or "unknown"."""
+    """Return the name of the loaded BPF program with the id `number`, or "unknown"."""
     fd = lib.farm_program_by_id(number)
     if fd < 0:
         return "unknown"
@@ -259,13 +263,16 @@ class Loaded:
         self.programs = programs
 
     def close(self) -> None:
-        """Close every descriptor."""
+        """Close the descriptors of all maps and programs."""
         for descriptor in (*self.maps.values(), *self.programs.values()):
             descriptor.close()
 
 
 def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loaded:
-    """Load `programs` of an object file, with the maps in `reuse` for new ones. Names are those of the C source."""
+    """Load `programs` from the BPF object file at `path`, using the maps in `reuse` instead of new ones.
+
+    Names are those of the C source.
+    """
     with _open(path) as handle:
         _reuse(handle, reuse)
         _select(handle, programs)
@@ -278,7 +285,7 @@ def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loa
 
 
 def declared_maps(path: Path) -> dict[str, MapShape]:
-    """The maps that an object file declares; loads nothing."""
+    """Return the shape of each map that the object file at `path` declares, without loading anything."""
     with _open(path) as handle:
         return {
             name: MapShape(
@@ -293,10 +300,11 @@ def declared_maps(path: Path) -> dict[str, MapShape]:
 
 @contextmanager
 def _open(path: Path) -> Iterator[Any]:
+    """Open the BPF object file at `path` with libbpf, and yield its handle. Nothing is loaded into the kernel."""
     try:
         image = path.read_bytes()
-    except OSError as refused:
-        raise FILTER_UNREADABLE.error(path=path, cause=refused.strerror) from refused
+    except OSError as error:
+        raise FILTER_UNREADABLE.error(path=path, cause=error.strerror) from error
     lib.farm_log_start()
     handle = lib.bpf_object__open_mem(ffi.from_buffer(image), len(image), ffi.NULL)
     if handle == ffi.NULL:
@@ -308,35 +316,42 @@ def _open(path: Path) -> Iterator[Any]:
 
 
 def capabilities() -> int:
-    """What this process may do, a bit a capability. Even root may lack some, in a container or under systemd."""
+    """Return this process's effective capabilities as a bit mask.
+
+    Even root may lack some, in a container or under systemd.
+    """
     status = Path("/proc/self/status").read_text()
     return int(status.partition("CapEff:")[2].split()[0], 16)
 
 
 def _may_use_bpf() -> bool:
-    """Whether this process has what attaching the filter takes."""
+    """Return whether this process has the capabilities that are needed to attach the filter."""
     return all(capabilities() >> number & 1 for number in _CAPABILITIES)
 
 
 def _load_advice(number: int) -> str:
+    """Return the remedy to show when the kernel refuses to load the filter with the errno `number`."""
     if number == errno.EPERM:
         return "The kernel forbids BPF here (container without CAP_BPF, lockdown?); run farmd on the host itself"
     return "The filter needs Linux 6.1 or newer with CONFIG_DEBUG_INFO_BTF; see `uname -r`"
 
 
 def _reuse(handle: Any, reuse: Mapping[str, Map]) -> None:
+    """Make the open object file `handle` use the existing maps in `reuse` instead of creating new ones."""
     for name, entry in _maps(handle):
         if name in reuse and (error := lib.bpf_map__reuse_fd(entry, reuse[name].fd)) < 0:
             raise kernel_error(name, error, "the pinned map cannot be used again")
 
 
 def _select(handle: Any, programs: tuple[str, ...]) -> None:
+    """Make libbpf load only the named `programs` of the open object file `handle`."""
     entry = ffi.NULL
     while (entry := lib.bpf_object__next_program(handle, entry)) != ffi.NULL:
         lib.bpf_program__set_autoload(entry, ffi.string(lib.bpf_program__name(entry)).decode() in programs)
 
 
 def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
+    """Yield the name and libbpf handle of each of farmd's maps in the open object file `handle`."""
     entry = ffi.NULL
     while (entry := lib.bpf_object__next_map(handle, entry)) != ffi.NULL:
         name = ffi.string(lib.bpf_map__name(entry)).decode().removeprefix(_VARIABLE)
@@ -345,4 +360,5 @@ def _maps(handle: Any) -> Iterator[tuple[str, Any]]:
 
 
 def _program_fd(handle: Any, name: str) -> int:
+    """Return the file descriptor of the program `name` in the loaded object file `handle`."""
     return int(lib.bpf_program__fd(lib.bpf_object__find_program_by_name(handle, name.encode())))

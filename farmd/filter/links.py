@@ -57,43 +57,43 @@ class Attachment:
 
 @dataclass(frozen=True, slots=True)
 class FilterPrograms:
-    """The same filter for either hook."""
+    """The filter's two builds: for XDP and for tc."""
 
     xdp: Program
     tc: Program
 
 
 def link_pin(pin_dir: Path, ifindex: int) -> Path:
-    """Where an interface's XDP link is pinned: by index, because a bpffs allows no dot in a name."""
+    """Return the pin of an interface's XDP link. It is named by index, because a bpffs allows no dot in a name."""
     return pin_dir / f"link-{ifindex}"
 
 
 def is_pinned(pin_dir: Path, ifindex: int) -> bool:
-    """Whether an interface's filter still has its pin. Asks only the file system."""
+    """Return whether the filter of an interface still has its pin. Looks only at the file system."""
     return link_pin(pin_dir, ifindex).exists() or os.path.lexists(ingress.pin_of(pin_dir, ifindex))
 
 
 def is_attached(pin_dir: Path, ifindex: int) -> bool:
-    """Whether an interface's filter is still pinned, and still on it."""
+    """Return whether the filter is still pinned and attached to the interface, at XDP or tc."""
     return _has_link(pin_dir, ifindex) or bool(ingress.program_on(ifindex, pin_dir))
 
 
 def mode_of(pin_dir: Path, ifindex: int) -> AttachMode | None:
-    """How the filter is attached to an interface; None if it is not. Raises KernelError."""
+    """Return the mode in which the filter is attached to an interface; None if it is not. Raises KernelError."""
     if _has_link(pin_dir, ifindex):
         return AttachMode.NATIVE if xdp_presence(ifindex).native else AttachMode.GENERIC
     return AttachMode.TC if ingress.program_on(ifindex, pin_dir) else None
 
 
 def reasons_against(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> dict[AttachMode, str]:
-    """The modes that `auto` does not take on an interface, and why."""
+    """Return the attach modes that `auto` must skip on an interface, each with the reason."""
     by_kind = {"veth": _VETH_DIRECTED if directed else _VETH, "bond": _BOND}
-    found = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
+    reasons = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
     if directed and facts.has_lro:
-        found[AttachMode.TC] = _LRO
+        reasons[AttachMode.TC] = _LRO
     if _failure_note(pin_dir, facts.ifindex).is_symlink():
-        found[AttachMode.TC] = _TC_FAILED
-    return {mode: why for mode, why in found.items() if why}
+        reasons[AttachMode.TC] = _TC_FAILED
+    return {mode: why for mode, why in reasons.items() if why}
 
 
 def attach(
@@ -106,11 +106,11 @@ def attach(
     waits: bool = False,
     failed: AttachMode | None = None,
 ) -> Attachment:
-    """Put the filter on an interface, in place of the one that is there. Raises KernelError.
+    """Attach the filter to an interface in the mode `wanted`, replacing an earlier filter. Raises KernelError.
 
-    `directed`: it sends frames on (delivery `directed`), which is one more thing that a driver must be able to do.
-    `waits`: a filter that is there stays as it is for now.
-    `failed`: it has missed frames in this mode, so `auto` takes the next one.
+    - `directed`: the filter forwards frames (delivery `directed`), which the driver must support too.
+    - `waits`: a filter that is already attached stays as it is for now.
+    - `failed`: the filter has missed frames in this mode, so `auto` takes the next mode.
     """
     if wanted is AttachMode.NATIVE and facts.kind == "bond":  # All clients would be dropped.
         raise NATIVE_MODE_ON_BOND.error(interface=facts.name)
@@ -138,7 +138,7 @@ def attach(
 
 
 def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
-    """Put `programs` in place of an interface's filter, in the mode that it has. False if it has none."""
+    """Replace an interface's filter with `programs`, in the same mode. Returns False if it has no filter."""
     if _has_link(pin_dir, ifindex):
         with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
             link.update(programs.xdp)
@@ -151,7 +151,7 @@ def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
 
 
 def prune(pin_dir: Path, keep: frozenset[int]) -> None:
-    """End the filters of interfaces that are gone or no longer ours, and take their fences away."""
+    """Detach filter and fence from every interface whose index is not in `keep`."""
     for ifindex in fence.filtered(pin_dir) - keep:
         ingress.take_away(ifindex, pin_dir)  # Before the fence, whose qdisc goes only if it is empty.
         fence.take_away(ifindex, pin_dir)
@@ -166,7 +166,7 @@ def _put_best(
     before: AttachMode | None,
     against: dict[AttachMode, str],
 ) -> AttachMode:
-    """Take the first mode that works. Adds to `against` why the others did not."""
+    """Attach the filter in the best mode that works, and return that mode. Adds each refusal to `against`."""
     for mode in (AttachMode.NATIVE, AttachMode.TC):
         if mode in against:
             continue
@@ -183,6 +183,7 @@ def _put_best(
 def _put(
     programs: FilterPrograms, facts: InterfaceFacts, pin_dir: Path, before: AttachMode | None, mode: AttachMode
 ) -> None:
+    """Attach the filter to an interface in `mode`, and then remove its attachment in the mode `before`."""
     ifindex = facts.ifindex
     if mode is before and update(programs, pin_dir, ifindex):
         return
@@ -202,19 +203,25 @@ def _put(
 
 
 def _has_link(pin_dir: Path, ifindex: int) -> bool:
+    """Return whether the filter is attached to the interface by a pinned XDP link."""
     return bool(linked_program(link_pin(pin_dir, ifindex), ifindex))
 
 
 def _failure_note(pin_dir: Path, ifindex: int) -> Path:
-    """A dangling symbolic link. Without it each restart would go back to tc, and miss frames again."""
+    """Return the path of the dangling symlink which records that the tc filter missed frames on an interface.
+
+    Without that record each restart would go back to tc, and miss frames again.
+    """
     return pin_dir / f"no-tc-{ifindex}"
 
 
 def _driver(facts: InterfaceFacts) -> str:
+    """Return a name for the interface's driver, for use in messages."""
     return facts.driver or facts.kind or "the driver"
 
 
 def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
+    """Return the explanation of why the filter is attached to an interface in `mode`."""
     if wanted is mode:
         return _CONFIGURED
     if mode is AttachMode.NATIVE:
@@ -223,6 +230,7 @@ def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: d
 
 
 def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> FilterLink:
+    """Create the XDP link of `program` on an interface. Raises a KernelError that explains a refusal."""
     try:
         return FilterLink.create(program, facts.ifindex, _FLAGS[mode])
     except OSError as refused:
@@ -238,5 +246,6 @@ def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> Filter
 
 
 def _foreign(facts: InterfaceFacts, number: int) -> FarmError:
+    """Return the error which says that another XDP program, with the id `number`, occupies the interface."""
     mode = xdp_presence(facts.ifindex).word(number)
     return XDP_TAKEN.error(interface=facts.name, program=program_name(number), number=number, mode=mode)

@@ -13,7 +13,7 @@ from farmd.model.networks import NETWORK_BYTES, PackedNetwork, split_networks
 
 
 def replace_list(table: Map, number: int, networks: Set[PackedNetwork]) -> None:
-    """Make a list have just these networks. Those that stay are never missing meanwhile."""
+    """Make list `number` in the map `table` hold exactly `networks`. Those that stay are never missing meanwhile."""
     room = len(networks) + 1
     while True:
         buffer = ffi.new("char[]", room * NETWORK_BYTES)
@@ -27,7 +27,7 @@ def replace_list(table: Map, number: int, networks: Set[PackedNetwork]) -> None:
 def change_list(
     table: Map, number: int, added: Collection[PackedNetwork], removed: Collection[PackedNetwork] = ()
 ) -> None:
-    """Add networks to a list, and then remove others."""
+    """Add the networks `added` to list `number` in the map `table`, and then delete the networks `removed`."""
     for networks, adds in ((added, True), (removed, False)):
         if (error := lib.farm_list_change(table.fd, number, b"".join(networks), len(networks), adds)) < 0:
             raise kernel_error("BPF map", error, "a list of networks cannot be written")
@@ -43,7 +43,10 @@ class KernelBlocks:
         self._stale_hints = 0
 
     def follow(self, blocked: Set[PackedNetwork], changed: Set[PackedNetwork], nodes: Set[PackedNetwork]) -> None:
-        """Write `blocked`, in which only `changed` differs from the previous call. `nodes` are never refused."""
+        """Write the `blocked` networks into the filter. Only those in `changed` differ from the previous call.
+
+        `nodes` are the cluster's own addresses, which are never refused.
+        """
         was_equal = self._is_equal
         if was_equal and not changed and nodes == self._nodes:
             return
@@ -76,6 +79,6 @@ class KernelBlocks:
 
 
 def _by_kind(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
-    """Return the single addresses, and the rest."""
+    """Split `networks` into the single addresses and the wider networks."""
     wide = {network for network in networks if network[-1] < 128}
     return networks - wide if wide else networks, wide

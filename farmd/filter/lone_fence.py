@@ -19,7 +19,7 @@ from farmd.filter.kernel import Map, Program, load, open_pin
 
 
 class LoneFence:
-    """It goes on when this process ends."""
+    """The fence of a node that has no filter. It stays attached when this process ends."""
 
     def __init__(self, pin_dir: Path, ifindexes: Collection[int]) -> None:
         """Use the fence of the last run, or load one for these interfaces. Raises KernelError, OSError."""
@@ -30,35 +30,36 @@ class LoneFence:
         image, mark = f"fence-{hashlib.sha256(OBJECT.read_bytes()).hexdigest()}", pin_dir / waiting.IMAGE
         self._pin_dir = pin_dir
         self.fresh_maps = not mark.is_symlink() or str(mark.readlink()) != image
-        """A running engine does not know it, and has to hand over to one that does."""
+        """Whether the fence was loaded anew. A running engine then has to hand over to one that opens the new maps."""
         if self.fresh_maps:
             _load(pin_dir, image)
         self._table = open_pin(Map, waiting.newest(pin_dir) / "fenced")
         self.follow(ifindexes)
 
     def follow(self, ifindexes: Collection[int]) -> None:
-        """Fence these interfaces from now on. Raises KernelError, OSError."""
+        """Fence exactly the interfaces `ifindexes` from now on. Raises KernelError, OSError."""
         fence.mark(self._pin_dir, ifindexes)
         if waiting.newest(self._pin_dir) == self._pin_dir:
             with open_pin(Program, self._pin_dir / "fence") as program:
                 fence.put_on_marked(program, self._pin_dir)
 
     def fence_applications(self, programs: fence.LocalPrograms) -> None:
-        """See `fence.name_programs`."""
+        """Tell the fence the control groups of this server's applications, checks and farmd."""
         fence.name_programs(self._table, programs)
 
 
 def is_in(pins: Path) -> bool:
-    """Whether this folder has a fence without a filter. False if the folder cannot be read."""
+    """Return whether the folder `pins` has a pinned fence without a filter. False if it cannot be read."""
     return os.path.exists(pins / "fence") and not os.path.exists(pins / "filter")
 
 
 def acts(pins: Path) -> bool:
-    """Whether such a fence is also on each of its interfaces."""
+    """Return whether `pins` has a fence without a filter, and that fence is attached to all its interfaces."""
     return is_in(pins) and not fence.absent(pins)
 
 
 def _load(pin_dir: Path, image: str) -> None:
+    """Load a new fence, check that the kernel can attach it, and pin it as waiting, with the digest `image`."""
     folder = waiting.folder(pin_dir)
     with closing(load(OBJECT, {}, FENCE_PROGRAMS)) as loaded:
         # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.

@@ -21,7 +21,7 @@ class TrafficMeter:
     """The meter of a loaded filter. Several may be open, but only one may take samples."""
 
     def __init__(self, pin_dir: Path) -> None:
-        """Raises KernelError if no filter with a meter is pinned there."""
+        """Open the meter of the filter pinned in `pin_dir`. Raises KernelError if no filter with a meter is there."""
         pins = newest(pin_dir)  # A filter that waits is about to replace the other one, with its maps.
         with open_pin(Map, pins / "meter") as meter:
             self._memory = meter.memory()
@@ -33,7 +33,7 @@ class TrafficMeter:
         self._last: dict[int, tuple[bytes, RuleTraffic]] = {}
 
     def sample(self, groups: Collection[int]) -> dict[int, GroupSample]:
-        """Return what the clients of these groups have got since the previous sample, whichever process took it.
+        """Return the outcomes of the requests in `groups` since the previous sample, whichever process took it.
 
         Groups in which nothing has happened are left out. The outcomes of other groups are discarded.
         """
@@ -50,11 +50,14 @@ class TrafficMeter:
         return samples
 
     def active_groups(self) -> set[int]:
-        """Return the groups whose clients have connected or sent data since the previous call. For the sampler."""
+        """Return the groups whose clients have connected or sent data since the previous call.
+
+        Only the process that takes the samples may call this.
+        """
         return set(self._groups[0 : lib.farm_meter_active(self._meter, self._groups)])
 
     def wait_of(self, hash_key: bytes, connection: ClientConnection) -> ClientWait:
-        """Return whether the client waits for an answer at this moment."""
+        """Return whether the client of `connection` is waiting for an answer at this moment."""
         if not (wait := self._wait(hash_key, connection)):
             return ClientWait.UNKNOWN
         state = wait.key.state
@@ -63,22 +66,22 @@ class TrafficMeter:
         return ClientWait.MAYBE if state >= lib.FARM_MAY_WAIT else ClientWait.NONE
 
     def forget(self, hash_key: bytes, connection: ClientConnection) -> None:
-        """Stop following a connection, so that a reset by farmd itself is no failure of the application."""
+        """Stop measuring `connection`, so that a reset by farmd itself counts as no failure of the application."""
         if wait := self._wait(hash_key, connection):
             wait.key.word = 0
 
     def totals(self, rules: Iterable[int]) -> dict[int, RuleTraffic]:
-        """Return the traffic of the rules with these indices. Raises KernelError."""
+        """Return the traffic counters of the `rules`, by rule index. Raises KernelError."""
         waiting = ffi.new("uint32_t[]", lib.FARM_RULE_ROOM)
         lib.farm_meter_waiting(self._meter, boot_ns() // 1000, waiting)
         return {rule: self._total(rule, waiting[rule]) for rule in rules}
 
     def switch(self, *, is_on: bool) -> None:
-        """Start or stop measuring. It is on in new maps, and the setting lasts as long as they do."""
+        """Start or stop measuring traffic. Measuring is on in new maps, and the setting lasts as long as they do."""
         lib.farm_meter_switch(self._meter, is_on)
 
     def close(self) -> None:
-        """Let go of the meter, which goes on measuring. Safe to call twice."""
+        """Release this process's handles to the meter, which goes on measuring. Safe to call twice."""
         if not self._memory.closed:
             ffi.release(self._meter)
             del self._meter  # A later call then raises, where C would read unmapped memory.
@@ -86,15 +89,18 @@ class TrafficMeter:
             self._traffic.close()
 
     def _wait(self, hash_key: bytes, connection: ClientConnection) -> Any:
+        """Return a C pointer to the meter's entry for `connection`; NULL if the meter does not track it."""
         client = ffi.from_buffer("struct farm_address *", mapped(connection.client))
         vip = ffi.from_buffer("struct farm_address *", mapped(connection.vip))
         key = prepared(hash_key)
         return lib.farm_meter_find(self._meter, key, client, connection.client_port, vip, connection.vip_port)
 
     def _bitmap(self, outcome: int) -> int:
+        """Return the bitmap of the buckets that had `outcome` in the group that was sampled last."""
         return int.from_bytes(ffi.buffer(self._bitmaps + outcome * BITMAP_BYTES, BITMAP_BYTES)[:], "little")
 
     def _total(self, rule: int, waiting: int) -> RuleTraffic:
+        """Return a rule's traffic counters summed over all CPUs. `waiting` is its number of waiting clients."""
         by_cpu = self._traffic.read(rule, ffi.sizeof("struct farm_traffic") * self._cpus)
         read, traffic = self._last.get(rule, (b"", NO_TRAFFIC))
         if read == by_cpu and traffic.waiting == waiting:  # Most rules are idle most of the time.

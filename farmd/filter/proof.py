@@ -28,47 +28,51 @@ _AT_ONCE = 512
 
 
 class Proofs:
-    """Sends and hears the frames on all interfaces of this network namespace."""
+    """Sends and receives test frames on all interfaces of this network namespace."""
 
     def __init__(self) -> None:
-        """Raises OSError."""
+        """Open the packet sockets for the test frames. Raises OSError."""
         self._wire = PacketSocket(_TYPE)
         self._marked = PacketSocket()
         self._marked.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, lib.FARM_PROOF_MARK)
 
     def passes_fence(self, interface: str, mac: bytes) -> bool:
-        """Whether IP packets leave an interface unseen by the fence. False while it is down or gone.
+        """Return whether IP packets leave `interface` unseen by the fence. False while it is down or gone.
 
         The frames are for `mac`, the interface's own address, so that a switch passes them on to nobody.
         """
         return any(self._leaves(interface, _frame(mac, mac, kind, header)) for kind, header in _HEADERS.items())
 
     def ask_own_filter(self, interface: str, mac: bytes) -> None:
-        """Send a frame that the fence turns around. Not for native mode: in a driver the filter would miss it."""
+        """Send a test frame that the fence turns around towards this node's own filter.
+
+        Not for native mode: a filter in the driver would miss the frame.
+        """
         self._leaves(interface, _frame(mac, mac, _TYPE, _UNSTAMPED))
 
     def ask_peers_filters(self, interface: str, mac: bytes, peers: Iterable[bytes]) -> None:
-        """Send a frame to each of the MAC addresses at which clients reach the other nodes."""
+        """Send a test frame to each MAC address in `peers`, at which clients reach the other nodes."""
         for peer in peers:
             with suppress(OSError):
                 self._wire.sendto(_frame(peer, mac, _TYPE, _UNSTAMPED), (interface, _TYPE))
 
     def heard(self) -> dict[str, bool]:
-        """For each interface on which frames have come since the last call, whether the filter has stamped any."""
-        found: dict[str, bool] = {}
+        """Read the pending test frames. Return, for each interface that got any, whether the filter stamped one."""
+        stamped: dict[str, bool] = {}
         with suppress(BlockingIOError):
             for _ in range(_AT_ONCE):
                 frame, (interface, *_) = self._wire.recvfrom(_FRAME_BYTES)
                 if frame[14:18] == _UNSTAMPED[:4]:
-                    found[interface] = found.get(interface, False) or any(frame[_STAMP])
-        return found
+                    stamped[interface] = stamped.get(interface, False) or any(frame[_STAMP])
+        return stamped
 
     def close(self) -> None:
-        """Give the sockets back."""
+        """Close the packet sockets."""
         self._wire.close()
         self._marked.close()
 
     def _leaves(self, interface: str, frame: bytes) -> bool:
+        """Send a marked test `frame` on `interface`. Returns False if it was dropped, or the interface is down."""
         try:
             self._marked.sendto(frame, (interface, int.from_bytes(frame[12:14], "big")))
         except OSError as error:
@@ -79,4 +83,5 @@ class Proofs:
 
 
 def _frame(to: bytes, sender: bytes, kind: int, payload: bytes) -> bytes:
+    """Build an Ethernet frame of the EtherType `kind`, padded to the minimum length."""
     return (to + sender + kind.to_bytes(2, "big") + payload).ljust(_FRAME_BYTES, b"\0")

@@ -7,7 +7,7 @@ from enum import StrEnum
 
 
 class Verdict(StrEnum):
-    """What becomes of a frame."""
+    """The filter's decision about a frame."""
 
     PASS = "pass"
     """On to this node's stack."""
@@ -19,7 +19,7 @@ class Verdict(StrEnum):
 
 
 class Reason(StrEnum):
-    """Why a VIP's frame met its fate; each is a counter. In the order of `enum farm_reason`, from its number 1."""
+    """Why the filter gave a VIP's frame its verdict. Each has a counter. In the order of `enum farm_reason`, from 1."""
 
     ACCEPT_OWN = "accept-own"
     """A bucket of ours."""
@@ -77,7 +77,7 @@ class Reason(StrEnum):
 
 
 def verdict_of(reason: Reason) -> Verdict:
-    """What the filter does for this reason."""
+    """Return the verdict that the filter gives a frame for `reason`."""
     if reason.startswith("accept-"):
         return Verdict.PASS
     return Verdict.TX if reason.startswith("sent-") or reason.endswith("-answered") else Verdict.DROP

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What delivery `directed` needs in the filter beside the bitmaps: which node takes a bucket, and at which address."""
+"""The filter's maps for delivery `directed`: which node takes each bucket, and at which MAC address."""
 
 from __future__ import annotations
 
@@ -21,24 +21,27 @@ _READS_TTL = b"\1"
 
 
 class KernelRoutes:
-    """What the engine of a directed farm tells the filter."""
+    """Access to the maps by which the filter forwards packets with delivery `directed`. The engine writes them."""
 
     def __init__(self, pin_dir: Path) -> None:
-        """Raises KernelError if no filter is pinned there."""
+        """Open the forwarding maps of the filter pinned in `pin_dir`. Raises KernelError if none is pinned there."""
         with open_pin(Map, pin_dir / "routes") as routes, open_pin(Map, pin_dir / "macs") as macs:
             self._routes, self._macs = routes.memory(), macs.memory()
 
     def write(self, group: int, owners: bytes, following: bytes) -> None:
-        """Write two maps of `group` (`farmd.model.buckets`): each bucket's owner, and the holder after this node."""
+        """Write the forwarding targets of `group`: each bucket's owner, and its next holder after this node.
+
+        Both are owner maps as in `farmd.model.buckets`.
+        """
         if not 0 <= group < int(lib.FARM_GROUPS) or len(owners) != BUCKETS or len(following) != BUCKETS:
             raise ValueError(f"no routes of a group: number {group}, {len(owners)} and {len(following)} buckets")
         self._routes[group * _GROUP_BYTES : (group + 1) * _GROUP_BYTES] = owners + following
 
     def write_mac(self, place: int, node: NodeId, mac: bytes, *, reads_ttl: bool = False) -> None:
-        """Where `node` is on our interface number `place`; six zeros: unknown.
+        """Write the MAC address of `node` on this node's interface number `place`. Six zeros mean unknown.
 
-        `reads_ttl`: it finds the hop count in the TTL, so frames for it need no marked source address.
-        One store of a whole word, so that the filter never sees half of an address.
+        `reads_ttl`: that node finds the hop count in the TTL, so frames for it need no marked source address. The entry
+        is stored as one word, so that the filter never sees half of an address.
         """
         if not 0 <= place < _INTERFACES or not 0 <= node < MAX_NODES or len(mac) != 6:
             raise ValueError(f"no MAC address of a node: interface {place}, node {node}, {len(mac)} bytes")
@@ -47,27 +50,27 @@ class KernelRoutes:
             words[place * MAX_NODES + node] = int.from_bytes(entry, "little")
 
     def macs_of(self, node: NodeId) -> set[bytes]:
-        """Where `node` is known to be, on any of our interfaces."""
+        """Return the known MAC addresses of `node`, on all of this node's interfaces."""
         return {self.mac_at(place, node) for place in range(_INTERFACES)} - {bytes(6)}
 
     def mac_at(self, place: int, node: NodeId) -> bytes:
-        """What `write_mac` has written."""
-        at = 8 * (place * MAX_NODES + node)
-        return bytes(self._macs[at : at + 6])
+        """Return the MAC address of `node` on interface number `place`; six zeros if it is unknown."""
+        offset = 8 * (place * MAX_NODES + node)
+        return bytes(self._macs[offset : offset + 6])
 
     def reads_ttl(self, place: int, node: NodeId) -> bool:
-        """What `write_mac` has written of that."""
-        at = 8 * (place * MAX_NODES + node) + 6
-        return self._macs[at : at + 1] == _READS_TTL
+        """Return whether `node`, on interface number `place`, finds the hop count of forwarded frames in the TTL."""
+        offset = 8 * (place * MAX_NODES + node) + 6
+        return self._macs[offset : offset + 1] == _READS_TTL
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         self._routes.close()
         self._macs.close()
 
 
 def peer_macs(config: FarmConfig) -> set[bytes]:
-    """The MAC addresses at which the other nodes of a directed farm answer for VIPs, as they have told this node.
+    """Return the MAC addresses at which the other nodes answer for VIPs; empty unless delivery is `directed`.
 
     A node's own IP address may be at another one: that of a bridge above its service interface.
     """
@@ -78,7 +81,9 @@ def peer_macs(config: FarmConfig) -> set[bytes]:
 
 
 def duplicate_macs(config: FarmConfig, own: Mapping[str, bytes]) -> dict[bytes, list[str]]:
-    """The MAC addresses that several nodes of a directed farm have on one network, with those nodes' names.
+    """Return each MAC address that several nodes have on one network, with the names of those nodes.
+
+    Empty unless delivery is `directed`.
 
     `own` has this node's address for each interface.
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tests filter and fence by `farmd.filter.proof`, and puts back the one that fails.
+"""Tests filter and fence with frames from `farmd.filter.proof`, and reattaches whichever fails.
 
 A traffic shaper deletes or replaces the fence's qdisc. Another filter there ends a packet's way before the fence. A
 driver hides frames from XDP. None of these raises an error.
@@ -27,23 +27,26 @@ _DOUBTS = 2
 
 
 class SafeguardCheck:
-    """Filter and fence of this node. Only one thread at a time may use this and the filter."""
+    """Tests and repairs this node's filter and fence. Only one thread at a time may use this and the filter."""
 
     def __init__(self, filter_: Filter | None) -> None:
-        """Behind a load balancer there is no filter, and a fence only on a node with a database."""
+        """Prepare to test `filter_`. It is None behind a load balancer, where only a database's node has a fence."""
         self._filter = filter_
         self._proofs: Proofs | None = None
         self._unstamped = Counter[str]()
         self.findings: tuple[Finding, ...] = ()
-        """What fails in spite of a repair. Other nodes should take this node's clients meanwhile."""
+        """The failures that a repair did not mend. Other nodes should take this node's clients meanwhile."""
 
     def prove(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
-        """One round of frames. Returns what was repaired. Raises KernelError, OSError."""
+        """Test fence and filter with one round of frames, reattach what fails, and return a line for each repair.
+
+        Updates `findings`. Raises KernelError, OSError.
+        """
         if waiting.newest(config.pin_dir) != config.pin_dir or not (config.pin_dir / "fence").exists():
             self.close()  # What is attached may be of release 80bd2e1d, which knows no proofs.
             return []
         proofs = self._proofs = self._proofs or Proofs()
-        macs = {one.name: one.mac for one in interfaces}
+        macs = {facts.name: facts.mac for facts in interfaces}
         repairs, blocked = [], []
         for ifindex, name in fence.wanted(config.pin_dir).items():
             mac = macs.get(name, bytes(6))
@@ -62,7 +65,7 @@ class SafeguardCheck:
         return repairs
 
     def close(self) -> None:
-        """Give the sockets back, until the next `prove`."""
+        """Close the test sockets. The next `prove` opens them again."""
         if self._proofs is not None:
             self._proofs.close()
             self._proofs = None
@@ -70,24 +73,25 @@ class SafeguardCheck:
     def _prove_filter(
         self, filter_: Filter, proofs: Proofs, config: FarmConfig, interfaces: Sequence[InterfaceFacts]
     ) -> Iterator[str]:
+        """Test the filter on each interface, reattach it where frames pass unseen, and yield a line for each repair."""
         filter_.settle(config, interfaces)
-        modes = {one.ifindex: one.mode for one in filter_.attachments}
-        attached = [one for one in interfaces if one.ifindex in modes]
+        modes = {attachment.ifindex: attachment.mode for attachment in filter_.attachments}
+        attached = [facts for facts in interfaces if facts.ifindex in modes]
         peers = peer_macs(config) if config.shared_mac is None else {config.shared_mac}
-        for one in attached:
-            if modes[one.ifindex] is not AttachMode.NATIVE:
-                proofs.ask_own_filter(one.name, one.mac)
-            proofs.ask_peers_filters(one.name, one.mac, peers)
+        for interface in attached:
+            if modes[interface.ifindex] is not AttachMode.NATIVE:
+                proofs.ask_own_filter(interface.name, interface.mac)
+            proofs.ask_peers_filters(interface.name, interface.mac, peers)
         heard = proofs.heard()
-        for one in (one for one in attached if one.name in heard):
-            self._unstamped[one.name] = 0 if heard[one.name] else self._unstamped[one.name] + 1
-            if self._unstamped[one.name] == _DOUBTS:
-                mode = filter_.attach_again(config, one)
-                yield f"frames passed the filter on {one.name} unseen, and it is attached again in {mode} mode"
+        for interface in (facts for facts in attached if facts.name in heard):
+            self._unstamped[interface.name] = 0 if heard[interface.name] else self._unstamped[interface.name] + 1
+            if self._unstamped[interface.name] == _DOUBTS:
+                mode = filter_.attach_again(config, interface)
+                yield f"frames passed the filter on {interface.name} unseen, and it is attached again in {mode} mode"
 
 
 def _fence_repairs(config: FarmConfig, ifindex: int) -> Iterator[None]:
-    """Each step puts the fence back in another place: first the usual one, then before all other programs."""
+    """Reattach the fence and yield, twice: first in the usual place, then before all other programs."""
     for put in (fence.put, fence.put_first):
         with suppress(KernelError), open_pin(Program, config.pin_dir / "fence") as program:
             put(program, ifindex, config.pin_dir)

@@ -28,7 +28,7 @@ ANYBODY = IPv6Address(0)
 
 
 def sessions_since(pin_dir: Path, since_ns: int) -> list[tuple[int, int]]:
-    """Group and bucket of each session that was heard at `since_ns` (CLOCK_BOOTTIME) or later.
+    """Return (group, bucket) for each session that the filter saw at `since_ns` (CLOCK_BOOTTIME) or later.
 
     Raises KernelError if no filter is pinned in `pin_dir`.
     """
@@ -48,25 +48,25 @@ def note(
     known: Container[ClientConnection] = (),
     half_open: Container[ClientConnection] = (),
 ) -> list[ClientConnection]:
-    """Tell the filter which TCP connections NAT passes on here, and which it no longer does; by group and bucket.
+    """Tell the filter which TCP connections NAT passes on at this node (`here`), and which have `ended`.
 
-    Returns those that are dead, because their clients talk to another node. Only two kinds can be: the `known` ones
-    of the last call, and the `half_open` ones, whose SYN may be forged. Any other has just had its handshake here.
-    Raises KernelError.
+    Both map a connection to its (group, bucket). Returns the connections that are dead, because their clients talk to
+    another node. Only two kinds can be: the `known` ones of the last call, and the `half_open` ones, whose SYN may be
+    forged. Any other has just had its handshake on this node. Raises KernelError.
     """
     dead = []
     with open_pin(Map, pin_dir / "sessions") as pinned:
         for sessions, state in ((here, lib.FARM_HERE), (ended, 0)):
-            for ends, (group, bucket) in sessions.items():
-                key = _key(ends)
+            for connection, (group, bucket) in sessions.items():
+                key = _key(connection)
                 seen, syn = _seen(pinned.fd, key, now_ns)
                 if not state and seen in (lib.FARM_SYN_HERE, lib.FARM_ELSEWHERE):
                     continue  # This may be about a SYN that came after the connections were listed.
-                if seen == lib.FARM_ELSEWHERE and (ends in known or ends in half_open):
-                    dead.append(ends)
+                if seen == lib.FARM_ELSEWHERE and (connection in known or connection in half_open):
+                    dead.append(connection)
                     continue
                 value = {"seen_ns": now_ns, "place": group * BUCKETS + bucket, "here": state}
-                if seen == lib.FARM_SYN_ELSEWHERE or (seen == lib.FARM_SYN_HERE and ends in half_open):
+                if seen == lib.FARM_SYN_ELSEWHERE or (seen == lib.FARM_SYN_HERE and connection in half_open):
                     value |= {"here": seen, "syn": syn}  # The client's next segment decides.
                 if lib.bpf_map_update_elem(pinned.fd, key, ffi.new("struct farm_session *", value), 0) < 0:
                     raise kernel_error("connections that NAT passes on", ffi.errno, "cannot be noted")
@@ -74,7 +74,10 @@ def note(
 
 
 def note_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnection], now_ns: int) -> None:
-    """Another node has answered these clients' SYNs, so the filter drops them for a while. Errors are ignored."""
+    """Make the filter drop `connections` for a while, because another node has answered their SYNs.
+
+    Errors are ignored.
+    """
     value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_HALF_OPEN_PLACE})
     for connection in connections:
         lib.bpf_map_update_elem(sessions.fd, _key(connection), value, 0)
@@ -82,8 +85,8 @@ def note_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnecti
 
 @contextmanager
 def admitting(pin_dir: Path, probes: Collection[tuple[Protocol, ClientConnection]], now_ns: int) -> Iterator[None]:
-    """Within this block the filter accepts these probes, whoever owns their buckets. Raises KernelError."""
-    keys = [_key(ends, protocol) for protocol, ends in probes]
+    """Make the filter accept `probes` within the `with` block, whoever owns their buckets. Raises KernelError."""
+    keys = [_key(connection, protocol) for protocol, connection in probes]
     value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_PROBE_PLACE})
     with open_pin(Map, pin_dir / "sessions") as pinned:
         try:
@@ -96,13 +99,17 @@ def admitting(pin_dir: Path, probes: Collection[tuple[Protocol, ClientConnection
 
 
 def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
-    """Where the filter takes a connection to be (`enum farm_whereabouts`), and the number of its last SYN."""
-    known = ffi.new("struct farm_session *")
-    is_known = lib.bpf_map_lookup_elem(fd, key, known) == 0 and now_ns - known.seen_ns < _LASTS_NS
-    return (known.here, known.syn) if is_known else (0, 0)
+    """Return where the filter believes a connection to be (`enum farm_whereabouts`), and its last SYN's number.
+
+    Returns (0, 0) if the sessions map `fd` has no current entry for `key`.
+    """
+    session = ffi.new("struct farm_session *")
+    is_known = lib.bpf_map_lookup_elem(fd, key, session) == 0 and now_ns - session.seen_ns < _LASTS_NS
+    return (session.here, session.syn) if is_known else (0, 0)
 
 
 def _key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
+    """Return the key of the connection `ends` in the filter's sessions map."""
     folded = reduce(xor, struct.unpack("=8H", mapped(ends.vip)))  # as find_session() in ebpf/sessions.h does
     key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": PROTOCOL_NUMBER[protocol]})
     ffi.memmove(ffi.addressof(key, "client"), mapped(ends.client), 16)

@@ -16,10 +16,10 @@ _ROOM = int(lib.FARM_GROUPS) * BITMAP_BYTES
 
 
 class KernelSyns:
-    """Gives this node's stack SYNs that nobody has answered. They are numbered in the order in which they came."""
+    """Replays unanswered SYNs to this node's network stack. SYNs are numbered in the order of their arrival."""
 
     def __init__(self, pin_dir: Path) -> None:
-        """Raises KernelError if no filter is pinned there."""
+        """Open the SYN buffer of the filter pinned in `pin_dir`. Raises KernelError if no filter is pinned there."""
         with open_pin(Map, pin_dir / "syns") as syns:
             self._memory = syns.memory()
         self._syns = ffi.from_buffer(self._memory, require_writable=True)
@@ -29,15 +29,15 @@ class KernelSyns:
         self._sessions = open_pin(Map, pin_dir / "sessions")
 
     def leave_alone(self, connections: Iterable[ClientConnection], now_ns: int) -> None:
-        """Another node has answered these SYNs. They are not replayed, nor accepted if they come again soon."""
+        """Mark `connections` as answered by another node: their SYNs are not replayed, nor accepted again soon."""
         note_half_open_elsewhere(self._sessions, connections, now_ns)
 
     def first(self, since_ns: int) -> int:
-        """The number of the oldest SYN that came at `since_ns` (CLOCK_BOOTTIME) or later."""
+        """Return the number of the oldest buffered SYN that arrived at `since_ns` (CLOCK_BOOTTIME) or later."""
         return int(lib.farm_first_syn(self._syns, max(0, since_ns)))
 
     def replay(self, bitmaps: tuple[int, ...], at: int, most: int) -> tuple[int, int]:
-        """Replay up to `most` SYNs for these buckets, from number `at` on.
+        """Replay up to `most` buffered SYNs for the buckets in `bitmaps` (one per group), from number `at` on.
 
         Returns how many the stack took, and the number to go on from; 0: none is left. The filter's lease and bitmaps
         decide once more for each. A SYN takes 20 to 40 us: the call answers it before it returns.
@@ -48,7 +48,7 @@ class KernelSyns:
         return int(answered[0]), int(following)
 
     def close(self) -> None:
-        """Let go of the filter, which goes on as it is."""
+        """Release this process's handles to the filter, which keeps running unchanged."""
         ffi.release(self._syns)
         self._memory.close()
         self._sessions.close()

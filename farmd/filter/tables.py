@@ -30,32 +30,34 @@ MAX_INTERFACES = int(lib.FARM_INTERFACES)
 
 
 def ipv4_word(vip: Address) -> int:
-    """An IPv4 address as the filter compares it: as it lies in a packet, read as a little-endian number."""
+    """Return an IPv4 address as the filter compares it: its bytes in the packet, as a little-endian number."""
     return int.from_bytes(vip.packed, "little")
 
 
 def ipv6_words(vip: Address) -> tuple[int, int]:
-    """An IPv6 address as the filter compares it: two little-endian numbers."""
+    """Return an IPv6 address as the filter compares it: two little-endian 64-bit numbers."""
     return int.from_bytes(vip.packed[:8], "little"), int.from_bytes(vip.packed[8:], "little")
 
 
 def ipv4_home(seed: int, word: int) -> int:
-    """Where an IPv4 VIP's search begins. Mirrors find_ipv4_vip() in `ebpf/table.h`."""
+    """Return the hash slot at which the search for an IPv4 VIP begins. Mirrors find_ipv4_vip() in `ebpf/table.h`."""
     return (word * seed & _MASK) >> int(lib.FARM_VIP_SHIFT)
 
 
 def ipv6_home(seed: int, words: tuple[int, int]) -> int:
-    """Where an IPv6 VIP's search begins. Mirrors find_ipv6_vip() in `ebpf/table.h`."""
+    """Return the hash slot at which the search for an IPv6 VIP begins. Mirrors find_ipv6_vip() in `ebpf/table.h`."""
     return (((words[0] * _GOLDEN & _MASK) ^ words[1]) * seed & _MASK) >> int(lib.FARM_VIP_SHIFT)
 
 
 def service_of(vip: int, protocol: Protocol) -> int:
-    """Where the ports of a VIP and protocol are written; `vip` counts from 1. Mirrors service_of() in the C."""
+    """Return the index in the table's `services` for a VIP number (from 1) and protocol. Mirrors C's service_of()."""
     return (vip - 1) << 1 | (protocol is Protocol.UDP)
 
 
 def marker(farm: str) -> bytes:
-    """The first bytes of the source MAC of frames that a directed farm sends on: unicast, locally administered.
+    """Return the first four bytes of the source MAC with which the cluster `farm` forwards frames.
+
+    The address is unicast and locally administered.
 
     A sender's number and a count of hops follow: see `ebpf/forward.h`.
     """
@@ -63,7 +65,7 @@ def marker(farm: str) -> bytes:
 
 
 def place(keys: Iterable[Any], home: Callable[[int, Any], int]) -> tuple[int, dict[int, Any]]:
-    """A seed under which every key finds a slot within the bound, and the key of each slot that is taken.
+    """Find a hash seed under which every key gets a slot near its `home`. Return the seed and the keys by slot.
 
     Raises ValueError if no seed does; with the sizes of `farm_abi.h` that does not happen.
     """
@@ -89,7 +91,7 @@ def encode(
     retired: Sequence[Address] = (),
     vips_at: bytes | None = None,
 ) -> bytes:
-    """One generation of the table; `interfaces` are those that the filter is attached to.
+    """Serialize `config` as a `struct farm_table`, for a filter that is attached to `interfaces`.
 
     `retired`: VIPs that the configuration no longer has and this host still does. Without any rule, they are dropped.
     `vips_at`: the virtual MAC that is in use, which may be the spare one; by default that of `config`.
@@ -125,14 +127,15 @@ def encode(
 
 
 def _fill_vips(table: Any, numbers: Mapping[Address, int]) -> None:
+    """Write the VIPs and their `numbers` into the IPv4 and IPv6 hash tables of `table`."""
     by_word = {ipv4_word(vip): number for vip, number in numbers.items() if vip.version == 4}
-    table.ipv4_seed, four = place(by_word, ipv4_home)
-    for index, word in four.items():
+    table.ipv4_seed, ipv4_slots = place(by_word, ipv4_home)
+    for index, word in ipv4_slots.items():
         table.ipv4_vips[index].address = word
         table.ipv4_vips[index].vip = by_word[word]
     by_words = {ipv6_words(vip): number for vip, number in numbers.items() if vip.version == 6}
-    table.ipv6_seed, six = place(by_words, ipv6_home)
-    for index, words in six.items():
+    table.ipv6_seed, ipv6_slots = place(by_words, ipv6_home)
+    for index, words in ipv6_slots.items():
         table.ipv6_vips[index].address.words = words
         table.ipv6_vips[index].vip = by_words[words]
 
@@ -146,6 +149,10 @@ _AFFINITIES = {
 
 
 def _fill_rules(table: Any, numbers: Mapping[Address, int], rules: Sequence[Rule], fenced: Container[int]) -> None:
+    """Write `rules` into `table`, with the pages that map each port of a VIP and protocol to its rule.
+
+    `numbers` has the number of each VIP, and `fenced` the fenced groups.
+    """
     for rule in rules:
         entry = table.rules[rule.index]
         entry.number, entry.group, entry.affinity = rule.index, rule.group, _AFFINITIES[rule.affinity]
@@ -154,13 +161,13 @@ def _fill_rules(table: Any, numbers: Mapping[Address, int], rules: Sequence[Rule
     by_service: dict[int, list[Rule]] = {}
     for rule in rules:
         by_service.setdefault(service_of(numbers[rule.vip], rule.protocol), []).append(rule)
-    for service, its_rules in by_service.items():
+    for service, service_rules in by_service.items():
         pages: list[int] = []
-        for content, count in _page_runs(its_rules):
+        for content, count in _page_runs(service_rules):
             pages += [places.setdefault(content, len(places))] * count
         table.services[service].pages = pages
-    for content, place_ in places.items():
-        ffi.memmove(table.pages[place_].rules, content, len(content))
+    for content, page_number in places.items():
+        ffi.memmove(table.pages[page_number].rules, content, len(content))
     book = RuleBook(rules)
     for vip, protocol in book.services():
         if orphan := book.orphan(vip, protocol):
@@ -168,7 +175,7 @@ def _fill_rules(table: Any, numbers: Mapping[Address, int], rules: Sequence[Rule
 
 
 def _page_runs(rules: Sequence[Rule]) -> Iterator[tuple[bytes, int]]:
-    """Yield the pages of one VIP and protocol in order, each with how often it repeats.
+    """Yield the port pages for the `rules` of one VIP and protocol in order, each with how often it repeats.
 
     A page has the number of each port's rule, or 0. Pages differ only around the ends of rules.
     """

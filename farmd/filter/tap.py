@@ -43,7 +43,8 @@ _ANY = bytes(16)
 
 @dataclass(frozen=True, slots=True)
 class WantedPackets:
-    """Which frames: of clients whose address under `client_mask` is `client`, to `vip`, with one of `verdicts`.
+    """Selects the frames to trace: of clients whose address under `client_mask` is `client`, to `vip`, with one of
+    `verdicts`.
 
     Addresses have 16 bytes, IPv4 as ::ffff:a.b.c.d; the default is any. At most `rate` a second, or 200
     if that is more.
@@ -71,10 +72,13 @@ class Sample:
 
 
 class Tap:
-    """Looks at the filter that is pinned in a folder, and follows it when farmd puts another with new maps there."""
+    """Reads sample frames from a pinned filter, and follows when farmd replaces it with one that has new maps."""
 
     def __init__(self, pin_dir: Path, wanted: WantedPackets) -> None:
-        """Errors: KernelError if no filter is pinned; Refused if another `farmctl debug trace` runs."""
+        """Start sampling the `wanted` frames from the filter pinned in `pin_dir`.
+
+        Raises KernelError if no filter is pinned, and Refused if another `farmctl debug trace` runs.
+        """
         self._pin_dir = pin_dir
         self._wanted = wanted
         self._out = ffi.new("char[]", _SAMPLE.size * _MOST_SAMPLES)
@@ -91,29 +95,29 @@ class Tap:
             raise
 
     def read(self, timeout_ms: int) -> list[Sample]:
-        """The samples that have come, after waiting for the first."""
+        """Return the frames that the filter has sampled, waiting up to `timeout_ms` for the first."""
         self._extend()
         count = lib.farm_ring_read(self._ring, self._out, timeout_ms)
         if count < 0:
             raise kernel_error("trace ring", count, "cannot be read")
         raw = bytes(ffi.buffer(self._out, count * _SAMPLE.size))
-        return [_decode(raw, at) for at in range(0, len(raw), _SAMPLE.size)]
+        return [_decode(raw, offset) for offset in range(0, len(raw), _SAMPLE.size)]
 
     def follow(self) -> None:
-        """Go over to the filter that is pinned now, if a new one was loaded."""
-        with open_pin(Map, self._pin_dir / "watch") as there:
-            if there.number() == self._number:
+        """Switch to the filter that is pinned now, if farmd has loaded one with new maps."""
+        with open_pin(Map, self._pin_dir / "watch") as watch:
+            if watch.number() == self._number:
                 return
         self._let_go()
         self._open()
 
     @property
     def suppressed(self) -> int:
-        """Frames that came when no more were allowed, wanted or not."""
+        """The number of frames, wanted or not, that went unsampled because the rate limit was reached."""
         return self._before + int(_SUPPRESSED.unpack_from(self._memory, _SUPPRESSED_AT)[0])
 
     def close(self) -> None:
-        """Stop looking."""
+        """Stop sampling, and release the lock that keeps other traces out."""
         self._let_go()
         os.close(self._lock)
 
@@ -124,6 +128,7 @@ class Tap:
         self.close()
 
     def _open(self) -> None:
+        """Open the pinned filter's watch map and sample ring, discard old samples, and start sampling."""
         with open_pin(Map, self._pin_dir / "watch") as watch, open_pin(Map, self._pin_dir / "samples") as samples:
             self._number = watch.number()
             self._memory = watch.memory()
@@ -135,6 +140,7 @@ class Tap:
         self._extend()
 
     def _extend(self) -> None:
+        """Tell the filter which frames to sample, and to keep sampling for another `_WATCH_NS`."""
         wanted = self._wanted
         verdicts = sum(1 << number for number, verdict in VERDICTS.items() if verdict in wanted.verdicts)
         until_ns = time.monotonic_ns() + _WATCH_NS
@@ -144,6 +150,7 @@ class Tap:
         self._memory[_OPEN : _OPEN + 4] = (1).to_bytes(4, "little")
 
     def _let_go(self) -> None:
+        """Switch the filter's sampling off, and close its watch map and sample ring."""
         self._memory[_OPEN : _OPEN + 4] = bytes(4)
         self._before = self.suppressed
         self._memory.close()
@@ -154,6 +161,7 @@ _SUPPRESSED_AT = int(ffi.offsetof("struct farm_watch", "suppressed"))
 
 
 def _lock(folder: int) -> None:
+    """Lock the pin directory's descriptor `folder`, so that one trace runs at a time. Refuses after `_LOCK_S`."""
     deadline_s = time.monotonic() + _LOCK_S
     while time.monotonic() < deadline_s:
         with suppress(BlockingIOError):
@@ -163,5 +171,6 @@ def _lock(folder: int) -> None:
 
 
 def _decode(raw: bytes, at: int) -> Sample:
+    """Parse the sampled frame at the offset `at` of the bytes that were read from the ring."""
     at_ns, reason, rule, verdict, length, captured, ifindex, head = _SAMPLE.unpack_from(raw, at)
     return Sample(at_ns, VERDICTS[verdict], REASONS[reason], rule, length, ifindex, head[: min(captured, HEAD_BYTES)])

@@ -19,28 +19,31 @@ IMAGE = "image"
 
 
 def folder(pin_dir: Path) -> Path:
-    """Where a waiting filter is pinned."""
+    """Return the directory in which a new filter is pinned while it waits to replace the active one."""
     return pin_dir / "next"
 
 
 def newest(pin_dir: Path) -> Path:
-    """Where the filter is pinned that an engine should write to from now on."""
+    """Return the pin directory that an engine should write to: the waiting filter's if any, else `pin_dir`."""
     return folder(pin_dir) if folder(pin_dir).is_dir() else pin_dir
 
 
 def is_displaced(pin_dir: Path) -> bool:
-    """Whether a filter waits although the old filter's pins are gone. Then nothing accepts until it is in place."""
+    """Return whether a new filter waits although the old filter's pins are gone.
+
+    No packet is then accepted until the new filter is in place.
+    """
     return folder(pin_dir).is_dir() and not (pin_dir / "planes").exists()
 
 
 def number_of(pins: Path) -> int:
-    """The kernel's number of the bitmaps map in `pins`. Raises FileNotFoundError or KernelError."""
+    """Return the kernel's id of the bitmaps map pinned in `pins`. Raises FileNotFoundError or KernelError."""
     with Map.get(pins / "planes") as bitmaps:
         return bitmaps.number()
 
 
 def put_in_place(pin_dir: Path, number: int) -> None:
-    """Put the waiting filter in place; no frame passes unfiltered meanwhile. Nothing happens if none waits.
+    """Replace the active filter with the waiting one, if any. No frame passes unfiltered meanwhile.
 
     `number`: `number_of` the maps that the caller has filled. Raises KernelError, also if another filter waits now.
     """
@@ -63,14 +66,14 @@ def put_in_place(pin_dir: Path, number: int) -> None:
 
 
 def _copy_macs(pin_dir: Path) -> None:
-    """Give the waiting filter the other nodes' MAC addresses. Without them it sends no packet on."""
+    """Copy the other nodes' MAC addresses to the waiting filter, which forwards no packet without them."""
     with suppress(FileNotFoundError), Map.get(pin_dir / "macs") as old, Map.get(folder(pin_dir) / "macs") as new:
         if old.shape() == new.shape():
             new.write(0, old.read(0, old.shape().value_size))
 
 
 def forget(pin_dir: Path) -> None:
-    """Remove a waiting filter. No error if there is none."""
+    """Remove the pins of a waiting filter. Does nothing if no filter waits."""
     if folder(pin_dir).is_dir():
         for pin in folder(pin_dir).iterdir():
             pin.unlink()
