@@ -13,6 +13,7 @@ from contextlib import suppress
 from dataclasses import fields, replace
 
 from farmd.base.lack import may_be_gone
+from farmd.config.module.check_names import full_name
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.modules.memory import MemoryFile, content_of
 
@@ -48,6 +49,10 @@ class UntriedChecks:
         passive = (check for check in config.checks if check.action is ModuleAction.NONE)
         watching = {check.resource for check in passive if check.certificate_s is not None}
         untried = set()
+        for check in config.checks:  # Release 43bfc5d9 knew a check without `name` by its full name.
+            former = _digest(replace(check, name=full_name(check.kind, check.target)), config)
+            if former in known and check.resource in self._digests:
+                known = {self._digests[check.resource]: known[former], **known}
         for name, digest in self._digests.items():
             if not known.get(digest, new_counts and name not in watching):
                 untried.add(name)

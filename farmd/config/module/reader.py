@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 
 from farmd.base.errors import ConfigError
+from farmd.config.module.check_names import default_name, full_name, with_short_names
 from farmd.config.module.proxying import with_haproxy
 from farmd.config.module.values import (
     CHECK_KEYS,
@@ -110,7 +111,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         vips=vips,
         rules=floating_rules(vips) if file.floating else rules,
         weights=file.weights,
-        checks=(*service_checks(file.services), *agent_checks(agents), *(_check(table, file) for table in file.check)),
+        checks=(*service_checks(file.services), *agent_checks(agents), *_checks(file)),
         failover=file.failover,
         default_rules=file.default_rules,
         boot=file.boot,
@@ -196,7 +197,7 @@ def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: C
         action = ModuleAction.STOPSTART
     return ModuleCheck(
         kind=kind,
-        name=_default_name(target.split()[0].rpartition("/")[2] if kind is CheckKind.COMMAND else target),
+        name=default_name(kind, target),
         target=target,
         phase=CheckPhase.BEFORE if waits else CheckPhase.RUNNING,
         action=action,
@@ -204,6 +205,11 @@ def usual_check(kind: CheckKind, target: str, interval_s: float | None, phase: C
         timeout_s=min(interval_s or 5.0, 5.0),
         fall=1 if kind is CheckKind.PROCESS else 3,
     )
+
+
+def _checks(file: ModuleFile) -> list[ModuleCheck]:
+    checks = [_check(table, file) for table in file.check]
+    return with_short_names(checks, [not table.name for table in file.check], file.failover)
 
 
 def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
@@ -216,7 +222,7 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
     )
     return replace(
         usual,
-        name=table.name or usual.name,
+        name=table.name or full_name(usual.kind, target),
         # A restart makes no certificate younger, and clients are better served than not.
         action=table.action or (usual.action if table.certificate is None and not table.weight else ModuleAction.NONE),
         timeout_s=table.timeout or usual.timeout_s,
@@ -237,11 +243,6 @@ def _check(table: CheckTable, file: ModuleFile) -> ModuleCheck:
         elects=table.elects,
         nodes=tuple(table.nodes),
     )
-
-
-def _default_name(target: str) -> str:
-    """What a check is called that has no name: its target, without what failover rules cannot say."""
-    return re.sub(r"[^A-Za-z0-9.]+", "-", target.partition("://")[2] or target).strip("-.")[:60] or "check"
 
 
 def _target(table: CheckTable) -> tuple[str, str]:
