@@ -90,7 +90,7 @@ COMMANDS = {
     "history": Listed("cluster.history", "7"),
     "rollback": Listed("cluster.history", "7"),
     "patch": Listed("cluster.patch", "--reboot -- apt-get -y upgrade"),
-    "upgrade": Listed("cluster.upgrade", "./farmd_0.8.0_amd64.deb"),
+    "upgrade": Listed("cluster.upgrade", "./farmd_0.9.0_amd64.deb"),
     "init": Listed("cluster.init", "--vip 192.0.2.100 --port 80"),
     "invite": Listed("cluster.init"),
     "join": Listed("cluster.init", "192.0.2.1 TOKEN"),
