@@ -14,8 +14,9 @@ FAST := tests/unit tests/released tests/sim tests/packet tests/native/test_kerne
 REAL := tests/servers/test_second_python.py tests/lab/test_serving.py tests/lab/test_faults.py::test_link_loss \
 	tests/lab/test_faults.py::test_a_minority_serves_nothing tests/mirror/test_tls.py
 # SEED=N repeats a run, WHOLE=1 runs every case of each fault matrix, SHARD=I/N one part, and RECORD=1 keeps the durations.
+# RESUME=1 finishes the last run of this commit.
 LONG := $(BIN)/python -m tests.long $(if $(SEED),--seed $(SEED)) $(if $(WHOLE),--whole) \
-	$(if $(SHARD),--shard $(SHARD)) $(if $(RECORD),--record)
+	$(if $(SHARD),--shard $(SHARD)) $(if $(RECORD),--record) $(if $(RESUME),--resume)
 # Without what `make test` runs. The checksum tests have more seeds in a long run.
 NOT_QUICK := $(foreach path,$(filter-out tests/checksum/%,$(FAST)) $(REAL),--quick $(path))
 # Every file stays in one worker, so that its tests may share a farm.
@@ -46,7 +47,7 @@ help:
 	@echo "make clean     remove what was built, .venv included"
 
 demo: setup
-	@$(BIN)/farmctl demo
+	@$(BIN)/farmctl lab demo
 
 test: check
 	@$(BIN)/pytest -q $(TWO_AT_ONCE) -m "not long and not real_time" $(FAST)

@@ -17,6 +17,7 @@ from pathlib import Path
 import pytest
 
 from tests.long import FOLDERS, changed, durations
+from tests.long.ledger import Ledger, current_commit
 from tests.long.running import Job, Planner, report, run
 
 
@@ -32,6 +33,7 @@ def _options() -> argparse.Namespace:
     parser.add_argument("paths", nargs="*")
     parser.add_argument("--seed", type=int, help="repeat the run of this seed")
     parser.add_argument("--whole", action="store_true", help="run every case of each fault matrix")
+    parser.add_argument("--resume", action="store_true", help="leave out the files that have passed on this commit")
     parser.add_argument("--quick", action="append", default=[], metavar="PATH", help="`make test` runs this already")
     parser.add_argument("--changed", action="store_true", help="run the tests of what differs from the upstream main")
     parser.add_argument("--base", metavar="COMMIT", help="run the tests of what differs from this commit")
@@ -49,8 +51,6 @@ def _options() -> argparse.Namespace:
         parser.error(
             "--record would change the split for the next shard. Run `python -m tests.long.durations` after all"
         )
-    if options.seed is None:
-        options.seed = random.randrange(1000, 1 << 32)
     return options
 
 
@@ -81,17 +81,37 @@ def _plan(options: argparse.Namespace) -> list[Job]:
 def main() -> int:
     options = _options()
     began_s = time.monotonic()
+    commit = current_commit()
+    if options.resume and not commit:
+        sys.exit("--resume needs a git clone, to know that the code is the same. Run without it")
+    ledger = Ledger(options.logs, commit)
+    if options.seed is None and options.resume:
+        options.seed = ledger.last_seed()
+    if options.seed is None:
+        options.seed = random.randrange(1000, 1 << 32)
     print(f"SEED={options.seed}", flush=True)
     os.environ.update(FARMD_MIRROR_SEED=str(options.seed), FARMD_CHECKSUM_LONG="1")
     jobs = _plan(options)
+    outcomes = []
+    waiting = []
+    for job in jobs:
+        if options.resume and (earlier := ledger.earlier_pass(job, options.seed)):
+            outcomes.append(earlier)
+        else:
+            waiting.append(job)
+    if options.resume:
+        print(f"{len(outcomes)} of {len(jobs)} files have passed on this commit with this seed")
     if options.list:
-        for job in jobs:
+        for job in waiting:
             print(f"{len(job.tests):4} tests  {job.name}")
         return 0
     options.logs.mkdir(parents=True, exist_ok=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
 
-    outcomes = run(jobs, options.logs)
+    # The longest first, so that no long file runs alone at the end.
+    recorded = durations.read(durations.RECORDED)
+    waiting.sort(key=lambda job: -durations.expected_s(job, recorded))
+    outcomes += run(waiting, options.logs, lambda outcome: ledger.add(outcome, options.seed))
 
     report(outcomes)
     measured = durations.measured(outcomes)

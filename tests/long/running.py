@@ -15,6 +15,7 @@ import sys
 import tempfile
 import time
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
@@ -143,8 +144,8 @@ def next_job(waiting: list[Job], running: list[Job]) -> Job | None:
     return next(iter(fitting if fitting or running else waiting), None)
 
 
-def run(jobs: list[Job], logs: Path) -> list[Outcome]:
-    """Run the jobs and print each outcome as it comes. After Ctrl-C, return those that there are."""
+def run(jobs: list[Job], logs: Path, on_outcome: Callable[[Outcome], None]) -> list[Outcome]:
+    """Run the jobs; print each outcome and pass it to `on_outcome`. After Ctrl-C, return the outcomes so far."""
     waiting = list(jobs)
     running: list[Running] = []
     outcomes: list[Outcome] = []
@@ -157,6 +158,7 @@ def run(jobs: list[Job], logs: Path) -> list[Outcome]:
             for one in [one for one in running if one.is_due()]:
                 outcomes.append(one.finish())
                 running.remove(one)
+                on_outcome(outcomes[-1])
                 print(f"[{len(outcomes):3}/{len(jobs)}] {_line(outcomes[-1])}", flush=True)
     except KeyboardInterrupt:
         print("Interrupted. Removing the labs...", flush=True)

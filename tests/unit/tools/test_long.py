@@ -28,7 +28,7 @@ def run(folder, seed, *options, **files):
     (folder / "pytest.ini").write_text("[pytest]\naddopts = -p tests.conftest\nmarkers = rotates\n")
     for name, text in files.items():
         (folder / f"test_{name}.py").write_text(text)
-    command = [sys.executable, "-m", "tests.long", f"--seed={seed}", *options, "."]
+    command = [sys.executable, "-m", "tests.long", *([f"--seed={seed}"] if seed is not None else []), *options, "."]
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
 
@@ -40,6 +40,28 @@ def test_a_failure_and_a_crash_are_both_reported_and_stop_no_other_file(tmp_path
     assert "pytest ended with status 9" in done.stdout
     assert "test_it: assert 0" in done.stdout
     assert done.stdout.endswith("SEED=1\n2 passed, 2 failed\n")
+
+
+def commit_all(folder):
+    (folder / ".gitignore").write_text("*\n!test_*.py\n")
+    subprocess.run("git init -q; git add -A; git -c user.name=a -c user.email=a@b commit -qm a", shell=True, cwd=folder)
+
+
+def test_a_resumed_run_repeats_only_what_has_not_passed_on_this_commit_with_this_seed(tmp_path):
+    waits = "import os\ndef test_it(): assert os.path.exists('mended')"
+    (tmp_path / "test_good.py").write_text(MATRIX)
+    (tmp_path / "test_waits.py").write_text(waits)
+    commit_all(tmp_path)
+    assert run(tmp_path, 3).returncode == 1
+    (tmp_path / "mended").touch()
+
+    resumed = run(tmp_path, None, "--resume")
+
+    assert resumed.stdout.endswith("SEED=3\n3 passed, 0 failed\n")
+    assert (tmp_path / "ran").read_text() == "ab"
+    assert "0 of 2 files have passed" in run(tmp_path, 4, "--resume", "--list").stdout
+    assert "1 of 2 files have passed" in run(tmp_path, 3, "--resume", "--list", "--whole").stdout
+    assert "0 of 2 files have passed" in run(tmp_path, 3, "--resume", "--list", waits=waits + " ").stdout
 
 
 def test_a_file_that_cannot_be_collected_fails_the_run_and_is_named(tmp_path):
