@@ -62,7 +62,7 @@ def test_one_client_among_others_that_provokes_errors_moves_nothing(site, patter
     """All of its requests are on one connection, and so on one node, where they outnumber the others."""
     provoking = replace(pattern, path=BROKEN_PAGE, requests=600, pause_s=0.005, idle_s=0, timeout_s=30)
     with nothing_moves(site.farm), site.crowd(90, pattern) as crowd:
-        crowd.next_views(270)
+        crowd.next_views(270)  # A node whose only client fails must shed, as behind a CDN.
         with Crowd(site.visitors_namespace, 200, provoking, sources=CROWD_ADDRESSES[:1], count=600) as client:
             errors = client.all_views()
         views = crowd.next_views(180)

@@ -64,7 +64,9 @@ def test_errors_that_follow_their_client_end_the_moves(seed, has_sessions):
     site.run(70)
     assert site.percents == [100] * 3
     assert len({node for _, node, _ in site.moves}) == 1
+    # From the first move: while the client fails on two nodes at once, neither may move it.
     assert site.moves[-1][0] - site.moves[0][0] < 10
+    assert [percent for _, _, percent in site.moves] == [2, 100]
     assert not site.is_healthy
 
     site.broken_for = ()
