@@ -18,7 +18,7 @@ class Alarm:
         self._timer: asyncio.TimerHandle | None = None
 
     def set(self, at_ns: int) -> None:
-        """Call at `at_ns` (CLOCK_BOOTTIME) instead of at the time that was set before."""
+        """Schedule the callback for `at_ns` (CLOCK_BOOTTIME), replacing the time that was set before."""
         if at_ns == self._at_ns:
             return
         if self._timer is not None:
@@ -28,5 +28,6 @@ class Alarm:
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._ring)
 
     def _ring(self) -> None:
+        """Run the callback, now that its time has come."""
         self._at_ns = None
         self._call()

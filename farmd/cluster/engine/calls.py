@@ -58,7 +58,7 @@ class TakePauses(EngineCall[SeenPauses], name="pauses"):
 
 
 class Pulse(EngineCall[None], name="pulse"):
-    """Show that both ends live. `announced`: see `BgpDeputy.hear`."""
+    """Show that daemon and engine are both alive. For `announced` see `BgpDeputy.hear`."""
 
     announced: Annotated[Mapping[str, Sequence[str]] | None, SPARSE] = None
 
@@ -71,7 +71,7 @@ class RequestView(EngineCall[None], name="request"):
 
 
 class SetHealth(EngineCall[None], name="hinder"):
-    """Say whether the group can be served on this node. `is_commanded`: a person has changed that."""
+    """Report whether this node can serve the group. `is_commanded`: an administrator has caused the change."""
 
     group: int
     is_unavailable: Annotated[bool, WireName("there")]
@@ -87,7 +87,7 @@ class SetHost(EngineCall[None], name="host"):
 
 
 class SetSilent(EngineCall[None], name="silent"):
-    """Name the rules for which nothing listens here."""
+    """Report the rules for which no socket listens on this node."""
 
     rules: list[int]
 

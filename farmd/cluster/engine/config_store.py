@@ -37,7 +37,7 @@ class KeyedConfig:
     config: FarmConfig
     ring: KeyRing
     id: ConfigId = field(init=False)
-    """Which configuration this is."""
+    """The configuration's id: a digest of the configuration and the hash key."""
 
     def __post_init__(self) -> None:
         """Compute the id once, as it is a digest over everything."""
@@ -45,18 +45,21 @@ class KeyedConfig:
 
     @classmethod
     def load(cls, path: Path) -> Self:
-        """The farm.toml at `path` and its key file as they are now. Raises ConfigError."""
+        """Read the farm.toml at `path` and its key file. Raises ConfigError."""
         config = reader.load(path)
         return cls(config, read_key_file(config.key_file))
 
     @property
     def engine_config(self) -> EngineConfig:
-        """What the engine needs of it."""
+        """The part of the configuration that the engine needs."""
         return EngineConfig.of(self.config, self.ring.hash_key)
 
 
 class ConfigStore:
-    """In the state folder: `configurations/` with `ID.json`, `ID.key` and `in-force`; `voters`; `orders.json`."""
+    """Stores configurations, the voter set and the administrator's overrides in the state folder.
+
+    The files are `configurations/` with `ID.json`, `ID.key` and `in-force`; `voters`; and `orders.json`.
+    """
 
     def __init__(self, state_dir: Path) -> None:
         self._folder = state_dir / "configurations"
@@ -64,14 +67,17 @@ class ConfigStore:
         self._overrides = state_dir / "orders.json"
 
     def keep(self, known: KeyedConfig) -> None:
-        """Write `known` to the disk. Raises OSError."""
+        """Write the configuration `known` and its keys to the disk, under its id. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         name = f"{known.id:016x}"
         replace_file(self._folder / f"{name}.key", known.ring.render().encode())
         replace_file(self._folder / f"{name}.json", agreed_text(known.config).encode())
 
     def put_in_force(self, config_id: ConfigId, newest: ConfigId) -> None:
-        """Note that `config_id` is in force, and delete all but that and `newest`. Raises OSError."""
+        """Record that `config_id` is in force, and delete all stored configurations but it and `newest`.
+
+        Raises OSError.
+        """
         if config_id != self.in_force():  # Each new engine reports it, and the disk may hang.
             replace_file(self._folder / "in-force", f"{config_id:016x}".encode())
         for path in self._folder.glob("*.*"):
@@ -79,23 +85,26 @@ class ConfigStore:
                 path.unlink()
 
     def in_force(self) -> ConfigId:
-        """What was in force last; NO_CONFIG if nobody knows."""
+        """Return the id of the configuration that was last in force; NO_CONFIG if no record can be read."""
         with suppress(OSError, ValueError):
             return ConfigId(int((self._folder / "in-force").read_text(), 16))
         return NO_CONFIG
 
     def find(self, config_id: ConfigId, newest: FarmConfig) -> KeyedConfig | None:
-        """The kept configuration `config_id`, with this server's own settings from `newest`; None if there is none."""
+        """Return the stored configuration `config_id`, with this server's local settings taken from `newest`.
+
+        Returns None if it is missing or damaged.
+        """
         path = self._folder / f"{config_id:016x}.json"
         try:
             config = with_agreed(newest, path.read_text())
-            known = KeyedConfig(config, KeyRing.parse(path.with_suffix(".key").read_text(), path))
+            stored = KeyedConfig(config, KeyRing.parse(path.with_suffix(".key").read_text(), path))
         except (OSError, ValueError, LookupError, FarmError):
             return None
-        return known if known.id == config_id else None
+        return stored if stored.id == config_id else None
 
     def ports(self, newest: FarmConfig) -> set[int]:
-        """The heartbeat ports of all kept configurations. This server's engine may have each of them open."""
+        """Return the heartbeat ports of all stored configurations. This server's engine may have each of them open."""
         ports = set()
         for path in self._folder.glob("*.json"):
             with suppress(OSError, ValueError, LookupError, FarmError):
@@ -103,20 +112,21 @@ class ConfigStore:
         return ports
 
     def overrides(self, newest: ConfigId) -> Overrides:
-        """What `write_overrides` got last; without the weights if they were set under another configuration."""
+        """Return the stored drains and weights; without weights that were set under a configuration other than
+        `newest`.
+        """
         with suppress(OSError, ValueError, LookupError, TypeError):
             data = json.loads(self._overrides.read_text())
             return from_json(Overrides, data if data["file"] == f"{newest:016x}" else {"drained": data["drained"]})
         return Overrides()
 
     def write_overrides(self, config_id: ConfigId, overrides: Overrides) -> None:
-        """Write them durably. Raises OSError."""
+        """Durably store the administrator's drains and weights, as set under `config_id`. Raises OSError."""
         data = {"file": f"{config_id:016x}", **to_json(overrides)}
         replace_file(self._overrides, json.dumps(data).encode())
 
     def voter_set(self) -> str | None:
-        """The voter set on this disk, as `write_voter_set` got it. None: there is none, or it is damaged or
-        unreadable.
+        """Return the text of the stored voter set; None if it is missing, damaged or unreadable.
 
         Raises OSError for a lack of descriptors or memory.
         """
@@ -128,7 +138,7 @@ class ConfigStore:
 
     @property
     def has_voter_set(self) -> bool:
-        """There is a voter set on this disk, even if it cannot be read now."""
+        """Whether this disk has a voter set, even one that cannot be read now."""
         return os.path.exists(self._voters)
 
     def write_voter_set(self, text: str) -> None:
@@ -139,7 +149,10 @@ class ConfigStore:
 
 @dataclass(frozen=True, slots=True)
 class EngineStart:
-    """What an engine starts with. The daemon sends it the present state (`offer`) as soon as it is connected."""
+    """The configurations and voter set that an engine starts with.
+
+    The daemon offers the current configurations (`offer`) as soon as it is connected.
+    """
 
     configs: tuple[EngineConfig, ...] = ()
     """What farm.toml says, and behind it the configuration that was in force last if that is another one.
@@ -150,24 +163,34 @@ class EngineStart:
 
     @classmethod
     def read(cls, newest: KeyedConfig, tables: Generations | None) -> Self:
-        """From the state folder. A configuration without tables in the filter cannot be used, so it is left out."""
-        shelf = ConfigStore(newest.config.state_dir)
-        force = shelf.in_force()
-        older = None if force in (NO_CONFIG, newest.id) else shelf.find(force, newest.config)
+        """Read the engine's starting state from the state folder. `newest` is the current farm.toml.
+
+        A configuration for which the filter has no `tables` cannot be used, so it is left out.
+        """
+        store = ConfigStore(newest.config.state_dir)
+        in_force_id = store.in_force()
+        older = None if in_force_id in (NO_CONFIG, newest.id) else store.find(in_force_id, newest.config)
         if older is not None and fingerprint(older.config) != fingerprint(newest.config):
             older = None  # This host is set up for `newest`. Under `older` it would own clients that it cannot answer.
-        known = [one for one in (newest, older) if one is not None and (tables is None or tables.has(one.id))]
-        text = shelf.voter_set()
-        configs = [one.engine_config for one in known]
+        usable = [
+            candidate
+            for candidate in (newest, older)
+            if candidate is not None and (tables is None or tables.has(candidate.id))
+        ]
+        voters_text = store.voter_set()
+        configs = [keyed.engine_config for keyed in usable]
         if older is not None and _needs_peers(older.config, newest.config):
             configs.reverse()
         if configs:
-            overrides = shelf.overrides(configs[0].settings.config_id)
+            overrides = store.overrides(configs[0].settings.config_id)
             configs[0] = replace(configs[0], settings=replace(configs[0].settings, overrides=overrides))
-        return cls(tuple(configs), None if text is None else read_voter_set(text))
+        return cls(tuple(configs), None if voters_text is None else read_voter_set(voters_text))
 
     def without_taken_port(self, newest: FarmConfig) -> tuple[Self, FarmConfig]:
-        """This start, and `newest` with the port to open first. A waiting port that a process holds is left out."""
+        """Return this start and `newest`, falling back to the old heartbeat port if a process holds the new one.
+
+        The configuration that waits with the new port is then left out.
+        """
         port = self.configs[0].endpoints.port if self.configs else newest.port
         if port != newest.port and is_taken(newest.me.addresses, newest.port):
             return replace(self, configs=self.configs[:1]), replace(newest, port=port)
@@ -175,5 +198,8 @@ class EngineStart:
 
 
 def _needs_peers(older: FarmConfig, newest: FarmConfig) -> bool:
-    """Whether an engine must not begin with `newest` by itself, because the other members may still go by `older`."""
+    """Return whether the switch from `older` to `newest` needs the other nodes, so that no engine may start with it.
+
+    That is so if the heartbeat port changes, or an existing tiebreaker does: the others may still use `older`.
+    """
     return older.port != newest.port or (has_tiebreaker(older) and older.tiebreaker != newest.tiebreaker)

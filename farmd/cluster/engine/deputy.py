@@ -19,15 +19,15 @@ _GONE_S = 1.0
 
 
 class Deputy:
-    """Runs `work`, from `begin` until it returns, or until `end`."""
+    """A child process that runs `work`, from `begin` until `work` returns or `end` is called."""
 
     def __init__(self, work: Callable[[], None] | None) -> None:
-        """None: there is nothing to do."""
+        """Prepare to run `work` in a child process. With None, no child is ever started."""
         self._work = work
         self._pid = 0
 
     def begin(self) -> None:
-        """Start, if it does not run."""
+        """Fork the child process that runs the work, unless it is already running. A failed fork is ignored."""
         if self._work is None or self._pid:
             return
         with suppress(OSError):
@@ -37,13 +37,13 @@ class Deputy:
 
     @property
     def has_ended(self) -> bool:
-        """Whether it does not run."""
+        """Whether no child process is running. Reaps a child that has exited."""
         if self._pid and os.waitpid(self._pid, os.WNOHANG)[0]:
             self._pid = 0
         return not self._pid
 
     def end(self) -> None:
-        """End it, if it runs."""
+        """Kill the child process, if one is running."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)
             asyncio.get_running_loop().call_later(_GONE_S, os.waitpid, self._pid, os.WNOHANG)
@@ -51,6 +51,7 @@ class Deputy:
 
 
 def _be_child(work: Callable[[], None]) -> None:
+    """Run `work` in the forked child, without the engine's descriptors and real-time priority. Never returns."""
     try:
         libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         signal.set_wakeup_fd(-1)  # Else each signal would write to the descriptor of the engine's loop.

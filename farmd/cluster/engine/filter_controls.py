@@ -33,7 +33,7 @@ class FilterControls:
     guard: KernelGuard | None = None
     routes: KernelRoutes | None = None
     bitmap_of: BitmapOf = bitmap_of
-    """With a filter, the faster one in C."""
+    """Computes a node's bitmap from an owner map. With a filter, this is the faster version in C."""
     put_in_place: Callable[[], None] = lambda: None
     """Attach the filter if it still waits (`farmd.filter.waiting`). Call it once it has our bitmaps and lease."""
     nat: Callable[[], None] | None = None
@@ -46,7 +46,7 @@ class FilterControls:
 
     @classmethod
     def open(cls, config: FarmConfig) -> Self:
-        """Open the filter that farmd has pinned. Raises KernelError if `config` wants one and there is none."""
+        """Open the filter that farmd has pinned. Raises KernelError if `config` needs a filter and there is none."""
         if not config.filters:
             return cls._of_lone_fence(config) if config.me.role is Role.NODE else cls()
         from farmd.cluster.engine.nat import watch_for_ever
@@ -73,7 +73,7 @@ class FilterControls:
 
     @classmethod
     def _of_lone_fence(cls, config: FarmConfig) -> Self:
-        """See `farmd.filter.lone_fence`. farmd decides whether there is one."""
+        """Open the controls of a fence without a filter (`farmd.filter.lone_fence`); empty if farmd has loaded none."""
         from farmd.filter import bitmaps, lone_fence, waiting
 
         pin_dir = waiting.newest(config.pin_dir)
@@ -84,33 +84,36 @@ class FilterControls:
 
 
 class FilterWriter:
-    """Writes bitmaps and lease, and knows what the filter has. A new filter is closed."""
+    """Writes bitmaps and lease into the filter, and remembers what it wrote. A new filter accepts nothing."""
 
     def __init__(self, kernel: KernelBitmaps | None) -> None:
         self._kernel = kernel
         self.bitmaps: list[Bitmaps] = [CLOSED] * MAX_GROUPS
-        """By group."""
+        """The bitmaps that were written last, by group."""
         self.deadline_ns = 0
 
     def write(self, bitmaps: tuple[Bitmaps, ...]) -> None:
-        """Make these the bitmaps of all groups; groups that are not named are closed."""
+        """Write `bitmaps`, one for each group, into the filter. Groups beyond the tuple's end accept nothing."""
         for group, wanted in enumerate((*bitmaps, *(CLOSED for _ in range(MAX_GROUPS - len(bitmaps))))):
             if self._kernel is not None and wanted != self.bitmaps[group]:
                 self._kernel.write(group, wanted)
             self.bitmaps[group] = wanted
 
     def renew(self, deadline_ns: int) -> None:
-        """Let the filter accept until then (CLOCK_BOOTTIME); 0 closes it."""
+        """Renew the lease: the filter accepts packets until `deadline_ns` (CLOCK_BOOTTIME). 0 ends it at once."""
         if self._kernel is not None:
             self._kernel.renew(deadline_ns)
         self.deadline_ns = deadline_ns
 
     def has_lease(self) -> bool:
-        """Whether it accepts anything now."""
+        """Return whether the lease that was written last is still running."""
         return self.deadline_ns > boot_ns()
 
     def close(self) -> None:
-        """Close the filter, whatever an earlier engine wrote there. The lease first, as that closes all at once."""
+        """Make the filter accept nothing, whatever an earlier engine wrote there.
+
+        The lease ends first, because that closes all buckets at once.
+        """
         self.renew(0)
         for group in range(len(self.bitmaps)):
             if self._kernel is not None:

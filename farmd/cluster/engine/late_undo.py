@@ -17,18 +17,21 @@ LATE_NS = 20 * 10**9
 
 
 def should_step_aside(status: NodeStatus, me: NodeId) -> bool:
-    """Whether other members wait with a configuration that the late node `me` lacks, and can serve all its groups.
+    """Return whether other members wait with a configuration that the late node `me` lacks, and can serve its groups.
 
     If they cannot, the node stays: clients that are served under a bad configuration may be better off than unserved.
     """
     view = status.view
-    mine = next((peer.config_ids for peer in status.peers if peer.node == me), ())
-    if view.config_id not in mine:
+    own_config_ids = next((peer.config_ids for peer in status.peers if peer.node == me), ())
+    if view.config_id not in own_config_ids:
         return False  # The farm has gone on already, and keeps this node out for its lack of the configuration.
     waiting = [
         peer.node
         for peer in status.peers
-        if peer.node in view.members and peer.state not in SILENT and peer.config_ids and peer.config_ids[0] not in mine
+        if peer.node in view.members
+        and peer.state not in SILENT
+        and peer.config_ids
+        and peer.config_ids[0] not in own_config_ids
     ]
     groups = [group for group, weights in enumerate(view.weights) if weights[me]]
     return bool(waiting) and all(any(view.weight(group, node) for node in waiting) for group in groups)

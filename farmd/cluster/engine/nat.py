@@ -34,7 +34,7 @@ _FIRST_CLIENT_S = 1.0
 
 
 class NatWatch:
-    """One node's poll of its connection tracking."""
+    """Polls this node's connection tracking for connections to VIPs that NAT passes on."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
@@ -52,16 +52,16 @@ class NatWatch:
 
     @property
     def finds(self) -> bool:
-        """Whether the last poll found a connection, or knew a port that NAT serves."""
+        """Whether the last poll found a connection that NAT passes on, or knew a port that NAT serves."""
         return bool(self._known)
 
     @property
     def found(self) -> list[tuple[int, int]]:
-        """Group and bucket of each connection that the last `poll` found."""
-        return [place for ends, place in self._known.items() if ends not in self._ports]
+        """The (group, bucket) of each NAT connection that the last `poll` found."""
+        return [place for connection, place in self._known.items() if connection not in self._ports]
 
     def under(self, config: FarmConfig, hash_key: bytes) -> NatWatch:
-        """A watch for another configuration, which knows the ports and connections that this one has seen."""
+        """Return a watch for another `config` that inherits the ports and connections which this one has seen."""
         watch = NatWatch(config, hash_key)
         watch._known = dict(self._known)
         for port in self._ports:
@@ -70,7 +70,10 @@ class NatWatch:
         return watch
 
     def count(self) -> list[tuple[int, int]]:
-        """Group and bucket of each connection, while no bucket is in transition. Raises KernelError."""
+        """Return (group, bucket) for each NAT connection, without telling the filter. Raises KernelError.
+
+        For times when no bucket is in transition. The result is cached for `_CALM_REST` times as long as it took.
+        """
         began = monotonic()
         if began >= self._next_count_s:
             self._counted = list(self._find()[0].values())
@@ -78,21 +81,29 @@ class NatWatch:
         return self._counted
 
     def poll(self, ballot: Ballot | None, now_ns: int) -> None:
-        """Buckets are in transition, under the view of this ballot. Raises KernelError or OSError."""
+        """Tell the filter which connections NAT passes on here, and drop the dead ones from connection tracking.
+
+        Call this while buckets are in transition; `ballot` names the view. Under the same ballot it does nothing until
+        a pause is over. Raises KernelError or OSError.
+        """
         if ballot == self._ballot and monotonic() < self._next_s:
             return
         began, self._next_count_s = thread_time(), 0.0
-        found, half_open = self._find()
-        found |= self._ports
-        ended = {ends: place for ends, place in self._known.items() if ends not in found}
-        if found or ended:
-            for ends in note(self._config.pin_dir, found, ended, now_ns, self._known, half_open):
-                forget(ends)
+        current, half_open = self._find()
+        current |= self._ports
+        ended = {connection: place for connection, place in self._known.items() if connection not in current}
+        if current or ended:
+            for dead in note(self._config.pin_dir, current, ended, now_ns, self._known, half_open):
+                forget(dead)
         is_calm = ballot is not None and ballot == self._ballot and self._ports.keys() <= self._known.keys()
-        self._known, self._ballot = found, ballot
+        self._known, self._ballot = current, ballot
         self._next_s = monotonic() + self._pause_s(thread_time() - began, is_calm=is_calm)
 
     def _pause_s(self, took_s: float, *, is_calm: bool) -> float:
+        """Return how long to pause after a poll that took `took_s` of processor time.
+
+        `is_calm`: the filter already knows the connections of the last move, so the pause may be longer.
+        """
         pause_s = max(_AGAIN_S, _REST * took_s)
         if is_calm:
             most_s = _LONGEST_S if len(self._ports) == self._port_count else _FIRST_CLIENT_S
@@ -100,24 +111,30 @@ class NatWatch:
         return min(pause_s, _LONGEST_S)
 
     def _find(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
-        """Group and bucket of each connection, and the half-open connections among them."""
-        found: dict[ClientConnection, tuple[int, int]] = {}
+        """Return (group, bucket) for each connection that NAT passes on, and the half-open ones among them.
+
+        Also remembers their VIPs and ports as served by NAT.
+        """
+        places: dict[ClientConnection, tuple[int, int]] = {}
         half_open = set()
-        for one, is_half_open in passed_on(self._config.vips).items():
-            rule = self._rules.find(one.vip, Protocol.TCP, one.vip_port)
+        for flow, is_half_open in passed_on(self._config.vips).items():
+            rule = self._rules.find(flow.vip, Protocol.TCP, flow.vip_port)
             if rule is not None:
-                found[one] = rule.group, bucket_of(self._hash_key, rule.affinity, one.client, one.client_port)
-                self._ports[ClientConnection(ANYBODY, 0, one.vip, one.vip_port)] = rule.group, 0
+                places[flow] = rule.group, bucket_of(self._hash_key, rule.affinity, flow.client, flow.client_port)
+                self._ports[ClientConnection(ANYBODY, 0, flow.vip, flow.vip_port)] = rule.group, 0
                 if is_half_open:
-                    half_open.add(one)
-        return found, half_open
+                    half_open.add(flow)
+        return places, half_open
 
 
 def watch_for_ever(config: FarmConfig) -> None:
-    """Look again and again, whether buckets are in transition or not. `config`: where this node's state is."""
+    """Keep telling the filter about NAT connections, whether buckets are in transition or not. Never returns.
+
+    `config` says where this node's state is stored.
+    """
     store = ConfigStore(config.state_dir)
-    known = store.find(store.in_force(), config) or KeyedConfig(config, read_key_file(config.key_file))
-    watch = NatWatch(known.config, known.ring.hash_key)
+    in_force = store.find(store.in_force(), config) or KeyedConfig(config, read_key_file(config.key_file))
+    watch = NatWatch(in_force.config, in_force.ring.hash_key)
     while True:
         with suppress(FarmError, OSError):
             watch.poll(None, boot_ns())

@@ -31,6 +31,8 @@ _ASK_S = 0.05
 
 @dataclass(slots=True)
 class _Trial:
+    """The test of a new heartbeat port, which lasts until the other members have answered on it."""
+
     known: Sequence[EngineConfig]
     """What farmd has offered. The first has the new port."""
     silent: list[NodeId]
@@ -64,7 +66,10 @@ class Offers:
         self._update_peers()
 
     def offer(self, now_ns: int, known: Sequence[EngineConfig], *, is_undo: bool = False) -> list[Command]:
-        """See `Node.offer`. Raises KernelError if a port or an address cannot be had; then nothing has changed.
+        """Offer the configurations `known`, newest first, to the core, and return its commands.
+
+        A new heartbeat port is tested first. Raises KernelError if a port or address cannot be bound; then nothing has
+        changed.
 
         `is_undo`: a majority of the voters ends the trial, because the unconfirmed change may have broken a server.
         """
@@ -82,18 +87,21 @@ class Offers:
         return commands
 
     def withdraw(self, now_ns: int) -> list[Command]:
-        """See `Node.withdraw`. It ends a trial, because farmd overwrites the tables of that configuration."""
+        """Withdraw the offered configuration from the core, and return its commands.
+
+        This also ends the test of a new port, because farmd overwrites the tables of that configuration.
+        """
         self._trial = None
         self._unbound.clear()
         return self._node.withdraw(now_ns)
 
     def answered(self, node: NodeId, port: int) -> None:
-        """`node` has answered a challenge from its port `port`."""
+        """Record that `node` has answered a challenge from `port`, which counts if that port is being tested."""
         if (trial := self._trial) is not None and port == trial.known[0].endpoints.port and node in trial.silent:
             trial.silent.remove(node)
 
     def warnings(self) -> tuple[Finding, ...]:
-        """What a new port waits for."""
+        """Return the warnings about a new heartbeat port: that members do not answer on it, or that it is in use."""
         if self._trial is None or not self._trial.silent:
             return tuple(self._unbound.values())
         settings, port = self._trial.known[0].settings, self._trial.known[0].endpoints.port
@@ -101,7 +109,10 @@ class Offers:
         return (NEW_PORT_SILENT(me=me, silent=silent, port=port, old_port=self._trial.old_port),)
 
     def _bind(self, known: Sequence[EngineConfig]) -> None:
-        """Open the sockets for `known`, too. Raises KernelError; farmd then offers only what is in force."""
+        """Open the sockets for the configurations `known`, beside those in use.
+
+        Raises KernelError; farmd then offers only the configuration in force.
+        """
         new, port, old_port = known[0].settings, known[0].endpoints.port, known[-1].endpoints.port
         try:
             self._transport.bind([*(config.endpoints for config in known), *self._endpoints()])
@@ -114,7 +125,10 @@ class Offers:
         self._unbound.pop(new.config_id, None)
 
     def _try(self, trial: _Trial) -> None:
-        """End the trial if it has succeeded, or if a view has decided already. Otherwise challenge the next member."""
+        """Take the next step in testing a new port: challenge the next silent member, or offer the configuration.
+
+        The test ends when it has succeeded, or when a view has put the configuration in force already.
+        """
         if trial is not self._trial:
             return
         new, status = trial.known[0], self._node.config_status
@@ -134,9 +148,13 @@ class Offers:
         earlier = tuple(config.endpoints for config in self._configs.values())
         self._transport.send_to(now, earlier, self._node.config_status.voters)
         self._channel.listen_to(self._transport.members)
-        usable = (one.settings for key, one in self._configs.items() if key in self._node.config_status.config_ids)
-        self._transport.segment.switch(is_on=any(one.may_be_alone and not one.tiebreaker for one in usable))
+        usable = (
+            config.settings for key, config in self._configs.items() if key in self._node.config_status.config_ids
+        )
+        self._transport.segment.switch(
+            is_on=any(settings.may_be_alone and not settings.tiebreaker for settings in usable)
+        )
 
     def _endpoints(self) -> list[Endpoints]:
-        """The endpoints of the configurations that this node could use."""
-        return [one.endpoints for key, one in self._configs.items() if key in self._node.config_status.config_ids]
+        """Return the heartbeat endpoints of the configurations that this node could use."""
+        return [config.endpoints for key, config in self._configs.items() if key in self._node.config_status.config_ids]

@@ -26,7 +26,7 @@ _RATES, _LEAST_RATES = 9, 3
 
 
 class PauseWatch:
-    """Compares the clock with a counter whose rate it learns."""
+    """Detects pauses by comparing the clock with the processor's cycle counter, whose rate it learns."""
 
     def __init__(self, cycles: Callable[[], int], clock_ns: Callable[[], int] = boot_ns) -> None:
         self._cycles, self._clock_ns = cycles, clock_ns
@@ -36,7 +36,7 @@ class PauseWatch:
         """The median of the last rates: a pause spoils only one of them, and another host's rate soon wins."""
 
     def missed_ns(self) -> int:
-        """The time that the clock has missed since the last call."""
+        """Return how long the virtual machine was paused since the last call without the clock noticing; else 0."""
         # This process may be interrupted between two readings. In this order that never looks like a pause.
         before_ns, cycles, after_ns = self._clock_ns(), self._cycles(), self._clock_ns()
         passed_ns, counted = after_ns - self._since_ns, cycles - self._since_cycles
@@ -53,7 +53,10 @@ class PauseWatch:
 
 
 def watch_pauses() -> Callable[[], int]:
-    """`PauseWatch.missed_ns` on a guest of KVM, whose kernel may switch to `kvm-clock` at any time; else always 0."""
+    """Return a function that tells how much time the clock has missed; it always gives 0 except on a KVM guest.
+
+    The kernel of such a guest may switch to `kvm-clock` at any time.
+    """
     with suppress(OSError):
         if "kvm-clock" in _SOURCES.read_text().split():
             from farmd.filter._libbpf import lib

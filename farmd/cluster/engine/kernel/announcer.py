@@ -36,7 +36,7 @@ _PAUSE_S = 0.005
 
 @dataclass(frozen=True, slots=True)
 class Whereabouts:
-    """What neighbours are told: these addresses, on these interfaces, at this MAC (None: at the interface's own)."""
+    """The content of an announcement: the VIPs, their interfaces, and the MAC (None: each interface's own)."""
 
     vips: tuple[Address, ...]
     interfaces: tuple[str, ...]
@@ -47,7 +47,11 @@ class Announcer:
     """Sends gratuitous ARP and unsolicited Neighbour Advertisements for every VIP on every service interface."""
 
     def __init__(self, places: Whereabouts, may: Callable[[], bool], speaks: Callable[[], bool]) -> None:
-        """`may`: whether this node serves, else it sends nothing; `speaks`: whether it speaks for the whole farm."""
+        """Prepare to announce the VIPs in `places`.
+
+        `may` tells whether this node serves; otherwise it sends nothing. `speaks` tells whether it is the spokesman,
+        which announces for the whole cluster.
+        """
         self._places = places
         self._own_macs = own_macs(places)
         """This node's MAC addresses when it last announced the VIPs, or when the engine started."""
@@ -59,19 +63,19 @@ class Announcer:
         self._wire: socket.socket | None = None
 
     def configure(self, places: Whereabouts) -> None:
-        """Take over the places of the present farm.toml, and announce them if they have changed.
+        """Adopt the VIPs, interfaces and MAC of the current farm.toml, and announce them if they have changed.
 
         Every node announces a move to another virtual MAC, because the spokesman misses it while its daemon is away.
         Without a virtual MAC, a node announces itself if it got another MAC address while its daemon was away.
         """
         has_moved = places.virtual_mac not in (None, self._places.virtual_mac)
         has_moved |= places.virtual_mac is None and own_macs(self._places) != self._own_macs
-        news, self._places = places != self._places, places
-        if has_moved or (news and self._speaks()):
+        has_changed, self._places = places != self._places, places
+        if has_moved or (has_changed and self._speaks()):
             self.announce()
 
     def move(self, before: EngineConfig | None, now: EngineConfig) -> None:
-        """Another configuration is in force. The core says when neighbours should hear of it.
+        """Adopt the virtual MAC of the configuration `now`, which replaces `before`. The core says when to announce it.
 
         If both configurations have the same virtual MAC, the VIPs stay where they are: that may be the spare MAC.
         """
@@ -79,13 +83,13 @@ class Announcer:
             self._places = replace(self._places, virtual_mac=now.virtual_mac)
 
     def announce(self) -> None:
-        """Begin the rounds again, and return at once."""
+        """Schedule the rounds of announcements from the beginning, cancelling any that are pending."""
         self._cancel()
         self._own_macs = own_macs(self._places)
         self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
 
     def contradict(self, *, spokesman_only: bool) -> None:
-        """Another host claims a VIP: announce the VIPs at once, unless rounds are under way.
+        """Announce the VIPs at once because another host claims one, unless rounds are under way.
 
         Every node does that, because the spokesman hears of no claim while its daemon is away. In `directed` only the
         spokesman does: there each node would name its own MAC address, and so contradict the others.
@@ -101,7 +105,7 @@ class Announcer:
             self._round()
 
     def stop(self) -> None:
-        """Send no more, for good."""
+        """Stop announcing for good, and close the socket."""
         self._cancel()
         if self._reminder is not None:
             self._reminder.cancel()
@@ -110,15 +114,20 @@ class Announcer:
             self._wire = None
 
     def _cancel(self) -> None:
+        """Cancel the pending rounds and bursts of announcements."""
         for timer in self._timers:
             timer.cancel()
         self._timers = []
 
     def _round(self) -> None:
+        """Start sending one round: an announcement of every VIP on every interface."""
         self._timers = [timer for timer in self._timers if timer.when() > asyncio.get_running_loop().time()]
         self._burst(list(announcements(self._places)))
 
     def _burst(self, frames: list[tuple[str, bytes]]) -> None:
+        """Send the first `_BURST` of the (interface, frame) pairs, and schedule the rest. Only
+        while this node serves.
+        """
         if not frames or not self._may():
             return
         self._wire = self._wire or PacketSocket()
@@ -130,13 +139,13 @@ class Announcer:
 
 
 def own_macs(places: Whereabouts) -> dict[str, bytes]:
-    """The MAC address of each service interface now."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-        return {name: mac_of(name, ask) for name in places.interfaces}
+    """Return the current MAC address of each service interface, by name."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as query_socket:
+        return {name: mac_of(name, query_socket) for name in places.interfaces}
 
 
 def announcements(places: Whereabouts) -> Iterator[tuple[str, bytes]]:
-    """Every (interface, frame) of one round; interfaces that are gone are left out."""
-    for name, own in own_macs(places).items():
-        for vip in places.vips if any(own) else ():
-            yield name, neighbour.announcement(places.virtual_mac or own, vip, own)
+    """Yield (interface, frame) for each announcement of one round. Interfaces that are gone are left out."""
+    for name, own_mac in own_macs(places).items():
+        for vip in places.vips if any(own_mac) else ():
+            yield name, neighbour.announcement(places.virtual_mac or own_mac, vip, own_mac)

@@ -33,7 +33,7 @@ _RENEW_S = 1.0
 
 
 class BgpDeputy:
-    """Does nothing until a farmd has named VIPs."""
+    """Renews BGP announcements from a child process while farmd is silent. Idle until farmd has named VIPs."""
 
     def __init__(self, node: Node, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> None:
         self._node, self._me, self._configs = node, me, configs
@@ -43,7 +43,10 @@ class BgpDeputy:
         self._timer: asyncio.TimerHandle | None = None
 
     def hear(self, needs: Mapping[str, Sequence[str]]) -> None:
-        """farmd has just renewed these VIPs. Each has the names of the groups that this node must serve for it."""
+        """Record that farmd has just renewed its BGP announcements, and restart the wait for its silence.
+
+        `needs` maps each announced VIP to the names of the groups that this node must serve for it.
+        """
         self._needs = needs
         self._child.end()
         if self._timer is not None:
@@ -52,18 +55,23 @@ class BgpDeputy:
             self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._begin)
 
     def _begin(self) -> None:
+        """Start the child process that renews the announcements, because farmd has fallen silent."""
         vips = [ip_address(text) for text in self._needs]
         self._child = Deputy(partial(_renew, vips, self._until_ns, announcing.LIFETIME_S * self._grant()))
         self._child.begin()
         self._timer = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
 
     def _poll(self) -> None:
+        """Extend the VIPs' deadlines and schedule the next call, for as long as the child runs."""
         if not self._child.has_ended:
             self._grant()
             self._timer = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
 
     def _grant(self) -> int:
-        """Write the deadlines. Returns `Timing.slack`."""
+        """Write into shared memory until when the child may announce each VIP, and return `Timing.slack`.
+
+        The deadline is 0 if this node has no lease, or does not serve all groups that the VIP needs.
+        """
         now_ns = boot_ns()
         status = self._node.status(now_ns)
         view, config = status.view, self._configs.get(status.view.config_id)
@@ -76,7 +84,10 @@ class BgpDeputy:
 
 
 def _renew(vips: Sequence[Address], until_ns: Sequence[int], lifetime_s: int) -> None:
-    """The child. It ends when no VIP is announced any more."""
+    """Renew, in the child process, the BGP announcement of each VIP until its deadline in `until_ns` passes.
+
+    Returns when no VIP is announced any more.
+    """
     kept, due_s = set(vips), 0.0
     while kept:
         granted = {vip for vip, deadline_ns in zip(vips, until_ns, strict=False) if deadline_ns > boot_ns()}

@@ -45,7 +45,7 @@ MessageSender = Callable[[ClusterMessage, NodeId | None], None]
 
 
 class Directed:
-    """Learns and tells at which MAC addresses the nodes are."""
+    """Exchanges MAC addresses with the other nodes, and writes those and the routes into the filter."""
 
     def __init__(
         self,
@@ -56,7 +56,7 @@ class Directed:
         ask: socket.socket,
         send: MessageSender,
     ) -> None:
-        """`interfaces` in the order of farm.toml; `ask`: any socket."""
+        """Set up the exchange for `interfaces`, in the order of farm.toml. `ask` is any socket, for ioctls."""
         self._groups = len(config.groups)
         self._others = {member.id for member in config.nodes if member.id != config.me.id}
         self._bitmaps, self._routes = bitmaps, routes
@@ -68,7 +68,7 @@ class Directed:
         self._timer: asyncio.TimerHandle | None = None
 
     def configure(self, interfaces: Sequence[str], *, reads_ttl: bool = True) -> None:
-        """Take over the interfaces of the present farm.toml: they may change while the engine runs.
+        """Adopt the interfaces of the current farm.toml, and send their MAC addresses to all peers.
 
         `reads_ttl`: whether the daemon's filter does. This engine outlives a downgrade, which brings an older filter.
         """
@@ -78,33 +78,39 @@ class Directed:
         self._send_macs(None)
 
     def forget_routes(self) -> None:
-        """Send nothing on until a view says to whom."""
+        """Clear the filter's routes, so that it forwards nothing until a view names the buckets' owners."""
         for group in range(self._groups):
             self._routes.write(group, NO_OWNERS, NO_OWNERS)
 
     def prepare(self, configs: Iterable[EngineConfig]) -> None:
-        """If a view could put `directed` in force, begin to send on, and to tell the others where this node is."""
+        """Start forwarding packets and sending this node's MAC addresses, if one of `configs` has
+        delivery `directed`.
+        """
         if self._timer is None and any(config.settings.directed for config in configs):
             self._bitmaps.send_on()
             self._repeat()
 
     def _repeat(self) -> None:
+        """Send this node's MAC addresses to all peers, and schedule the next time: sooner while a peer is unknown."""
         self._send_macs(None)
         pause_s = _EVERY_S if self._others <= self._known.keys() else _SEARCHING_EVERY_S
         self._timer = asyncio.get_running_loop().call_later(pause_s, self._repeat)
 
     def stop(self) -> None:
-        """Fall silent; the filter keeps what it has."""
+        """Stop sending MAC addresses. The filter keeps its routes and addresses."""
         if self._timer is not None:
             self._timer.cancel()
 
     def write(self, command: WriteRoutes) -> None:
-        """A view has started."""
+        """Write a new view's routes into the filter: each bucket's owner and next holder, for every group."""
         for group, (owners, following) in enumerate(zip(command.owners, command.following, strict=True)):
             self._routes.write(group, owners, following)
 
     def learn(self, sender: NodeId, message: Macs) -> None:
-        """A peer tells its MAC addresses. If they are new to us, it probably lacks ours, too: tell it."""
+        """Write the MAC addresses that `sender` has reported into the filter.
+
+        If they are new, the sender probably lacks this node's too, so they are sent back at once.
+        """
         if self._known.get(sender) == message.macs:
             return
         macs = [mac for mac in message.macs if mac != READS_TTL]
@@ -114,6 +120,7 @@ class Directed:
         self._send_macs(sender)
 
     def _send_macs(self, to: NodeId | None) -> None:
+        """Send the MAC addresses of this node's interfaces to the node `to`, or to all peers if it is None."""
         macs = [mac_of(name, self._ask) for name in self._interfaces]
         if self._reads_ttl and len(macs) < _MOST_MACS:
             macs.append(READS_TTL)

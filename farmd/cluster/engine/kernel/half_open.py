@@ -34,7 +34,10 @@ class HalfOpenTeller:
         self._messages: deque[HalfOpen] = deque()
 
     def tell(self, rules: Sequence[Rule], wait_ns: int) -> None:
-        """Send those of these rules: before this returns, unless that takes longer than `wait_ns`."""
+        """Send this node's half-open connections for `rules` to all peers, waiting at most `wait_ns` for the list.
+
+        A list that takes longer is sent when it is ready. Does nothing while an earlier list is being made.
+        """
         if not rules or (self._thread is not None and self._thread.is_alive()):
             return
         self._thread = threading.Thread(target=self._list, args=(rules, asyncio.get_running_loop()), daemon=True)
@@ -46,19 +49,28 @@ class HalfOpenTeller:
         self._flush()
 
     def _list(self, rules: Sequence[Rule], loop: asyncio.AbstractEventLoop) -> None:
+        """List the half-open connections for `rules` in a worker thread, queue them, and have `loop` send them."""
         with suppress(OSError):  # Below the engine's own thread, if that has real-time priority.
             os.sched_setparam(0, os.sched_param(1))
         book = RuleBook(rules)
         connections = []
         with suppress(FarmError):
-            for found in sockets.half_open({rule.vip for rule in rules}, _MOST):
-                if book.find(found.vip, Protocol.TCP, found.vport) is not None:
-                    connections.append(ClientConnection(found.client, found.cport, found.vip, found.vport))
+            for half_open_socket in sockets.half_open({rule.vip for rule in rules}, _MOST):
+                if book.find(half_open_socket.vip, Protocol.TCP, half_open_socket.vport) is not None:
+                    connections.append(
+                        ClientConnection(
+                            half_open_socket.client,
+                            half_open_socket.cport,
+                            half_open_socket.vip,
+                            half_open_socket.vport,
+                        )
+                    )
         for start in range(0, len(connections), HALF_OPEN_AT_ONCE):
             self._messages.append(HalfOpen(tuple(connections[start : start + HALF_OPEN_AT_ONCE])))
         with suppress(RuntimeError):  # The engine has ended.
             loop.call_soon_threadsafe(self._flush)
 
     def _flush(self) -> None:
+        """Send the queued `HalfOpen` messages."""
         while self._messages:
             self._send(self._messages.popleft())

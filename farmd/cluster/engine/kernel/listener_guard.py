@@ -40,7 +40,7 @@ MarkUnavailable = Callable[[int, Unavailability, int], None]
 
 
 class ListenerGuard:
-    """One node's watch over the applications behind its rules. A rule is watched, or it is
+    """Watches whether the applications behind this node's rules still listen. A rule is watched, or it is
 
     - missing: nobody listens for it any more, so its group is given away;
     - quiet: a client has just tried an unused port of its range, so it raises no alarm for a while.
@@ -56,7 +56,7 @@ class ListenerGuard:
         emit: Callable[[Event], None],
         replayer: Replayer | None = None,
     ) -> None:
-        """`mark_unavailable(group, cause, rules)` tells the farm how many rules are unavailable; `emit` logs an event.
+        """Prepare the watch. `mark_unavailable(group, cause, rules)` reports how many rules are unserved; `emit` logs.
 
         `replayer` gives an application that is back those of its clients that were held back.
         """
@@ -70,17 +70,17 @@ class ListenerGuard:
         self._quiet: dict[int, asyncio.TimerHandle] = {}
         """Ranges with an unused port that a client tried, and when they may raise an alarm again."""
         self.missing: dict[int, int] = {}
-        """Rules by index that nobody here listens for any more, and since when (CLOCK_BOOTTIME)."""
+        """The rules, by index, for which nothing listens on this node any more, and since when (CLOCK_BOOTTIME)."""
         self.unanswered: set[int] = set()
         """Rules by index that farmd's probes find unserved here, but served elsewhere. They weigh as missing ones."""
 
     def start(self) -> None:
-        """Begin to watch."""
+        """Make the filter watch the listeners, and start reading its alarms."""
         self._write()
         asyncio.get_running_loop().add_reader(self._guard.fileno(), self._alarmed)
 
     def stop(self) -> None:
-        """The filter may refuse clients again: nobody would hear an alarm."""
+        """Stop watching listeners. The filter holds no more clients back, since nobody would read its alarms."""
         asyncio.get_running_loop().remove_reader(self._guard.fileno())
         self._guard.watch((), (), ())
         if self._timer is not None:
@@ -88,12 +88,13 @@ class ListenerGuard:
         self._forget_quiet()
 
     def _forget_quiet(self) -> None:
+        """Cancel the timers of all port ranges whose alarms are muted, and forget those ranges."""
         for timer in self._quiet.values():
             timer.cancel()
         self._quiet.clear()
 
     def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
-        """The filter has these rules and `groups` groups now. Missing rules stay missing, under their new indices."""
+        """Switch to the filter's new `rules` and number of `groups`. Missing rules stay missing, under new indices."""
         rules = with_listeners(rules)
         unanswered = {_service(self._rules[index]) for index in self.unanswered}
         self.unanswered = {rule.index for rule in rules if _service(rule) in unanswered}
@@ -107,44 +108,56 @@ class ListenerGuard:
         self._write()
 
     def set_unanswered(self, rules: Sequence[int]) -> None:
-        """Exactly these rules are `unanswered`."""
+        """Set the indices of the rules whose probes fail on this node only, and report the groups that changed."""
         before, self.unanswered = self.unanswered, self._rules.keys() & set(rules)
         for group in sorted({self._rules[index].group for index in before ^ self.unanswered}):
             self._say(group)
 
     def listened(self, rules: Sequence[Rule]) -> set[int]:
-        """The indices of those new `rules` for which an application has listened here under the old rules."""
-        known = {_service(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)}
-        return {rule.index for rule in rules if _service(rule) in known}
+        """Return the indices of the new `rules` for which an application has listened here under the old rules."""
+        listened_services = {_service(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)}
+        return {rule.index for rule in rules if _service(rule) in listened_services}
 
     def others_could_take(self, groups: GuardClients) -> None:
-        """Other nodes could take the clients of exactly these groups."""
+        """Record the `groups` whose clients other nodes could take, so that the filter holds those clients back."""
         self._relieved = groups
         self._write()
 
     def _write(self) -> None:
+        """Tell the filter which rules to watch, which may raise an alarm, and whose clients to hold back."""
         # Some ports of a range may be unused for good, so its clients are not held back while the rule is served.
-        known = {index for index, rule in self._rules.items() if len(rule.ports) == 1 and index not in self.missing}
-        hold = known | set(filter(self._is_patient, self.missing))
+        served_single_ports = {
+            index for index, rule in self._rules.items() if len(rule.ports) == 1 and index not in self.missing
+        }
+        hold = served_single_ports | set(filter(self._is_patient, self.missing))
         self._guard.watch(self._rules, self._rules.keys() - self.missing.keys() - self._quiet.keys(), hold)
 
     def _is_patient(self, index: int) -> bool:
-        """Whether to hold a missing rule's clients back: another node, or a restart, may soon answer them."""
+        """Return whether to hold back the clients of a missing rule: another node, or a restart, may soon answer."""
         return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
 
     def _say(self, group: int) -> None:
+        """Report to the core how many rules of `group` are missing or unanswered."""
         missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
         self._mark_unavailable(group, Unavailability.NO_LISTENER, missing)
 
     def _alarmed(self) -> None:
+        """Read the filter's alarms, and mark their rules as missing."""
         self._lose(self._guard.alarms())
 
     def examine(self, rules: Sequence[int]) -> None:
-        """Check rules that farmd has found unserved. No client has come yet that would have raised the alarm."""
-        known = self._rules.keys() & set(rules)
-        self._lose({index for index in known if not self._is_served(self._rules[index], unsure=True)})
+        """Check `rules` that farmd has found unserved, and mark those without a listener as missing.
+
+        This covers the time before a client comes and raises the filter's alarm.
+        """
+        watched = self._rules.keys() & set(rules)
+        self._lose({index for index in watched if not self._is_served(self._rules[index], unsure=True)})
 
     def _lose(self, rules: set[int]) -> None:
+        """Mark the rules with these indices as missing, report their groups, and start polling for their return.
+
+        A port range that still has a listener is only muted for `_RANGE_AGAIN_S`.
+        """
         lost = []
         for index in sorted(rules & self._rules.keys() - self.missing.keys() - self._quiet.keys()):
             rule = self._rules[index]
@@ -164,12 +177,12 @@ class ListenerGuard:
             self._poll_later()
 
     def _hear(self, index: int) -> None:
-        """From now on a client at an unused port of this range raises an alarm again."""
+        """Let a client at an unused port of the range rule `index` raise an alarm again."""
         del self._quiet[index]
         self._write()
 
     def _is_served(self, rule: Rule, *, unsure: bool) -> bool:
-        """Whether a listener serves `rule`, or NAT does, as farmd has found. `unsure` if the kernel does not say."""
+        """Return whether a listener serves `rule`, or farmd has found that NAT does; `unsure` if the kernel fails."""
         if not self._guard.has_listened(rule.index):
             return True
         try:
@@ -178,10 +191,14 @@ class ListenerGuard:
             return unsure
 
     def _poll_later(self, after_s: float = _POLL_EVERY_S) -> None:
+        """Schedule the next search for listeners that are back."""
         self._timer = asyncio.get_running_loop().call_later(after_s, self._poll)
 
     def _poll(self) -> None:
-        """Find listeners that are back. The filter must be told, so that it reports their next death."""
+        """Find missing listeners that are back, replay their waiting clients, and report their groups.
+
+        The filter is told too, so that it raises an alarm when they next disappear.
+        """
         self._timer = None
         begin_ns = boot_ns()
         served = [index for index in self.missing if self._is_served(self._rules[index], unsure=False)]
@@ -203,5 +220,5 @@ class ListenerGuard:
 
 
 def _service(rule: Rule) -> tuple[Address, Protocol, range]:
-    """What stays the same when rules are renumbered."""
+    """Return the VIP, protocol and ports of `rule`, which identify it even when rules are renumbered."""
     return rule.vip, rule.protocol, rule.ports

@@ -24,7 +24,7 @@ from farmd.model.view import View
 
 
 def service_interfaces(config: ClusterConfig) -> tuple[str, ...]:
-    """The interfaces that clients come by; none on a witness."""
+    """Return the names of the interfaces by which clients arrive; none on a witness."""
     return interfaces.for_clients(config) if config.me.role is Role.NODE else ()
 
 
@@ -34,11 +34,13 @@ class ServiceWatch:
     def __init__(
         self, names: tuple[str, ...], ask: socket.socket, config: ClusterConfig, now_ns: int, view: Callable[[], View]
     ) -> None:
-        """`ask`: any socket; it asks the kernel for flags. `view`: the adopted one."""
+        """Start watching the service interfaces `names`. `ask` is any socket, for ioctls; `view` gives the adopted
+        view.
+        """
         self.names = names
         """The interfaces that clients come by."""
         self._heard_ns = {0: now_ns}
-        """By the place of the heartbeat network; the service network is the first."""
+        """When a peer was last heard, by the index of the heartbeat network. The service network is the first."""
         self._first_timing = config.timing
         self._ask = ask
         self._me, self._view = config.me.id, view
@@ -46,11 +48,14 @@ class ServiceWatch:
         """The daemon misses no VIP, no interface and no filter that it cannot bring back."""
 
     def heard(self, now_ns: int, network: int) -> None:
-        """A peer's datagram came by this network. A copy counts, too, though undecrypted: no safety rests on this."""
+        """Record that a peer's datagram arrived on heartbeat network number `network`.
+
+        A duplicate counts too, although it is not decrypted: no safety rests on this.
+        """
         self._heard_ns[network] = now_ns
 
     def usable(self, now_ns: int) -> bool:
-        """Whether clients can reach this node, as far as it can tell. A witness has no clients and is always usable."""
+        """Return whether clients can reach this node, as far as it can tell. Always True on a witness."""
         if not self.names:
             return True
         return (
@@ -61,17 +66,21 @@ class ServiceWatch:
 
     @property
     def deaf(self) -> bool:
-        """The last heartbeat came by another network, and its copy on the service network did not."""
+        """Whether the last heartbeat came by another network, and its copy on the service network did not."""
         service_ns, *others_ns = (at_ns for _, at_ns in sorted(self._heard_ns.items()))
         return bool(self.names) and any(at_ns - service_ns > self._timing.heartbeat_ns // 2 for at_ns in others_ns)
 
     @property
     def _timing(self) -> Timing:
-        """The lease in force, which a view may change, and the longest heartbeat that it allows."""
+        """The lease in force, which a view may change, and the longest heartbeat interval that it allows."""
         lease_ns = self._view().lease_ns or self._first_timing.lease_ns
         return Timing(lease_ns // BEATS_PER_LEASE[0], lease_ns)
 
     def _silent(self, now_ns: int) -> bool:
+        """Return whether no peer is heard on the service network, while another network still carries heartbeats.
+
+        Always False with fewer than two other members.
+        """
         if len(self._view().members - {self._me}) < 2:  # Only members count: a server that is off tells nothing.
             return False
         service_ns, *others_ns = (at_ns for _, at_ns in sorted(self._heard_ns.items()))

@@ -20,7 +20,7 @@ _PORTION = 64
 
 
 class Replayer:
-    """Answers clients that nobody has answered, and tells people how many there were."""
+    """Replays the SYNs of clients that no node has answered, and logs how many there were."""
 
     def __init__(self, syns: KernelSyns, emit: Callable[[Event], None]) -> None:
         self._syns = syns
@@ -29,21 +29,22 @@ class Replayer:
         self._count = 0
 
     def begin(self, command: ReplaySyns) -> None:
-        """Answer the first portion now and the rest in further turns of the loop."""
+        """Replay the SYNs that `command` selects: the first portion now, the rest in later turns of the event loop."""
         self._commands.append((command.bitmaps, self._syns.first(command.since_ns)))
         if len(self._commands) == 1:
             self._go_on()
 
     def answer(self, group: int, since_ns: int) -> None:
-        """Answer the clients that have waited for a group's application since `since_ns`."""
+        """Replay the SYNs of the clients that have waited for the application of `group` since `since_ns`."""
         self.begin(ReplaySyns((*[0] * group, ALL_BUCKETS), since_ns))
 
     def _go_on(self) -> None:
-        bitmaps, at = self._commands[0]
-        count, at = self._syns.replay(bitmaps, at, _PORTION)
+        """Replay one portion of SYNs and schedule the next. Logs an event when a command is finished."""
+        bitmaps, next_syn = self._commands[0]
+        count, next_syn = self._syns.replay(bitmaps, next_syn, _PORTION)
         self._count += count
-        if at:
-            self._commands[0] = bitmaps, at
+        if next_syn:
+            self._commands[0] = bitmaps, next_syn
         else:
             self._commands.popleft()
             if self._count:

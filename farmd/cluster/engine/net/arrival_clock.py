@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tells when a datagram has arrived that has waited in its socket. The answer may be late, but never early.
+"""Computes the arrival time of a datagram that has waited in its socket. The answer may be late, never early.
 
 A promise counts from that time, so an early one could end before the lease that rests on it. The kernel stamps
 datagrams by CLOCK_REALTIME. That runs at the rate of CLOCK_BOOTTIME, but it can be set, and then a stamp says nothing.
@@ -38,7 +38,7 @@ class ClockSteps:
         self._is_armed = self._arm()
 
     def has_stepped(self) -> bool:
-        """Whether it may have been set since the last call."""
+        """Return whether CLOCK_REALTIME may have been set since the last call."""
         if self._is_armed and not self._poll.poll(0):
             return False
         with suppress(OSError):  # ECANCELED
@@ -47,12 +47,13 @@ class ClockSteps:
         return True
 
     def close(self) -> None:
-        """From now on the clock may always have been set."""
+        """Close the timer. From then on `has_stepped` always returns True."""
         if self._timer >= 0:
             os.close(self._timer)
         self._timer, self._is_armed = -1, False
 
     def _arm(self) -> bool:
+        """Arm the timer that the kernel cancels when the clock is set. Returns False if that fails."""
         with suppress(OSError, struct.error):
             libc.call(
                 "timerfd_settime", self._timer, _ABSOLUTE_AND_CANCELLED_ON_SET, struct.pack("4l", 0, 0, _FAR_S, 0), None
@@ -62,7 +63,7 @@ class ClockSteps:
 
 
 class ArrivalClock:
-    """Turns the kernel's stamps into CLOCK_BOOTTIME."""
+    """Converts the kernel's receive timestamps from CLOCK_REALTIME to CLOCK_BOOTTIME."""
 
     def __init__(
         self,
@@ -77,7 +78,10 @@ class ArrivalClock:
         """Whether stamps counted at the last `poll`."""
 
     def poll(self) -> None:
-        """Look at the clocks. Call it after datagrams were taken from their socket, and before `arrived_ns`."""
+        """Measure the offset between the two clocks, and distrust timestamps for a while if CLOCK_REALTIME was set.
+
+        Call this after datagrams were taken from their socket, and before `arrived_ns`.
+        """
         lead_ns = self._measure_ns()
         if self._has_stepped() or lead_ns > self._lead_ns + _TOLERANCE_NS:
             self._lead_ns = max(self._measure_ns() for _ in range(3))
@@ -87,9 +91,15 @@ class ArrivalClock:
         self._least_ns = min(self._lead_ns, lead_ns)  # After a step back, a stamp may be of the clock as it is now.
 
     def arrived_ns(self, stamp_ns: int, now_ns: int) -> int:
-        """When the datagram with this stamp has arrived, at the latest. `stamp_ns` is 0 if it has none."""
+        """Return the latest time (CLOCK_BOOTTIME) at which a datagram with the kernel timestamp `stamp_ns` arrived.
+
+        Returns `now_ns` if it has no timestamp (0), or timestamps are not trusted at present.
+        """
         return min(now_ns, stamp_ns - self._least_ns + _TOLERANCE_NS) if stamp_ns and self.is_trusted else now_ns
 
     def _measure_ns(self) -> int:
-        """The lead of CLOCK_REALTIME. In this order an interruption makes it too small, and arrivals late."""
+        """Return how far CLOCK_REALTIME is ahead of CLOCK_BOOTTIME.
+
+        The clocks are read in this order so that an interruption makes the result too small, and arrivals late.
+        """
         return self._real_ns() - self._now_ns()

@@ -47,7 +47,9 @@ class Thefts:
         """When a detour last began within a second after the end of the one before."""
 
     def note(self, now_ns: int, astray: frozenset[NodeId]) -> None:
-        """These members get broadcast frames now, and no others."""
+        """Record that exactly the members in `astray` now get broadcast frames, and notice detours
+        that recur at once.
+        """
         self._ended_ns |= dict.fromkeys(self._astray - astray, now_ns)
         for node in (astray - self._astray) & self._ended_ns.keys():
             if now_ns - self._ended_ns[node] < _SOON_NS:
@@ -55,7 +57,7 @@ class Thefts:
         self._astray = astray
 
     def warnings(self, now_ns: int, name: Callable[[NodeId], str], peers: Iterable[PeerStatus]) -> tuple[Finding, ...]:
-        """Warn of each member that is heard, but has lately needed one detour right after another.
+        """Return a warning for each member that is heard, but has lately needed one broadcast detour after another.
 
         A member that starts, fails or is unfit explains detours, also those of other members. So there is no warning
         while a member is unfit, and a detour counts only if it began after the last change of any member's state.
@@ -72,27 +74,27 @@ class Thefts:
 
 
 class BroadcastFrames:
-    """Needs CAP_NET_RAW; without it nothing is sent."""
+    """Sends UDP datagrams inside Ethernet broadcast frames. Needs CAP_NET_RAW; without it nothing is sent."""
 
     def __init__(self) -> None:
         self._wire: socket.socket | None = None
 
     def send(self, source: tuple[str, int], to: tuple[str, int], datagram: bytes) -> None:
-        """Send from one of this host's addresses and ports to another host's."""
+        """Send `datagram` from the local (address, port) `source` to `to`, in a broadcast frame. Errors are ignored."""
         with suppress(OSError):  # Broadcast is only the second way: the ordinary frame may still arrive.
             if self._wire is None:
                 self._wire = PacketSocket(has_header=False)
-            own, other = ip_address(source[0]), ip_address(to[0])
-            where = (local_interface(own), 0x0800 if own.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
-            self._wire.sendto(packet(own, other, source[1], to[1], datagram), where)
+            source_ip, target_ip = ip_address(source[0]), ip_address(to[0])
+            link_address = (local_interface(source_ip), 0x0800 if source_ip.version == 4 else 0x86DD, 0, 0, _EVERYBODY)
+            self._wire.sendto(packet(source_ip, target_ip, source[1], to[1], datagram), link_address)
 
     def close(self) -> None:
-        """Send no more."""
+        """Close the packet socket, if it was opened."""
         if self._wire is not None:
             self._wire.close()
 
 
 def packet(source: Address, destination: Address, port: int, to_port: int, payload: bytes) -> bytes:
-    """Return `payload` behind an IP and a UDP header."""
+    """Build an IP packet that carries `payload` in a UDP datagram from `port` to `to_port`."""
     datagram = struct.pack("!4H", port, to_port, 8 + len(payload), 0) + payload
     return ip_packet(source, destination, _UDP, datagram, hops=_HOPS, tos=_CLASS)

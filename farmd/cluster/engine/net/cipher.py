@@ -15,7 +15,7 @@ because some datagrams go to other nodes or get lost. The same limits apply to c
 
 
 class SenderCipher:
-    """The keys of one sender's one incarnation."""
+    """The cipher and receive state for one key of one run (incarnation) of a sender's engine."""
 
     def __init__(self, keys: bytes) -> None:
         self.aead = AESGCMSIV(keys[:32])
@@ -23,16 +23,16 @@ class SenderCipher:
         self.seq = 0
         """The highest number that was received under these keys. Pieces count only when all of them have come."""
         self.copies = 0
-        """How often that came."""
+        """How many copies of the datagram with that number have arrived."""
         self._pieces: dict[int, bytes] = {}
         self._pieces_seq = 0
 
     def has_had(self, seq: int, number: int) -> bool:
-        """Whether this piece of the message `seq` has come before, or a piece of a later message has."""
+        """Return whether piece `number` of the message `seq` has arrived before, or a piece of a later message has."""
         return seq < self._pieces_seq or (seq == self._pieces_seq and number in self._pieces)
 
     def join(self, seq: int, number: int, count: int, piece: bytes) -> bytes:
-        """Keep a piece of the message `seq`. Returns the message if it is complete now, else b"".
+        """Store piece `number` of `count` of the message `seq`. Return the message once it is complete, else b"".
 
         Only one message is joined at a time: a piece of a later message ends an incomplete one.
         """
@@ -47,15 +47,17 @@ class SenderCipher:
         return b"".join(pieces[number] for number in sorted(pieces))
 
     def after(self, seq: int) -> int:
-        """The sequence number that follows `seq`."""
+        """Return the sequence number that follows `seq`. The step depends on the key, so outsiders
+        cannot predict it.
+        """
         step = hashlib.blake2b(seq.to_bytes(8), digest_size=STEP_BYTES, key=self._steps).digest()
         return seq + 1 + int.from_bytes(step)
 
 
 def next_numbers(senders: list[tuple[SenderCipher, int]]) -> set[int]:
-    """The numbers that follow each sender's last one."""
-    found = set()
+    """Return the next few sequence numbers of all `senders`, each given as its cipher and its last number."""
+    numbers = set()
     for cipher, seq in senders:
         for _ in range(min(_AHEAD, _AHEAD_OF_ALL // len(senders))):
-            found.add(seq := cipher.after(seq))
-    return found
+            numbers.add(seq := cipher.after(seq))
+    return numbers

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes datagrams off the engine's sockets, hands on what members say, and bounds what anybody else can cost.
+"""Reads the engine's sockets, delivers members' messages, and limits the time that other traffic can cost.
 
 A host that sends from a member's address can make us decrypt rubbish. The engine runs before all ordinary processes, so
 it spends a quarter of its time on that at the most: a socket that brought too much rubbish rests for a moment, and for
@@ -35,7 +35,7 @@ from farmd.model.nodes import SILENT, MemberState, NodeId
 _BATCH = 128
 """Datagrams taken from one socket before the loop looks at its timers again: two heartbeats of each peer."""
 _RUSH = 64
-"""So many datagrams at once, and nothing new in them, are no chance."""
+"""So many datagrams at once, none of them new, are no coincidence."""
 _WAKE_NS = 30_000
 """What a turn of the event loop costs, on top of the datagrams."""
 _PATIENCE_NS = 1_000_000
@@ -57,14 +57,17 @@ _NOT_HEARD = SILENT | {MemberState.UNHEARD}
 
 
 class Budget:
-    """Says when to rest, so that rubbish takes no more than its share of the time."""
+    """Decides when to stop reading a socket, so that worthless datagrams take only their share of the time."""
 
     def __init__(self, now_ns: int) -> None:
         self._wasted_ns = 0
         self._since_ns = now_ns
 
     def rest_ns(self, now_ns: int, took_ns: int, worthless: float) -> int:
-        """How long not to read after datagrams that took `took_ns`, a part `worthless` (0 to 1) of them rubbish."""
+        """Return how long to stop reading after a batch that took `took_ns`; 0 to read on.
+
+        `worthless` is the fraction of the batch, from 0 to 1, that yielded no message.
+        """
         self._wasted_ns += int((took_ns + _WAKE_NS) * worthless)
         if self._wasted_ns < _PATIENCE_NS:
             return 0
@@ -74,7 +77,7 @@ class Budget:
 
 
 class Receiver:
-    """Reads the sockets when the event loop says that there is something, and when the engine asks."""
+    """Reads the engine's sockets when they become readable, and when the engine asks."""
 
     def __init__(
         self,
@@ -87,11 +90,12 @@ class Receiver:
         answered: Callable[[NodeId, int], None] = lambda *_: None,
         end: Callable[[], None] = lambda: None,
     ) -> None:
-        """`deliver` gets the time, that of the arrival, and a message. `begin` and `end` are called around the reading
-        that a datagram has caused.
+        """Set up the reading of `transport`, with these callbacks.
 
-        `heard` gets the time and the place of the network that a peer was heard on.
-        `answered` gets a peer that has answered a challenge, and the port from which it did.
+        - `deliver` gets the current time, the arrival time, and a message.
+        - `begin` and `end` are called around each read that a datagram has triggered.
+        - `heard` gets the time and the index of the network on which a peer was heard.
+        - `answered` gets a peer that has answered a challenge, and the port from which it did.
         """
         self._transport = transport
         self._channel = channel
@@ -107,7 +111,7 @@ class Receiver:
         """The sockets that are read now, with the places of their heartbeat networks. One that rests is not."""
         self._is_dozing = False
         self._alert_until_ns = 0
-        """Rubbish could fill a socket while the engine dozes. So it does not, for a while after it has seen some."""
+        """Until then the engine does not doze, because it has seen rubbish, which could fill a socket meanwhile."""
         self._warnings: dict[str, tuple[Finding, int, NodeId | None]] = {}
         """Each warning, when there was last a reason for it, and the member that it suspects of having another key.
         While that member is heard, its key is right."""
@@ -123,42 +127,47 @@ class Receiver:
         """In a siege, only datagrams with these sequence numbers are let in."""
 
     def listen(self) -> None:
-        """Read every socket whenever something waits in it, and close those that are not needed any more."""
-        for own in self._transport.take_unbound():
-            asyncio.get_running_loop().remove_reader(own)
-            self._networks.pop(own, None)
-            own.close()
-        for own in self._transport.readable:
-            self._listen_to(own)
+        """Register all of the transport's sockets with the event loop, and close those that are no longer needed."""
+        for sock in self._transport.take_unbound():
+            asyncio.get_running_loop().remove_reader(sock)
+            self._networks.pop(sock, None)
+            sock.close()
+        for sock in self._transport.readable:
+            self._listen_to(sock)
 
     def doze(self, now_ns: int, *, may: bool) -> None:
-        """Say whether routine datagrams may wait for the next `read`."""
+        """Let routine datagrams wait for the next `read` without waking the engine, or stop doing so.
+
+        They wait only if `may` is set, timestamps are trusted, and no rubbish has come lately.
+        """
         is_dozing = may and self._clock.is_trusted and now_ns >= self._alert_until_ns
         if is_dozing != self._is_dozing:
             self._is_dozing = is_dozing
-            for own in self._networks:
-                self._watch_twin(own, is_wanted=not is_dozing)
+            for sock in self._networks:
+                self._watch_twin(sock, is_wanted=not is_dozing)
 
     def read(self) -> None:
-        """Hand on what waits in the sockets."""
-        for own, network in tuple(self._networks.items()):
+        """Read a batch of waiting datagrams from each socket, and deliver their messages."""
+        for sock, network in tuple(self._networks.items()):
             began_ns = boot_ns()
-            if arrivals := self._transport.receive(own, _BATCH):
+            if arrivals := self._transport.receive(sock, _BATCH):
                 self._clock.poll()
-                self._hand_on(own, network, arrivals, began_ns)
+                self._hand_on(sock, network, arrivals, began_ns)
 
     def close(self) -> None:
-        """Read no more."""
+        """Stop reading the sockets, and close the timer that detects clock steps."""
         self._networks.clear()
         self._steps.close()
 
     def _listen_to(self, own: socket.socket) -> None:
+        """Register the socket `own` with the event loop, and its twin unless the engine dozes."""
         if own.fileno() >= 0:
             self._networks[own] = self._transport.network(own)
             asyncio.get_running_loop().add_reader(own, self._on_readable)
             self._watch_twin(own, is_wanted=not self._is_dozing)
 
     def _watch_twin(self, own: socket.socket, *, is_wanted: bool) -> None:
+        """Start or stop waking the engine for routine datagrams, which arrive at the twin of the socket `own`."""
         if (twin := self._transport.twin(own)) is None or twin.fileno() < 0:
             return
         if is_wanted:
@@ -167,11 +176,13 @@ class Receiver:
             asyncio.get_running_loop().remove_reader(twin)
 
     def _on_readable(self) -> None:
+        """Read all sockets between the `begin` and `end` callbacks. The event loop calls this."""
         self._begin()
         self.read()
         self._end()
 
     def _hand_on(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
+        """Decrypt a batch of `arrivals` from the socket `own`, deliver the messages, and handle the dropped ones."""
         if began_ns - self._rubbish_ns > _QUIET_NS:
             self._flood_source, self._copies = "", 0
         worthless = 0
@@ -191,6 +202,10 @@ class Receiver:
             self._bound_waste(own, arrivals, worthless, began_ns)
 
     def _bound_waste(self, own: socket.socket, arrivals: list[Arrival], worthless: int, began_ns: int) -> None:
+        """Limit the cost of a batch with `worthless` datagrams: rest the socket, and in a flood start a siege.
+
+        In a siege the kernel admits only the sequence numbers that members use next.
+        """
         now_ns = boot_ns()
         if self._flood_source or worthless >= _RUSH:
             self._alert_until_ns = now_ns + _QUIET_NS
@@ -210,7 +225,9 @@ class Receiver:
                 self._warn(HEARTBEAT_FLOOD(address=self._flood_source))
 
     def _hold_out(self) -> None:
-        """Go on with the siege, or end it."""
+        """Renew the sequence numbers that the kernel admits during a flood, or admit all again once
+        the siege is over.
+        """
         if boot_ns() > self._siege_end_ns:
             self._siege, self._flood_source, self._numbers = None, "", set()
             self._transport.admit()
@@ -222,24 +239,31 @@ class Receiver:
         self._siege = asyncio.get_running_loop().call_later(_NUMBERS_S, self._hold_out)
 
     def is_besieged(self, now_ns: int) -> bool:
-        """Whether a siege goes on, or has only paused. A living peer that was away may not be heard then."""
+        """Return whether the sockets are filtered against a flood, or were within the last second.
+
+        A living peer that was away may not be heard then.
+        """
         return bool(self._siege_end_ns) and now_ns < self._siege_end_ns + _SIEGE_NS
 
     def warnings(self, peers: Sequence[PeerStatus] = ()) -> tuple[Finding, ...]:
-        """What the administrator has to fix."""
+        """Return the current warnings about heartbeat traffic: floods, wrong keys, a closed port, diverted frames."""
         now_ns = boot_ns()
         heard = {peer.node for peer in peers if peer.state not in _NOT_HEARD}
-        standing = (
+        recent = (
             finding
             for finding, at_ns, suspect in self._warnings.values()
             if at_ns > now_ns - _REMEMBER_NS and suspect not in heard
         )
         if self._transport.segment.is_only_way:
             port = self._transport.sockets[0].getsockname()[1]
-            return (*standing, HEARTBEAT_PORT_CLOSED(peers=list(map(self._name, self._transport.members)), port=port))
-        return (*standing, *self._transport.thefts.warnings(now_ns, self._name, peers))
+            return (*recent, HEARTBEAT_PORT_CLOSED(peers=list(map(self._name, self._transport.members)), port=port))
+        return (*recent, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
     def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
+        """Handle a datagram that yielded no message: send its reply, report an answered challenge, or warn.
+
+        Raises if a peer shows that this server was restored from a snapshot.
+        """
         if dropped.reply is not None:
             self._transport.reply(own, source, dropped.reply)
         if dropped.reason is DropReason.ANSWER:
@@ -252,8 +276,11 @@ class Receiver:
             self._warn(PEER_HAS_OTHER_KEY(peer=self._name(sender), address=source[0]), suspect=sender)
         if dropped.reason is DropReason.MISNUMBERED:
             number = sender_of(datagram)
-            whose = [self._name(node) for node in self._transport.nodes_at(source)]
-            self._warn(PEER_MISNUMBERED(peers=whose, address=source[0], number=number, owner=self._name(number)))
+            names_at_source = [self._name(node) for node in self._transport.nodes_at(source)]
+            self._warn(
+                PEER_MISNUMBERED(peers=names_at_source, address=source[0], number=number, owner=self._name(number))
+            )
 
     def _warn(self, finding: Finding, suspect: NodeId | None = None) -> None:
+        """Remember `finding` as a current warning. It is hidden while the member `suspect` is heard."""
         self._warnings[f"{finding.kind.code} {finding.values}"] = (finding, boot_ns(), suspect)

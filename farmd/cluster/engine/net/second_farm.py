@@ -27,7 +27,9 @@ _AT_ONCE = 64
 
 
 def open_transport(config: FarmConfig, ring: KeyRing, voter_set: VoterSet | None, *, is_successor: bool) -> Transport:
-    """The engine's sockets. `voter_set` is on this server's disk; a successor goes on where an engine has served.
+    """Open the engine's sockets. A server that has never had peers first listens for a cluster that names it.
+
+    `voter_set` is the one on this server's disk. A successor takes over from a running engine, and does not listen.
 
     Raises Refused if a node that `config` does not name serves, and sends heartbeats to this server.
     """
@@ -38,6 +40,7 @@ def open_transport(config: FarmConfig, ring: KeyRing, voter_set: VoterSet | None
 
 
 def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport) -> None:
+    """Listen for two leases, and raise Refused if a serving node that `config` does not name sends heartbeats."""
     named = {member.id for member in config.members}
     channel = Channel(ring, config.farm, config.me.id, BootId(secrets.randbits(64)), frozenset(map(NodeId, _NUMBERS)))
     # The other farm has a timing of its own, which may be slower than ours.
@@ -45,12 +48,12 @@ def _refuse_second_farm(config: FarmConfig, ring: KeyRing, transport: Transport)
     while (left_ns := end_ns - boot_ns()) > 0:
         twins = filter(None, map(transport.twin, transport.sockets))
         select.select([*transport.sockets, *twins], [], [], left_ns / 1e9)
-        for own in transport.sockets:
-            for _, datagram, source in transport.receive(own, _AT_ONCE):
+        for sock in transport.sockets:
+            for _, datagram, source in transport.receive(sock, _AT_ONCE):
                 opened = channel.open(datagram, boot_ns())
                 if isinstance(opened, Dropped):
                     if opened.reply is not None:
-                        transport.reply(own, source, opened.reply)
+                        transport.reply(sock, source, opened.reply)
                 elif opened.sender in named:
                     return  # A member that our farm.toml names: we join its farm.
                 elif (heartbeat := heartbeat_in(opened.message)) is not None and heartbeat.leased:

@@ -31,7 +31,7 @@ _SILENT_NS = 3_000_000_000
 
 
 class SegmentFrames:
-    """Needs CAP_NET_RAW; without it nothing is sent or heard."""
+    """Sends and receives heartbeats in raw Ethernet frames. Needs CAP_NET_RAW; without it nothing happens."""
 
     def __init__(self) -> None:
         self.wire: socket.socket | None = None
@@ -40,7 +40,7 @@ class SegmentFrames:
         self._frame_ns = self._wanted_ns = -_SILENT_NS
 
     def switch(self, *, is_on: bool) -> None:
-        """Use frames, or not. The socket stays open: to close it takes the kernel tens of milliseconds."""
+        """Turn the use of raw frames on or off. The socket stays open: closing it takes tens of milliseconds."""
         self._is_on = is_on
         if is_on and self.wire is None:
             with suppress(OSError):
@@ -48,47 +48,48 @@ class SegmentFrames:
                 attach(self.wire, list(accept_if([(LOAD_WORD, 0, int.from_bytes(_TAG))])))
 
     def note_udp(self) -> None:
-        """A datagram of the peer has come the ordinary way."""
+        """Record that a datagram of the peer has arrived by ordinary UDP."""
         self._udp_ns = boot_ns()
 
     @property
     def is_needed(self) -> bool:
-        """Whether one of the two nodes gets no UDP from the other."""
+        """Whether raw frames must be sent, because one of the two nodes gets no UDP from the other."""
         return self._lacks_udp or boot_ns() - self._wanted_ns < _SILENT_NS
 
     @property
     def is_only_way(self) -> bool:
-        """Whether the peer is heard, but by frames alone."""
+        """Whether the peer is heard, but only by raw frames and not by UDP."""
         return self._lacks_udp and boot_ns() - self._frame_ns < _SILENT_NS // 2 and self._frame_ns > self._udp_ns
 
     @property
     def _lacks_udp(self) -> bool:
+        """Whether no UDP datagram has come from the peer for `_SILENT_NS`."""
         return boot_ns() - self._udp_ns > _SILENT_NS
 
     def send(self, source: str, datagram: bytes) -> None:
-        """Send on the interface that has the address `source`."""
+        """Broadcast `datagram` in a raw frame on the interface that has the address `source`, if frames are on."""
         if self._is_on and self.wire is not None:
-            own = ip_address(source)
+            source_ip = ip_address(source)
             with suppress(OSError):  # The interface is down or gone.
-                frame = _HEAD.pack(_TAG, self._lacks_udp, mapped(own), len(datagram)) + datagram
-                self.wire.sendto(frame, (local_interface(own), ETH_P_FARM, 0, 0, _EVERYBODY))
+                frame = _HEAD.pack(_TAG, self._lacks_udp, mapped(source_ip), len(datagram)) + datagram
+                self.wire.sendto(frame, (local_interface(source_ip), ETH_P_FARM, 0, 0, _EVERYBODY))
 
     def receive(self, limit: int, peers: Container[str]) -> Iterator[tuple[bytes, str]]:
-        """The datagrams from `peers` among the next `limit` frames, each with its source address."""
+        """Read up to `limit` raw frames, and yield (datagram, source address) for those that come from `peers`."""
         assert self.wire is not None  # The event loop has found it readable.
         for _ in range(limit):
             try:
                 frame = self.wire.recv(_LARGEST).ljust(_HEAD.size)
             except OSError:
                 return
-            _, lacks_udp, wide, length = _HEAD.unpack_from(frame)
-            source = str(unmapped(wide))
+            _, lacks_udp, mapped_source, length = _HEAD.unpack_from(frame)
+            source = str(unmapped(mapped_source))
             if self._is_on and source in peers:
                 self._frame_ns = boot_ns()
                 self._wanted_ns = self._frame_ns if lacks_udp else self._wanted_ns
                 yield frame[_HEAD.size : _HEAD.size + length], source
 
     def close(self) -> None:
-        """Send and hear no more."""
+        """Close the packet socket, if it was opened."""
         if self.wire is not None:
             self.wire.close()

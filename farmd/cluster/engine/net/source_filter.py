@@ -39,18 +39,18 @@ _FRAME_AT = 5
 
 
 def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
-    """Let only datagrams from these addresses into `own`, from now on."""
+    """Attach a socket filter to `own` that admits only datagrams from the addresses `sources`."""
     attach(own, _from(own, sources))
 
 
 def accept_unknown_sources(raw: socket.socket, sources: Iterable[str], port: int) -> None:
-    """Let only datagrams for `port` that come from none of these addresses into a raw socket for UDP."""
-    program = [(RETURN, 0, 0, 0) if one[0] == RETURN else one for one in _from(raw, sources)]
+    """Attach a filter to the raw UDP socket `raw` that admits only datagrams for `port` that are not from `sources`."""
+    program = [(RETURN, 0, 0, 0) if instruction[0] == RETURN else instruction for instruction in _from(raw, sources)]
     attach(raw, [*program, *accept_if([(LOAD_HALF, _PORT_AT[raw.family], port)])])
 
 
 def _from(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
-    """Instructions that accept a packet from one of these addresses."""
+    """Return classic BPF instructions that accept a packet from one of `sources` in the family of the socket `own`."""
     version = 6 if own.family == socket.AF_INET6 else 4
     program: list[Instruction] = []
     for address in map(ip_address, sources):
@@ -60,7 +60,7 @@ def _from(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
 
 
 def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
-    """Let only datagrams with these sequence numbers into `own`, from now on."""
+    """Attach a socket filter to `own` that admits only datagrams with one of these sequence `numbers`."""
     program: list[Instruction] = [(LOAD_WORD, 0, 0, _NUMBER_AT)]
     for number in numbers:
         program += (JUMP_IF_EQUAL, 0, 1, number & 0xFFFFFFFF), (RETURN, 0, 0, WHOLE)
@@ -68,10 +68,10 @@ def accept_numbered(own: socket.socket, numbers: Iterable[int]) -> None:
 
 
 def set_routine_apart(own: socket.socket) -> None:
-    """Let routine datagrams go to the second socket of the port of `own`, and all others to the first."""
+    """Steer routine datagrams to the second socket on the port of `own`, and all others to the first."""
     steer(own, [(LOAD_BYTE, 0, 0, _FRAME_AT), (JUMP_IF_EQUAL, 0, 1, Frame.ROUTINE), (RETURN, 0, 0, 1)])
 
 
 def _words(at: int, packed: bytes) -> list[Field]:
-    """Each 32-bit word of `packed`."""
+    """Return the comparisons that match the bytes `packed` at the packet offset `at`, one per 32-bit word."""
     return [(LOAD_WORD, at + 4 * place, word) for place, (word,) in enumerate(struct.iter_unpack(">I", packed))]

@@ -60,7 +60,7 @@ class Transport:
     """Sends sealed datagrams to peers and reads what came in; never blocks."""
 
     def __init__(self, config: ClusterConfig) -> None:
-        """Open the sockets.
+        """Open a UDP socket for each of this node's heartbeat addresses.
 
         Raises:
             KernelError: an address or the port cannot be had.
@@ -79,95 +79,107 @@ class Transport:
         self._nodes_at: dict[str, frozenset[NodeId]] = {}
         self.bind([Endpoints(config.port, {self._me: tuple(map(str, config.me.addresses))})])
         self.ask = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
-        """For questions to the kernel about interfaces."""
+        """A socket for ioctls about interfaces."""
 
     def bind(self, places: Sequence[Endpoints]) -> None:
-        """Have sockets for this node's addresses in `places`. `take_unbound` returns those that are needed no more.
+        """Open sockets for this node's addresses in `places`, and set the others aside for `take_unbound`.
 
         Raises:
             KernelError: an address or a port cannot be had; then nothing has changed.
         """
-        wanted = {(at, one.port): place for one in places for place, at in enumerate(one.addresses[self._me])}
-        made: dict[tuple[str, int], socket.socket] = {}
+        wanted = {
+            (address, endpoints.port): place
+            for endpoints in places
+            for place, address in enumerate(endpoints.addresses[self._me])
+        }
+        opened: dict[tuple[str, int], socket.socket] = {}
         try:
-            for where in wanted.keys() - self._sockets.keys():
-                made[where] = _open(*where)
+            for address_and_port in wanted.keys() - self._sockets.keys():
+                opened[address_and_port] = _open(*address_and_port)
         except KernelError:
-            for own in made.values():
-                own.close()
+            for failed_batch_socket in opened.values():
+                failed_batch_socket.close()
             raise
-        self._twins |= {own: twin for own in made.values() if (twin := _open_twin(own)) is not None}
-        left = [own for where, (_, own) in self._sockets.items() if where not in wanted]
-        self._left += [*left, *(self._twins.pop(own) for own in left if own in self._twins)]
+        self._twins |= {sock: twin for sock in opened.values() if (twin := _open_twin(sock)) is not None}
+        unneeded = [sock for key, (_, sock) in self._sockets.items() if key not in wanted]
+        self._left += [*unneeded, *(self._twins.pop(sock) for sock in unneeded if sock in self._twins)]
         self._sockets = {
-            where: (place, made[where] if where in made else self._sockets[where][1]) for where, place in wanted.items()
+            key: (place, opened[key] if key in opened else self._sockets[key][1]) for key, place in wanted.items()
         }
 
     def take_unbound(self) -> Sequence[socket.socket]:
-        """The sockets that `bind` found to be needed no more. The caller closes them."""
-        left, self._left = self._left, []
-        return left
+        """Return and forget the sockets that `bind` no longer needs. The caller closes them."""
+        unbound, self._left = self._left, []
+        return unbound
 
     def send_to(self, now: Sequence[Endpoints], earlier: Sequence[Endpoints], needed: AbstractSet[NodeId]) -> None:
-        """Send to all members of `now`, at every address that it has for them, and to the nodes `needed` besides.
+        """Set the peers that datagrams go to: all members of `now` at all their addresses, and the nodes `needed`.
 
-        Addresses of the latter are in `earlier`. Call `bind(now)` before.
+        The addresses of needed nodes that `now` does not name come from `earlier`. Call `bind(now)` first.
         """
-        named = {node for one in now for node in one.addresses}
+        named = {node for current in now for node in current.addresses}
         ways: dict[NodeId, dict[tuple[int, str, int], tuple[socket.socket, SocketAddress]]] = {}
-        for one in (*now, *earlier):
-            for node in one.addresses.keys() - {self._me}:
-                if one in now or node in needed - named:
-                    for place, address in enumerate(one.addresses[node]):
-                        for own in self._own(one, place):
-                            ways.setdefault(node, {})[own.fileno(), address, one.port] = (own, (address, one.port))
-        self._routes = {node: tuple(found.values()) for node, found in ways.items()}
+        for endpoints in (*now, *earlier):
+            for node in endpoints.addresses.keys() - {self._me}:
+                if endpoints in now or node in needed - named:
+                    for place, address in enumerate(endpoints.addresses[node]):
+                        for sock in self._own(endpoints, place):
+                            ways.setdefault(node, {})[sock.fileno(), address, endpoints.port] = (
+                                sock,
+                                (address, endpoints.port),
+                            )
+        self._routes = {node: tuple(node_ways.values()) for node, node_ways in ways.items()}
         self.admit()
 
     def _own(self, endpoints: Endpoints, place: int) -> Iterator[socket.socket]:
-        """The socket for our address on that network of `endpoints`; without one, all sockets on the network."""
-        mine = endpoints.addresses.get(self._me, ())
-        there = self._sockets.get((mine[place], endpoints.port)) if place < len(mine) else None
-        others = (own for at, own in self._sockets.values() if at == place)
-        yield from others if there is None else (there[1],)
+        """Yield this node's socket on network number `place` of `endpoints`; without one, all
+        sockets on that network.
+        """
+        own_addresses = endpoints.addresses.get(self._me, ())
+        exact = self._sockets.get((own_addresses[place], endpoints.port)) if place < len(own_addresses) else None
+        others = (sock for network, sock in self._sockets.values() if network == place)
+        yield from others if exact is None else (exact[1],)
 
     @property
     def members(self) -> frozenset[NodeId]:
-        """The nodes that we send to."""
+        """The nodes that this transport sends datagrams to."""
         return frozenset(self._routes)
 
     def admit(self, numbers: AbstractSet[int] | None = None) -> None:
-        """Receive only datagrams with these sequence numbers until called again; None: all from peers' addresses."""
+        """Make the sockets admit only datagrams with these sequence `numbers`; with None, all from peers' addresses."""
         ways = [(node, own, address[0]) for node, routes in self._routes.items() for own, address in routes]
-        self._nodes_at = {at: frozenset(node for node, _, other in ways if other == at) for _, _, at in ways}
+        self._nodes_at = {host: frozenset(node for node, _, other in ways if other == host) for _, _, host in ways}
         for own in self.sockets:
-            for each in filter(None, (own, self.twin(own))):
+            for sock in filter(None, (own, self.twin(own))):
                 if numbers is None:
-                    accept_only(each, {address for _, other, address in ways if other is own})
+                    accept_only(sock, {address for _, other, address in ways if other is own})
                 else:
-                    accept_numbered(each, numbers)
+                    accept_numbered(sock, numbers)
 
     def nodes_at(self, source: SocketAddress) -> frozenset[NodeId]:
-        """The members with this address."""
+        """Return the members that have the IP address of `source`."""
         return self._nodes_at.get(source[0], frozenset())
 
     @property
     def sockets(self) -> tuple[socket.socket, ...]:
-        """The UDP sockets."""
+        """The UDP sockets, one for each address and port, without their twins."""
         return tuple(own for _, own in self._sockets.values())
 
     @property
     def readable(self) -> tuple[socket.socket, ...]:
-        """For the event loop's readers."""
+        """The sockets that the event loop should watch: the UDP sockets, and that for raw frames if it is open."""
         return self.sockets if self.segment.wire is None else (*self.sockets, self.segment.wire)
 
     def twin(self, own: socket.socket) -> socket.socket | None:
-        """The socket with the routine datagrams that come to the address of `own`. `receive(own)` reads it, too."""
+        """Return the second socket on the port of `own`, which gets routine datagrams; None if there is none.
+
+        `receive(own)` reads that socket too.
+        """
         return self._twins.get(own)
 
     def network(self, own: socket.socket) -> int:
-        """The place of a socket's heartbeat network."""
-        return next((place for place, one in self._sockets.values() if one is own), 0)
+        """Return the index of the heartbeat network of the socket `own`; 0 if it is none of the UDP sockets."""
+        return next((place for place, sock in self._sockets.values() if sock is own), 0)
 
     def send(
         self,
@@ -178,7 +190,7 @@ class Transport:
         *,
         is_extra: bool = False,
     ) -> None:
-        """Send to one peer, or (None) to all but `without`, over every network, whether that is up or not.
+        """Send `datagram` to the peer `to`, or with None to all but `without`, over every network, up or not.
 
         The peers in `astray` get it in broadcast frames as well. That also holds for later datagrams, until a call
         names another set. `is_extra`: this datagram goes in no broadcast frame.
@@ -187,32 +199,33 @@ class Transport:
             self._astray = astray
             self.thefts.note(boot_ns(), astray)
         for peer in self._routes.keys() - without if to is None else (to,):
-            for own, address in self._routes.get(peer, ()):
-                self._send(own, address, datagram)
+            for sock, address in self._routes.get(peer, ()):
+                self._send(sock, address, datagram)
                 if peer in self._astray and not is_extra:
-                    self._frames.send(own.getsockname(), address, datagram)
+                    self._frames.send(sock.getsockname(), address, datagram)
             if self.segment.wire is not None and not is_extra and (peer in self._astray or self.segment.is_needed):
                 self._send_by_segment(datagram)
 
     def _send_by_segment(self, datagram: bytes) -> None:
+        """Send `datagram` in a raw Ethernet frame from each of this node's addresses on the first network."""
         for address in {address for (address, _), (place, _) in self._sockets.items() if not place}:
             self.segment.send(address, datagram)
 
     def send_at(self, datagram: bytes, to: NodeId, port: int) -> None:
-        """Send to one peer over every network, but only to its port `port`."""
-        for own, address in self._routes.get(to, ()):
+        """Send `datagram` to the peer `to` over every network, but only to its port `port`."""
+        for sock, address in self._routes.get(to, ()):
             if address[1] == port:
-                self._send(own, address, datagram)
+                self._send(sock, address, datagram)
 
     def reply(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
-        """Send to where a datagram came from."""
+        """Send `datagram` back to `address`, by the socket `own` on which the request arrived."""
         if own is self.segment.wire:
             self._send_by_segment(datagram)
         else:
             self._send(own, address, datagram)
 
     def receive(self, own: socket.socket, limit: int) -> list[Arrival]:
-        """Up to `limit` waiting datagrams of one socket, and as many of its twin, in the order of their arrival."""
+        """Return up to `limit` waiting datagrams of the socket `own`, and as many of its twin, in order of arrival."""
         if own is self.segment.wire:
             return [(0, datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at)]
         # A datagram that is overtaken counts as a copy. In this order only a routine one can be.
@@ -224,20 +237,21 @@ class Transport:
         return sorted(routine + others) if routine and others else routine or others
 
     def drop_backlog(self) -> None:
-        """Throw away everything that waits: after a stall it is old news."""
-        for own in self.readable:
+        """Discard the datagrams that wait in the sockets. After a stall they are out of date."""
+        for sock in self.readable:
             for _ in range(_BACKLOG_LIMIT // _DROPPED_AT_ONCE):
-                if not self.receive(own, _DROPPED_AT_ONCE):
+                if not self.receive(sock, _DROPPED_AT_ONCE):
                     break
 
     def close(self) -> None:
         """Close the sockets."""
         self._frames.close()
         self.segment.close()
-        for own in (*self.sockets, *self._twins.values(), *self.take_unbound(), self.ask):
-            own.close()
+        for sock in (*self.sockets, *self._twins.values(), *self.take_unbound(), self.ask):
+            sock.close()
 
     def _send(self, own: socket.socket, address: SocketAddress, datagram: bytes) -> None:
+        """Send `datagram` to `address` by the socket `own`. A failure is only counted, in `send_errors`."""
         try:
             own.sendto(datagram, address)
         except OSError:
@@ -245,11 +259,12 @@ class Transport:
 
 
 def is_taken(addresses: Iterable[object], port: int) -> bool:
-    """Whether a process has the UDP port `port` at one of `addresses`. That process may be an engine."""
+    """Return whether a process, possibly an engine, has bound the UDP `port` at one of `addresses`."""
     return any(bind_error(str(address), port) == errno.EADDRINUSE for address in addresses)
 
 
 def _take(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
+    """Read up to `limit` datagrams of at most `largest` bytes from `own`, each with its timestamp and source."""
     taken: list[Arrival] = []
     for _ in range(limit):
         try:
@@ -264,9 +279,10 @@ def _take(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
 
 
 def _open_twin(own: socket.socket) -> socket.socket | None:
-    """None if the kernel refuses: then all datagrams wake the engine.
+    """Open a second socket on the port of `own` for routine datagrams, so that those need not wake the engine.
 
-    `own` shares its port only now that it has it. So no engine can bind a port that another engine has.
+    Returns None if the kernel refuses. `own` shares its port only after it has bound it, so no engine can bind a port
+    that another engine has.
     """
     twin = None
     try:
@@ -281,29 +297,33 @@ def _open_twin(own: socket.socket) -> socket.socket | None:
 
 
 def _open(address: str, port: int, *, is_shared: bool = False) -> socket.socket:
+    """Open a non-blocking UDP socket for heartbeats at `address` and `port`. Raises KernelError.
+
+    `is_shared` sets SO_REUSEPORT, for the second socket on a port.
+    """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
-    own = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if is_shared:
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        own.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+        sock.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _RECEIVE_BUFFER)
         try:
-            own.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)
+            sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, _SEND_BUFFER)
         except PermissionError:  # Without CAP_NET_ADMIN, net.core.wmem_max limits the size.
-            own.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
-        own.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, _SO_PRIORITY)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, _SO_PRIORITY)
         # The address may come later than we do (a slow link at boot): that is a silent network, not a reason to fail.
         if family == socket.AF_INET6:
-            own.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
-            own.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, _DSCP_CS6)
+            sock.setsockopt(socket.IPPROTO_IPV6, _IPV6_FREEBIND, 1)
+            sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, _DSCP_CS6)
         else:
-            own.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
-            own.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, _DSCP_CS6)
+            sock.setsockopt(socket.IPPROTO_IP, _IP_FREEBIND, 1)
+            sock.setsockopt(socket.IPPROTO_IP, socket.IP_TOS, _DSCP_CS6)
             # Ignore ICMP's "fragmentation needed". A forged one would make us send fragments, which anybody can block.
-            own.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT)
-        own.bind((address, port))
+            sock.setsockopt(socket.IPPROTO_IP, _IP_MTU_DISCOVER, _IP_PMTUDISC_OMIT)
+        sock.bind((address, port))
     except OSError as error:
-        own.close()
+        sock.close()
         raise HEARTBEAT_SOCKET_FAILED.error(address=address, port=port, why=reason(error)) from error
-    return own
+    return sock

@@ -132,6 +132,8 @@ class Dropped:
 
 @dataclass(slots=True)
 class _Session:
+    """The boot id of a peer that has answered a challenge, and the last sequence number accepted from it."""
+
     boot: BootId
     seq: int
     past_sent_ns: int = -_PAST_EVERY_NS
@@ -140,6 +142,8 @@ class _Session:
 
 @dataclass(slots=True)
 class _Challenge:
+    """A pending challenge to a new boot id: its nonce, its expiry, and the datagram that was sealed for it."""
+
     nonce: int
     until_ns: int
     datagram: bytes = b""
@@ -147,17 +151,17 @@ class _Challenge:
 
 
 def cluster_id(farm: str) -> int:
-    """The farm's 32-bit number on the wire, from its name."""
+    """Return the 32-bit id that datagrams carry for the cluster with the name `farm`."""
     return int.from_bytes(hashlib.sha256(b"farmd cluster " + farm.encode()).digest()[:4], "big")
 
 
 def sender_of(datagram: bytes) -> NodeId:
-    """Whose number a datagram carries, true or not."""
+    """Return the sender's node number from a datagram's header, without checking that it is authentic."""
     return NodeId(HEADER.unpack_from(datagram)[3])
 
 
 class Channel:
-    """One incarnation of one node on the wire.
+    """Encrypts and decrypts the datagrams of one run of this node's engine, and keeps its sessions with peers.
 
     `counters` counts what was dropped, by reason. `nonce` draws 64 random bits; it is a parameter for tests only.
     """
@@ -188,27 +192,27 @@ class Channel:
         self.counters: Counter[DropReason] = Counter()
 
     def listen_to(self, members: frozenset[NodeId]) -> None:
-        """Listen to these from now on, and to nobody else."""
+        """Accept datagrams only from `members` from now on."""
         self._usual.clear()
         self._members = members - {self._me}
 
     def expected(self) -> set[int]:
-        """The sequence numbers that may come next from senders that have proved that they know a key."""
+        """Return the sequence numbers that may come next from senders that have proved that they know a key."""
         members = []
         for node, session in self._sessions.items():
             for number in self._ring.keys:  # A member may begin to seal with another key of the ring at any time.
                 if (name := (number, node, session.boot)) not in self._ciphers:
                     self._ciphers[name] = self._derive(*name)
                 members.append((self._ciphers[name], session.seq))
-        new = [
+        challenged = [
             (cipher, cipher.seq)
             for (_, node, boot), cipher in self._ciphers.items()
             if boot in self._challenges.get(node, ())
         ]
-        return next_numbers(members) | next_numbers(new)
+        return next_numbers(members) | next_numbers(challenged)
 
     def rekey(self, ring: KeyRing) -> None:
-        """Go on with other keys. Sessions and sequence numbers stay, since every key makes nonces new."""
+        """Switch to the keys in `ring`. Sessions and sequence numbers stay, since a new key makes every nonce new."""
         # Keep the ciphers of unchanged keys: in a flood, only senders that `expected` knows are heard.
         same = {number for number, key in ring.keys.items() if self._ring.keys.get(number) == key}
         self._ciphers = {name: cipher for name, cipher in self._ciphers.items() if name[0] in same}
@@ -217,24 +221,24 @@ class Channel:
         self._sealer = self._derive(ring.active, self._me, self._boot)
 
     def seal(self, message: ClusterMessage, *, is_routine: bool = False) -> list[bytes]:
-        """`message` as datagrams, which may go to any number of peers over any number of networks."""
+        """Encrypt `message` as one or more datagrams, which may go to any number of peers over any networks."""
         body = encode(message)
         if len(body) <= PIECE_BYTES:
             return [self._seal(Frame.ROUTINE if is_routine else Frame.MESSAGE, body)]
         header, starts = self._next_header(Frame.PIECE), range(0, len(body), PIECE_BYTES)
         return [
-            self._encrypt(header + _PIECE.pack(number, len(starts)), body[at : at + PIECE_BYTES], number)
-            for number, at in enumerate(starts, start=1)
+            self._encrypt(header + _PIECE.pack(number, len(starts)), body[start : start + PIECE_BYTES], number)
+            for number, start in enumerate(starts, start=1)
         ]
 
     def probe(self, node: NodeId) -> bytes | None:
-        """A challenge that only tests the way to `node` and back. None if `node` was never heard."""
+        """Return a challenge datagram that only tests the path to `node` and back; None if `node` was never heard."""
         if (session := self._sessions.get(node)) is None:
             return None
         return self._seal(Frame.CHALLENGE, _CHALLENGE.pack(node, session.boot, self._nonce()))
 
     def open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None = None) -> Opened | Dropped:
-        """What a received datagram says. Never raises, whatever the bytes.
+        """Decrypt a received `datagram`, and return its message or why it was dropped. Never raises.
 
         `at_source`: the members whose address it came from; only they are believed. None: any is.
         """
@@ -244,17 +248,20 @@ class Channel:
         return result
 
     def _seal(self, frame: Frame, body: bytes) -> bytes:
+        """Return a datagram of the type `frame` that carries `body` encrypted, under the next sequence number."""
         return self._encrypt(self._next_header(frame), body)
 
     def _next_header(self, frame: Frame) -> bytes:
+        """Advance this node's sequence number, and return the header for a datagram of the type `frame`."""
         self._seq = self._sealer.after(self._seq)
         return HEADER.pack(MAGIC, self._ring.active, frame, self._me, self._cluster, self._boot, self._seq)
 
     def _encrypt(self, header: bytes, body: bytes, piece: int = 0) -> bytes:
+        """Return `header` followed by the encrypted `body`. `piece` is its number within a long message, else 0."""
         return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
 
     def _open_usual(self, datagram: bytes, at_source: frozenset[NodeId] | None) -> Opened | Dropped | None:
-        """`_open` in few steps, for the next message of a session. None: this is anything else."""
+        """Decrypt the next message of an established session by a fast path. None: `_open` must handle `datagram`."""
         usual = self._usual.get(datagram[:_SEQ_AT])
         if usual is None or not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
             return None
@@ -271,6 +278,9 @@ class Channel:
         return _decoded(sender, session.boot, body)
 
     def _open(self, datagram: bytes, now_ns: int, at_source: frozenset[NodeId] | None) -> Opened | Dropped:
+        """Check a datagram's header, sender and sequence number, decrypt it, and return its message
+        or a drop reason.
+        """
         if not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
             return Dropped(DropReason.SHORT)
         magic, key_id, frame, number, cluster, boot_number, seq = HEADER.unpack_from(datagram)
@@ -284,11 +294,11 @@ class Channel:
         session = self._sessions.get(sender)
         if session is not None and session.boot == boot and seq <= session.seq:
             return self._send_past(session, sender, datagram, now_ns)
-        known = self._ciphers.get((key_id, sender, boot))
-        if known is not None and (seq < known.seq or (seq == known.seq and known.copies >= _MOST_COPIES)):
+        cipher = self._ciphers.get((key_id, sender, boot))
+        if cipher is not None and (seq < cipher.seq or (seq == cipher.seq and cipher.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
         is_astray = sender == self._me or (at_source is not None and sender not in at_source)
-        if frame == Frame.PIECE and (is_astray or (known and known.has_had(seq, _piece_number(datagram)))):
+        if frame == Frame.PIECE and (is_astray or (cipher and cipher.has_had(seq, _piece_number(datagram)))):
             return Dropped(DropReason.DUPLICATE)
         body = self._decrypt(key_id, sender, boot, seq, datagram)
         if body is None:
@@ -306,6 +316,7 @@ class Channel:
     def _dispatch(
         self, frame: Frame, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int
     ) -> Opened | Dropped:
+        """Handle an authentic `body` by its frame type. A message from an unknown boot id is dropped and challenged."""
         if frame is Frame.CHALLENGE:
             return self._answer(body)
         if frame is Frame.ANSWER:
@@ -318,15 +329,18 @@ class Channel:
         return _decoded(sender, boot, body)
 
     def _challenge(self, sender: NodeId, boot: BootId, now_ns: int) -> bytes:
-        """Ask a new incarnation to return a fresh nonce. Older challenges stay valid, so that a replay evicts none."""
-        known = self._challenges.setdefault(sender, {})
-        for old in [one for one, challenge in known.items() if challenge.until_ns <= now_ns]:
-            del known[old]
-        if boot not in known:
-            if len(known) >= _MOST_CHALLENGES:
-                del known[next(iter(known))]
-            known[boot] = _Challenge(self._nonce(), now_ns + CHALLENGE_LIFE_NS)
-        challenge = known[boot]
+        """Return a datagram that asks a sender's new boot id to send back a fresh nonce.
+
+        Older challenges stay valid, so that a replay evicts none.
+        """
+        pending = self._challenges.setdefault(sender, {})
+        for expired in [boot_id for boot_id, challenge in pending.items() if challenge.until_ns <= now_ns]:
+            del pending[expired]
+        if boot not in pending:
+            if len(pending) >= _MOST_CHALLENGES:
+                del pending[next(iter(pending))]
+            pending[boot] = _Challenge(self._nonce(), now_ns + CHALLENGE_LIFE_NS)
+        challenge = pending[boot]
         # Each sealing uses a number up. Replays must not drive this node past the numbers that flooded peers admit.
         if not challenge.datagram or now_ns - challenge.sealed_ns >= _RESEAL_NS:
             challenge.datagram = self._seal(Frame.CHALLENGE, _CHALLENGE.pack(sender, boot, challenge.nonce))
@@ -334,15 +348,15 @@ class Channel:
         return challenge.datagram
 
     def _answer(self, body: bytes) -> Dropped:
-        """Return the nonce if it is meant for this very incarnation."""
+        """Handle a peer's challenge: reply with its nonce if it names this node and its current boot id."""
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
         node, boot, _ = _CHALLENGE.unpack(body)
-        mine = (node, boot) == (self._me, self._boot)
-        return Dropped(DropReason.CHALLENGE, self._seal(Frame.ANSWER, body) if mine else None)
+        is_for_me = (node, boot) == (self._me, self._boot)
+        return Dropped(DropReason.CHALLENGE, self._seal(Frame.ANSWER, body) if is_for_me else None)
 
     def _believe(self, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int) -> Dropped:
-        """Begin a session with a sender that has returned our nonce in time."""
+        """Handle the answer to a challenge: begin a session with `sender` if it has returned the nonce in time."""
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
         node, named, nonce = _CHALLENGE.unpack(body)
@@ -356,7 +370,10 @@ class Channel:
         return Dropped(DropReason.ANSWER)
 
     def _send_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
-        """Drop an old datagram. Tell its sender if it is far behind; only once a second, as anybody can replay it."""
+        """Drop a datagram with an old sequence number, and reply with a PAST notice if its sender is far behind.
+
+        The notice goes out only once a second, because anybody can replay such a datagram.
+        """
         _, key_id, _, _, _, _, seq = HEADER.unpack_from(datagram)
         if session.seq - seq < _LATE or now_ns < session.past_sent_ns + _PAST_EVERY_NS:
             return Dropped(DropReason.DUPLICATE)
@@ -367,17 +384,22 @@ class Channel:
         return Dropped(DropReason.DUPLICATE, notice)
 
     def _is_past(self, body: bytes) -> bool:
-        """Whether a peer has seen a higher number of ours than we have sent. A replayed PAST never names one."""
+        """Return whether a PAST notice names a higher sequence number than this engine has sent.
+
+        This server was then restored from a snapshot. A replayed notice never names such a number.
+        """
         if len(body) != _CHALLENGE.size:
             return False
         node, boot, seq = _CHALLENGE.unpack(body)
         return bool((node, boot) == (self._me, self._boot) and seq > self._seq)
 
     def _decrypt(self, key_id: int, sender: NodeId, boot: BootId, seq: int, datagram: bytes) -> bytes | None:
-        """The body; None if the datagram is not authentic; b"" if it is a piece of a message that is incomplete."""
+        """Return the decrypted body of `datagram`; None if it is not authentic; b"" for a piece of an incomplete
+        message.
+        """
         key = (key_id, sender, boot)
-        known = self._ciphers.get(key)
-        cipher = known or self._derive(*key)
+        cached = self._ciphers.get(key)
+        cipher = cached or self._derive(*key)
         is_piece = HEADER.unpack_from(datagram)[2] == Frame.PIECE
         number, count = _PIECE.unpack_from(datagram, HEADER.size) if is_piece else (0, 0)
         size = HEADER.size + is_piece * _PIECE.size
@@ -396,12 +418,14 @@ class Channel:
         return body
 
     def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
+        """Derive the cipher for one sender and boot id from the ring's key `key_id`, by HKDF."""
         info = b"farmd" + struct.pack(">IH", self._cluster, sender)
         derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)
         return SenderCipher(derived.derive(self._ring.keys[key_id]))
 
 
 def _decoded(sender: NodeId, boot: BootId, body: bytes) -> Opened | Dropped:
+    """Decode an authentic `body` as a message of `sender`. A body that does not parse is dropped as malformed."""
     try:
         return Opened(sender, boot, decode(body))
     except WireError:
@@ -409,8 +433,10 @@ def _decoded(sender: NodeId, boot: BootId, body: bytes) -> Opened | Dropped:
 
 
 def _gcm_nonce(seq: int, piece: int) -> bytes:
+    """Return the 12-byte AES-GCM-SIV nonce for a sequence number and a piece number (0: not a piece)."""
     return struct.pack(">IQ", piece, seq)
 
 
 def _piece_number(datagram: bytes) -> int:
+    """Return the piece number that follows the header of a datagram with a piece of a long message."""
     return int(_PIECE.unpack_from(datagram, HEADER.size)[0])
