@@ -16,6 +16,7 @@ from farmd.config.module.proxying import ALIVE_PATH
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Address
+from farmd.proxy.redirects import redirect_rules
 from farmd.proxy.routing import DRAWS, ProxyRouting
 
 CONFIG_FILE = "haproxy.cfg"
@@ -98,6 +99,8 @@ frontend site
     http-request return content-type text/plain lf-string %[var(txn.proof)] if {{ var(txn.proof) -m found }}
 {forwarded}
     http-request set-header X-Forwarded-For %[src]
+    http-request set-header X-Real-IP %[src]
+{redirects}
     http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){unless_cookie}{set_cookie}
     default_backend {requests}
 {frontend_lines}
@@ -111,7 +114,7 @@ _SET_COOKIE = """
     http-response add-header Set-Cookie "{name}=%[srv_name]; path=/; HttpOnly; SameSite=Lax{secure}" if !has_cookie
     http-response add-header Cache-Control private if !has_cookie"""
 _SECTION = re.compile(r"^[ \t]*(backend|listen|frontend|global|defaults|userlist|resolvers|cache|http-errors)\b", re.M)
-_FORGEABLE = ("Forwarded", "X-Real-IP", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto")
+_FORGEABLE = ("Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto")
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,6 +192,7 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         acme=_ACME,
         challenges=CHALLENGES,
         forwarded="\n".join(f"    {line}" for line in _forwarded(settings.trusted_proxies)),
+        redirects=redirect_rules(settings.port),
         draws=DRAWS,
         first_choices=FIRST_CHOICES,
         frontend_lines=settings.lines[:frontend_end],
