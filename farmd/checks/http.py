@@ -16,8 +16,13 @@ from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine
 from farmd.checks.probe import CheckFailed, CheckSymptom, ModuleProbe
 from farmd.checks.tcp import connect, hang_up
+from farmd.config.module.proxying import forwarded_headers
+from farmd.config.module.values import PublicEntry
 
 _MOST_REDIRECTS = 5
+_BLIND_POLLS = 3
+"""A check is blind when so many good polls in a row have ended in a redirect."""
+_USUAL_PORTS = {"http": 80, "https": 443}
 _MOST_BYTES = 1 << 20
 """How much of a page is read. The text that the page must contain has to be in this part."""
 _PROXY_PAGES = (b"request due to maintenance downtime or capacity", b"No server is available to handle this request")
@@ -37,12 +42,14 @@ class HttpCheck(ModuleProbe):
         reached: Callable[[str], str] = str,
         *,
         host: str = "",
+        entry: PublicEntry | None = None,
     ) -> None:
         """Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
 
         `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
         `host`: the site's name, for the Host header and SNI, if it is not that in `url`. Without `status`, redirects
         within that site are followed: many applications answer / before they have loaded their code.
+        `entry`: ask with the Host and the forwarded headers that a proxy would pass on for a visitor who came by it.
         """
         parts = urlsplit(url)
         self._secure = parts.scheme == "https"
@@ -53,6 +60,17 @@ class HttpCheck(ModuleProbe):
         self._name = parts.netloc.rpartition("@")[2]
         if host:
             self._name = f"{host}:{parts.port}" if parts.port else host
+        self._entry = entry
+        self._origin = f"{parts.scheme}://{self._name}"
+        self._inner_origins: tuple[str, ...] = ()
+        """The other beginnings of a redirect that the proxy turns into `_origin`."""
+        if entry:
+            bare_name = host or self._name.removesuffix(f":{parts.port}")
+            self._name = bare_name if entry.port == _USUAL_PORTS[entry.scheme] else f"{bare_name}:{entry.port}"
+            self._origin = f"{entry.scheme}://{self._name}"
+            inner_name = f"{bare_name}:{self._port}"
+            self._inner_origins = (f"http://{self._name}", f"http://{inner_name}", f"{entry.scheme}://{inner_name}")
+        self._redirected_polls = 0
         self._status = status
         self._follows = bool(host) and status is None
         self._text = None if text is None else text.encode()
@@ -77,7 +95,16 @@ class HttpCheck(ModuleProbe):
             raise CheckFailed(f"{page} does not contain {self._text.decode()!r}", _symptom(answer))
         if self._slow_s is not None and took_s > self._slow_s:
             raise CheckFailed(f"{page} took {took_s * 1000:.0f} ms")
+        self._note_redirect(asked[-1], answer)
         return f"{status} in {took_s * 1000:.0f} ms"
+
+    def _note_redirect(self, path: str, answer: HttpAnswer) -> None:
+        """Set `blinding_redirect` from a good poll's last answer. With `status` or `text`, a redirect is meant."""
+        is_blind = 300 <= answer.status < 400 and self._status is None and self._text is None
+        self._redirected_polls = self._redirected_polls + 1 if is_blind else 0
+        # The query is left out: that of a login page changes with each request, and may have a secret.
+        target = self._target_of(path, answer).partition("?")[0]
+        self.blinding_redirect = target if self._redirected_polls >= _BLIND_POLLS else ""
 
     async def _ask(self, path: str) -> HttpAnswer:
         reader, writer = await self._connect()
@@ -85,6 +112,8 @@ class HttpCheck(ModuleProbe):
             if self._lasts_s is not None:
                 self._check_certificate(writer)
             headers = {"Host": self._name, "User-Agent": "farmd", "Connection": "close"}
+            if self._entry:
+                headers |= forwarded_headers(writer.get_extra_info("sockname")[0], self._entry.scheme)
             return await HttpLine((reader, writer), cut_at=_MOST_BYTES).exchange("GET", path, headers)
         except OSError as error:
             raise CheckFailed(f"{self._name} gave no answer to HTTP: {reason(error)}") from None
@@ -95,11 +124,16 @@ class HttpCheck(ModuleProbe):
         """The path to follow, or "" unless the answer leads to the same scheme, name and port."""
         if not (self._follows and 300 <= answer.status < 400):
             return ""
-        site = f"{'https' if self._secure else 'http'}://{self._name}"
+        target = self._target_of(path, answer)
+        for origin in (self._origin, *self._inner_origins):
+            if target.startswith(f"{origin}/"):
+                return target.removeprefix(origin)
+        return ""
+
+    def _target_of(self, path: str, answer: HttpAnswer) -> str:
+        """Return the URL that the answer for `path` redirects to, or "" if that is no URL."""
         with suppress(ValueError):
-            target = urldefrag(urljoin(site + path, quote(answer.location, safe=punctuation))).url
-            if target.startswith(f"{site}/"):
-                return target.removeprefix(site)
+            return urldefrag(urljoin(self._origin + path, quote(answer.location, safe=punctuation))).url
         return ""
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:

@@ -21,6 +21,8 @@ from farmd.checks.redis import RedisCheck
 from farmd.checks.script import CommandCheck, ScriptCheck
 from farmd.checks.service import ServiceCheck
 from farmd.checks.tcp import DatabaseProbe, TcpCheck, TlsCheck
+from farmd.config.farm.values import THIS_NODE
+from farmd.config.module.proxying import LOOPBACK_HOSTS
 from farmd.config.module.values import TLS, CheckKind, ModuleCheck
 
 _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": PostgresqlCheck, "redis": RedisCheck}
@@ -50,9 +52,12 @@ def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    return HttpCheck(
-        check.target, check.status, check.text, check.slow_s, check.certificate_s, around.reached, host=check.host
-    )
+    def reached(host: str) -> str:
+        # The proxies send their requests to a node's own address, not to the VIP.
+        return around.reached(THIS_NODE if check.entry and host not in LOOPBACK_HOSTS else host)
+
+    limits = (check.slow_s, check.certificate_s)
+    return HttpCheck(check.target, check.status, check.text, *limits, reached, host=check.host, entry=check.entry)
 
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:

@@ -45,6 +45,8 @@ class ModuleProbe:
 
     keeps_time = False
     """`poll` itself raises TimeoutError at the check's timeout. Otherwise the caller bounds the time."""
+    blinding_redirect = ""
+    """The URL that it is redirected to, if its good polls end in a redirect and so see no page."""
 
     async def poll(self) -> str:
         """What was seen, in a few words. Raises CheckFailed or CheckNotRun."""

@@ -154,6 +154,11 @@ class CheckWatch:
         """The mildest of the last `fall` bad polls, so that one timeout does not make an application count as dead."""
         return max(self._symptoms, default=CheckSymptom.UNKNOWN)
 
+    @property
+    def blinding_redirect(self) -> str:
+        """See `ModuleProbe.blinding_redirect`."""
+        return self._check.blinding_redirect
+
     def stop(self) -> None:
         """Stop the check."""
         self._task.cancel()

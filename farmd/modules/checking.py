@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection
 from functools import partial
+from urllib.parse import urlsplit
 
 from farmd.checks.kinds import build
 from farmd.checks.looping import LoopingScript
@@ -97,6 +98,23 @@ class ModuleChecks:
         """Return the checks that cannot be run now, each with the cause."""
         watches = self._watches.items()
         return {name: one.not_run for name, (_, one) in watches if isinstance(one, CheckWatch) and one.not_run}
+
+    def blind(self) -> dict[str, str]:
+        """Return the checks that decide about clients and see only a redirect, each with the redirect's URL."""
+        redirects = {}
+        seeing = []
+        for name in self.deciding():
+            check, watch = self._watches.get(name, (None, None))
+            if check and check.kind is CheckKind.HTTP and isinstance(watch, CheckWatch):
+                if watch.blinding_redirect:
+                    redirects[check] = watch.blinding_redirect
+                elif check.status is None or not 300 <= check.status < 400:
+                    seeing.append(check)
+        return {
+            check.resource: url
+            for check, url in redirects.items()
+            if not any(_stands_in_for(other, check, url) for other in seeing)
+        }
 
     def took_ms(self, resource: str) -> list[float]:
         """How long the last good looks of a check took, oldest first."""
@@ -243,3 +261,13 @@ class ModuleChecks:
         watches = self._watches.items()
         self.untried.passed({name for name, (_, one) in watches if one.good and one.state is not ResourceState.DOWN})
         self._on_news()
+
+
+def _stands_in_for(seeing: ModuleCheck, blind: ModuleCheck, redirect_url: str) -> bool:
+    """Return whether `seeing` asks for the page that `blind` is kept from, as a check of port 443 does for port 80."""
+    path = urlsplit(blind.target).path or "/"
+    if path == "/" and not blind.host:  # It asks for no site and no page, only whether the port answers.
+        return True
+    redirect = urlsplit(redirect_url)
+    has_same_page = (urlsplit(seeing.target).path or "/") in (path, redirect.path)
+    return has_same_page and seeing.host in (blind.host, redirect.hostname)

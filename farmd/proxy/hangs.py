@@ -12,13 +12,12 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic
-from urllib.parse import urlsplit
 
 from farmd.base.errors import FarmError
 from farmd.base.tasks import Tasks
 from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
-from farmd.config.module.values import CheckKind, ModuleConfig
+from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.host.net import sockets
 from farmd.model.nodes import NodeId
 from farmd.model.rules import at_port
@@ -113,12 +112,14 @@ class HangWatch:
 
     async def _answers(self, node: NodeId, within_s: float) -> bool:
         """Return False only if the page hangs. HAProxy notices an error by itself."""
-        place = at_port(self._site.addresses[node], self._site.settings.port)
-        url = urlsplit(self._page.target if self._page else "/")._replace(scheme="http", netloc=place).geturl()
+        address = self._site.addresses[node]
+        page = self._page or ModuleCheck(CheckKind.HTTP, "", f"http://{at_port(address, self._site.settings.port)}/")
         try:
             async with asyncio.timeout(within_s):
                 with suppress(CheckFailed):
-                    await HttpCheck(url, host=self._page.host if self._page else "").poll()
+                    await HttpCheck(
+                        page.target, reached=lambda _: str(address), host=page.host, entry=page.entry
+                    ).poll()
         except TimeoutError:
             return False
         return True

@@ -10,13 +10,29 @@ from urllib.parse import urlsplit
 from farmd.base.errors import Problem
 from farmd.base.phrases import listed
 from farmd.config.farm.values import HTTPS_PORTS, THIS_NODE
-from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, ModuleRule, service_checks
+from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, PublicEntry, service_checks
 from farmd.model.rules import Protocol, at_port
 
 UNIT_PREFIX = "farm-proxy@"
 ALIVE_PATH = "/.farmd/alive"
 """HAProxy answers it itself, and only for its own node."""
+LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _ALIVE_CHECK = "haproxy"
+
+
+def forwarded_headers(client: str, scheme: str) -> dict[str, str]:
+    """Return the headers that the proxy adds to a request of the address `client`."""
+    return {"X-Forwarded-For": client, "X-Real-IP": client, "X-Forwarded-Proto": scheme}
+
+
+def public_entry(proxy: ModuleConfig) -> PublicEntry:
+    """Return the scheme and port by which most visitors come to the module `proxy`: HTTPS, if there is any."""
+    ports = [rule.ports[0] for rule in proxy.rules]
+    if secure_ports := [port for port in ports if port in HTTPS_PORTS]:
+        return PublicEntry("https", min(secure_ports))
+    if proxy.proxy and proxy.proxy.trusted_proxies:  # The CDN before it ends TLS.
+        return PublicEntry("https", 443)
+    return PublicEntry("http", min(ports))
 
 
 def with_haproxy(module: ModuleConfig) -> ModuleConfig:
@@ -50,24 +66,28 @@ def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
     found = {module.name: module for module in modules}
     for module in modules:
         if module.proxy:
-            found[module.proxy.module] = _behind(found[module.proxy.module], module.proxy.port, module.rules)
+            found[module.proxy.module] = _behind(found[module.proxy.module], module.proxy.port, module)
     return list(found.values())
 
 
-def _behind(application: ModuleConfig, port: int, proxy_rules: Sequence[ModuleRule]) -> ModuleConfig:
+def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> ModuleConfig:
     """Close the application's port at its VIPs, and give the proxy the ports that it serves."""
-    taken = {(rule.vip, rule.ports) for rule in proxy_rules}
+    taken = {(rule.vip, rule.ports) for rule in proxy.rules}
     rules = []
     for rule in application.rules:
         is_replaced = (rule.vip, rule.ports) in taken or rule.ports == range(port, port + 1)
         if not is_replaced or rule.protocol is not Protocol.TCP:
             rules.append(rule)
-    fronts = {(str(rule.vip), rule.ports[0]) for rule in proxy_rules}
+    fronts = {(str(rule.vip), rule.ports[0]) for rule in proxy.rules}
+    own_hosts = (*map(str, (*application.vips, *proxy.vips)), THIS_NODE, *LOOPBACK_HOSTS)
+    own_endpoints = {(host, port) for host in own_hosts}
     checks = []
     for check in application.checks:
         # Through the proxy, another node would answer for a broken one. A certificate is the proxy's, though.
         is_in_front = check.endpoint() in fronts and check.certificate_s is None
-        checks.append(_asking(check, port) if is_in_front else check)
+        moved = _asking(check, port) if is_in_front else check
+        asks_application = moved.endpoint() in own_endpoints and moved.target.startswith("http://")
+        checks.append(replace(moved, entry=public_entry(proxy)) if asks_application else moved)
     if all(check.endpoint()[1] != port for check in checks):
         checks.append(ModuleCheck(CheckKind.TCP, f"proxied-port-{port}", f"{THIS_NODE}:{port}"))
     ports = (*application.proxied_ports, port)

@@ -152,6 +152,14 @@ class ModuleAction(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
+class PublicEntry:
+    """The scheme and port by which visitors reach an application that stands behind a proxy."""
+
+    scheme: str
+    port: int
+
+
+@dataclass(frozen=True, slots=True)
 class ModuleCheck:
     """One check. `target` is what it looks at: an address and port, a URL, a pattern, a name, a script's path."""
 
@@ -199,6 +207,8 @@ class ModuleCheck:
     """Where it runs; none: everywhere."""
     host: str = ""
     """http: the site's name, for the Host header and SNI; "": that in the URL."""
+    entry: PublicEntry | None = None
+    """http: set if a proxy stands before the check's port, so that the check asks as the proxy does. See `proxying`."""
 
     @property
     def resource(self) -> str:

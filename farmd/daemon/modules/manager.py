@@ -47,7 +47,7 @@ from farmd.findings.catalogue.module_commands import (
     NO_SUCH_MODULE_COMMAND,
     NOT_A_MIRROR_MODULE,
 )
-from farmd.findings.catalogue.modules import CHECK_NOT_RUN, NOT_IN_FORCE
+from farmd.findings.catalogue.modules import CHECK_BLIND, CHECK_NOT_RUN, NOT_IN_FORCE
 from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import ModuleClients, ModuleData, ModuleList, Operation
 from farmd.model.events import ModuleEventType
@@ -363,6 +363,8 @@ class ModuleManager(Controller):
                 findings.append(colocation.finding)
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
+            blind = supervisor.checks.blind()
+            findings += [CHECK_BLIND(module=name, check=check, url=url[:200]) for check, url in blind.items()]
         return ControllerStatus(await self._completed(modules), findings=findings)
 
     async def modules(self) -> ModuleList:

@@ -84,6 +84,14 @@ CHECK_NOT_RUN = warning(
     action="look",
     runbook="module-restarts",
 )
+CHECK_BLIND = warning(
+    "check-blind",
+    "module {module} has a check {check} that gets only a redirect to {url}, so it would pass for a broken application",
+    "With `farmctl module edit {module}`, let it ask for a page that the application makes, and give it the site's "
+    "name as `host`. If the redirect is what it should check, give it that `status`",
+    runbook="module-restarts",
+    varying=("url",),
+)
 CONDITION_UNKNOWN = warning(
     "condition-unknown",
     "this node neither gives clients away nor takes them back: {cause}",
