@@ -101,7 +101,7 @@ _DECIDING = (
 
 
 class Engine:
-    """Executes the core's commands and feeds it what happens."""
+    """Runs the membership core: feeds it messages, time and the daemon's calls, and executes its commands."""
 
     def __init__(
         self,
@@ -112,7 +112,10 @@ class Engine:
         start: EngineStart | None = None,
         handover: Handover | None = None,
     ) -> None:
-        """Without `start` the engine begins with `config` alone. `handover`: of the engine that it replaces."""
+        """Set up the core and its helpers. Without `start`, the engine begins with `config` alone.
+
+        `handover` is the state of the engine that this one replaces, if any.
+        """
         now = boot_ns()
         self._config, self._fingerprint = config, fingerprint(config)
         self._filter, self._tables = FilterWriter(controls.bitmaps), controls.tables
@@ -132,7 +135,7 @@ class Engine:
             handover=handover,
             promised_until_ns=self._promises.read(now),
         )
-        self._configs = {one.settings.config_id: one for one in (newest, *older)}
+        self._configs = {engine_config.settings.config_id: engine_config for engine_config in (newest, *older)}
         self._channel = Channel(ring, config.farm, config.me.id, self._boot, frozenset())
         self._alive_ns, self._suspended_ns = now, suspended_ns()
         self._missed_ns, self._due_ns = watch_pauses(), FAR_NS
@@ -186,7 +189,7 @@ class Engine:
         )
 
     async def run(self) -> None:
-        """Serve until the core halts. Raises what went wrong if something did, with the filter closed."""
+        """Run the engine until the core halts, then close the filter. Re-raises the error that ended it, if any."""
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(self._on_exception)
         if self._directed is not None:
@@ -230,9 +233,10 @@ class Engine:
         if self._surprise is not None:
             raise self._surprise
 
-    # What happens -----------------------------------------------------------------------------------------------
+    # Events for the core ----------------------------------------------------------------------------------------
 
     def _wake(self) -> None:
+        """Handle the timer: read waiting datagrams, update overload and reachability, and tick the core."""
         now = self._catch_up()
         self._overload.poll(now)
         self._node.set_overloaded(bool(self._overload.warnings(now)))
@@ -243,15 +247,20 @@ class Engine:
         self._execute(self._node.tick(now))
 
     def _catch_up(self) -> int:
-        """Give the core the heartbeats that have waited, before it decides anything. Returns the time now."""
+        """Give the core the heartbeats that wait in the sockets, before it decides anything.
+        Returns the current time.
+        """
         self._notice_stall()
         try:
             self._receiver.read()
-        except Exception as surprise:  # It must end the engine, and not only a daemon's call.
-            self._fail(surprise)
+        except Exception as error:  # It must end the engine, and not only a daemon's call.
+            self._fail(error)
         return boot_ns()
 
     def _deliver(self, now: int, arrived_ns: int, opened: Opened) -> None:
+        """Pass a decrypted message to the core, or to the helper for traffic reports, half-open
+        SYNs or MAC addresses.
+        """
         sender, _, message = opened
         if (heartbeat := heartbeat_in(message)) is not None and self._node.expects_each_heartbeat(sender):
             self._pauses.heard(sender, heartbeat.line or heartbeat.boot, arrived_ns)
@@ -270,7 +279,10 @@ class Engine:
             self._directed.learn(sender, message)
 
     def _notice_stall(self) -> int:
-        """Rule 8: after a stall of our own, what waits in the sockets is old news. Returns the time now."""
+        """Detect a stall, suspend or VM pause of this process, report it to the core, and return the current time.
+
+        After a long one the datagrams that wait in the sockets are out of date, and are discarded (rule 8 in `core`).
+        """
         now, suspended = boot_ns(), suspended_ns()
         pause, self._alive_ns = now - self._alive_ns, now
         slept, self._suspended_ns = suspended - self._suspended_ns, suspended
@@ -290,13 +302,18 @@ class Engine:
         return now
 
     def _leave(self) -> None:
+        """Ask the core to take this node out of the cluster at once, after which the engine halts."""
         self._request(Leave())
 
     def _request(self, request: Request) -> None:
+        """Give the core `request`, such as a drain or leave, and execute the resulting commands."""
         self._execute(self._node.request(self._catch_up(), request))
 
     def _on_exception(self, _: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
-        """Handle an uncaught error. In a callback it ends the engine; elsewhere it concerns only a daemon's line."""
+        """Handle an uncaught error of the event loop. In a callback it ends the engine; otherwise it is only logged.
+
+        Errors outside callbacks concern only the connection to a daemon.
+        """
         error = context.get("exception")
         if "handle" in context and isinstance(error, Exception):
             self._fail(error)
@@ -304,7 +321,10 @@ class Engine:
             log(self._config.me.name, "engine.line", f"{context['message']}: {error!r}")
 
     def _fail(self, surprise: Exception) -> None:
-        """Accept nothing any more, and end. If not even that can be written, the lease ends by itself."""
+        """End the lease and stop the engine, because of the unexpected error `surprise`.
+
+        If the lease cannot be written, it expires by itself.
+        """
         if self._surprise is None:
             self._surprise = surprise
             self._stop.set()
@@ -313,20 +333,22 @@ class Engine:
             text = f"the engine failed and ends; a new engine is started: {surprise!r}"
             self._server.publish({"type": "engine.failed", "text": text, "data": {}})
 
-    # What the core wants ----------------------------------------------------------------------------------------
+    # The core's commands ----------------------------------------------------------------------------------------
 
     def _execute(self, commands: list[Command]) -> None:
+        """Carry out the core's `commands`, and then schedule the next wake-up."""
         self._carry_out(commands)
         self._plan()
 
     def _plan(self) -> None:
-        """Wake when the core wants it."""
+        """Set the alarm for the time that the core asks for, and let routine datagrams wait if the core allows it."""
         if not self._stop.is_set():
             self._due_ns = self._node.next_wakeup_ns()
             self._alarm.set(self._due_ns)
             self._receiver.doze(self._alive_ns, may=self._node.may_doze)
 
     def _carry_out(self, commands: list[Command]) -> None:
+        """Carry out the core's `commands` in order, after recording how long its promises last. Not once stopping."""
         if self._stop.is_set():
             return
         self._promises.note(boot_ns(), self._node.view.lease_ns)
@@ -364,22 +386,27 @@ class Engine:
                     self._stop.set()
 
     def _mark_unavailable(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
+        """Tell the core that `count` rules of `group` cannot be served on this node for `cause`; 0 clears the cause."""
         self._execute(self._node.mark_unavailable(self._catch_up(), group, cause, count, is_commanded=is_commanded))
 
     def _emit(self, event: Event) -> None:
+        """Log `event`, and publish it to the daemon."""
         log(self._config.me.name, event.type, event.text)
         self._server.publish({"type": event.type, "text": event.text, "data": dict(event.data)})
 
     def _send(self, message: ClusterMessage, to: NodeId | None) -> None:
+        """Encrypt `message` and send it to the node `to`, or to all peers if that is None."""
         for datagram in self._channel.seal(message):
             self._transport.send(datagram, to)
 
     def _tell_half_open(self, groups: frozenset[int]) -> None:
+        """Send all peers this node's half-open TCP connections for the rules of `groups`."""
         if self._tables is not None and (config := self._configs.get(self._tables.active)) is not None:
             rules = [rule for rule in config.rules if rule.group in groups and rule.protocol is Protocol.TCP]
             self._half_open.tell(rules, config.settings.timing.heartbeat_ns // 10)
 
     def _write_tables(self, config_id: ConfigId) -> None:
+        """Switch the filter to the tables of `config_id`, and update the helpers that depend on the configuration."""
         config = self._configs[config_id]
         self._pauses.keep_time(boot_ns(), config.settings.timing.heartbeat_ns)
         if self._tables is not None:
@@ -388,18 +415,20 @@ class Engine:
         if self._listeners is not None:  # Deferred: `set_rules` may call the core, whose commands still run.
             asyncio.get_running_loop().call_soon(self._listeners.set_rules, config.rules, len(config.settings.groups))
 
-    # What the daemon asks ---------------------------------------------------------------------------------------
+    # The daemon's calls -----------------------------------------------------------------------------------------
 
     def _answer(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
+        """Answer the daemon's call named `what`. An error other than FarmError also ends the engine."""
         try:
             return self._do(what, arguments)
         except FarmError:
             raise
-        except Exception as surprise:
-            self._fail(surprise)
-            raise ENGINE_FAILED.error(cause=repr(surprise)) from surprise
+        except Exception as error:
+            self._fail(error)
+            raise ENGINE_FAILED.error(cause=repr(error)) from error
 
     def _do(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
+        """Decode the daemon's call named `what`, carry it out, and return the reply."""
         call = calls.EngineCall[Any].decode(arguments, what)
         if isinstance(call, calls.StartSuccessor):
             return hand_over(self._export_state, call.path)
@@ -468,6 +497,7 @@ class Engine:
         return {}
 
     def _export_state(self) -> Handover | None:
+        """Halt the core, close the sockets, and return the state for a successor; None if that is not possible now."""
         handover = None if self._stop.is_set() else self._node.export_state()
         if handover is not None:
             self._receiver.close()
@@ -475,7 +505,10 @@ class Engine:
         return handover
 
     def _offer(self, now: int, offer: calls.OfferConfigs) -> None:
-        """farm.toml or the key file has changed. Raises KernelError if a port or an address cannot be had."""
+        """Adopt the configurations and keys that the daemon offers after farm.toml or the key file has changed.
+
+        Raises KernelError if a port or an address cannot be bound.
+        """
         ring = KeyRing.parse(offer.keys, self._config.key_file)
         commands = self._offers.offer(now, offer.configs, is_undo=offer.is_undo)
         self._channel.rekey(ring)
@@ -485,6 +518,7 @@ class Engine:
         self._execute(commands)
 
     def _report(self, now: int) -> EngineReport:
+        """Return a snapshot of the engine's state for the daemon."""
         status = self._node.status(now)
         return EngineReport(
             at_ns=now,
@@ -517,7 +551,7 @@ class Engine:
 
 
 def main() -> None:
-    """Entry point of the engine process."""
+    """Run the engine process: load the configuration, take over from a predecessor if there is one, and serve."""
     parser = argparse.ArgumentParser(prog="farm-engine", description="The membership engine; started by farmd.")
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument(OPTION, dest="successor", type=int, help=argparse.SUPPRESS)

@@ -22,21 +22,30 @@ _AHEAD_NS = 500_000_000
 
 
 class PromiseFile:
-    """A time of CLOCK_BOOTTIME in the run folder, which is in memory: the engine waits for no disk."""
+    """A file with the time (CLOCK_BOOTTIME) until which promises last.
+
+    The file is in the run folder, which is in memory, so the engine waits for no disk.
+    """
 
     def __init__(self, run_dir: Path) -> None:
         self._path = run_dir / "promised-until"
         self._until_ns = self._lease_ns = 0
 
     def read(self, now_ns: int) -> int:
-        """When all promises of earlier engines are over. Those of an earlier boot began before the clock's zero."""
+        """Return the time (CLOCK_BOOTTIME) at which all promises of earlier engines on this server have expired.
+
+        Promises from an earlier boot began before the clock's zero.
+        """
         noted_ns = 0
         with suppress(FileNotFoundError):
             noted_ns = int.from_bytes(self._path.read_bytes())
         return max(_LONGEST_NS, min(noted_ns, now_ns + _LONGEST_NS + _AHEAD_NS))
 
     def note(self, now_ns: int, lease_ns: int) -> None:
-        """Call this after each step of the core, before its messages go out. Raises OSError."""
+        """Record until when a promise made now would last, if the lease is longer than the default. Raises OSError.
+
+        Call this after each step of the core, before its messages go out.
+        """
         # The step may have promised under the old view, and then adopted a view with a shorter lease.
         longest_ns, self._lease_ns = max(self._lease_ns, lease_ns), lease_ns
         if longest_ns <= _USUAL.lease_ns:

@@ -25,7 +25,7 @@ _WARN_NS = 30_000_000_000
 
 
 def go_realtime() -> tuple[Finding, ...]:
-    """Take what the kernel grants, and return a finding for each thing that it refused.
+    """Give this process real-time priority and locked memory, and return a finding for each thing that is refused.
 
     None of it is needed for safety (a late engine only keeps its own node from serving), so a refusal is a warning, not
     an error.
@@ -45,7 +45,7 @@ def go_realtime() -> tuple[Finding, ...]:
 
 
 class OverloadGuard:
-    """Keeps an engine that cannot keep up from starving its server: it gives its priority up for two seconds.
+    """Keeps an overloaded engine from starving its server, by giving up real-time priority for two seconds.
 
     Waiting for a processor counts as running. With this priority an engine waits only if processes like it fill all
     processors, as many engines on one machine can.
@@ -59,7 +59,11 @@ class OverloadGuard:
         self._found: tuple[Finding, int] | None = None
 
     def poll(self, now_ns: int) -> None:
-        """Call it whenever the engine wakes. The first call only begins to count: a start is hard work."""
+        """Measure the engine's demand for the processor; drop real-time priority if it is too high, and regain it
+        later.
+
+        Call this whenever the engine wakes. The first call only starts the count, because a start is expensive.
+        """
         if now_ns < self._next_ns:
             return
         before_ns, self._wanted_ns = self._wanted_ns, wanted_ns()
@@ -77,9 +81,10 @@ class OverloadGuard:
             self._found = finding, now_ns
 
     def warnings(self, now_ns: int) -> tuple[Finding, ...]:
-        """What the administrator has to fix."""
+        """Return the warning that the engine is overloaded, if it was within the last `_WARN_NS`."""
         return (self._found[0],) if self._found is not None and now_ns - self._found[1] < _WARN_NS else ()
 
     @property
     def _is_counting(self) -> bool:
+        """Whether a first `poll` has started the measurement."""
         return self._next_ns > self._since_ns

@@ -42,11 +42,11 @@ class PeerReport:
     unavailable: tuple[Unavailability, ...] = ()
     """By group, why it takes no new clients there; groups beyond the end are fine."""
     leased: bool = False
-    """It may accept packets, as far as it has said."""
+    """Whether the member has said that it has a lease, and so may accept packets."""
 
     @classmethod
     def of(cls, peer: PeerStatus) -> Self:
-        """What the protocol's core says of it."""
+        """Build the report of a member from the protocol core's status of `peer`."""
         unavailable = tuple(map(Unavailability, peer.unavailable))
         return cls(
             peer.node,
@@ -99,12 +99,12 @@ class EngineReport:
 
     @property
     def is_losing(self) -> bool:
-        """Whether heartbeats of all peers are lost, too many for chance. The cause is then on this node's link."""
+        """Whether too many heartbeats of every peer are lost to be chance. The cause is then on this node's link."""
         return min(self.losses, default=0.0) >= _NOTABLE_LOSS
 
     @property
     def heard(self) -> set[NodeId]:
-        """The members that are not silent."""
+        """The ids of the members that are not silent."""
         return {peer.id for peer in self.peers if peer.state not in SILENT}
 
     @property
@@ -113,38 +113,47 @@ class EngineReport:
         return self.deadline_ns > self.at_ns
 
     def is_cut_off(self, me: NodeId) -> bool:
-        """Whether this node, `me`, has no lease and hears nobody."""
+        """Return whether this node, `me`, has no lease and hears no other member."""
         return not self.has_lease and self.heard <= {me}
 
     def unavailability(self, node: NodeId, group: int) -> Unavailability:
-        """What `node` last said about `group`."""
-        said = next((peer.unavailable for peer in self.peers if peer.id == node), ())
-        return said[group] if group < len(said) else Unavailability.NONE
+        """Return why `node` last reported itself unavailable for `group`; `Unavailability.NONE` if it did not."""
+        causes = next((peer.unavailable for peer in self.peers if peer.id == node), ())
+        return causes[group] if group < len(causes) else Unavailability.NONE
 
 
 def _encode_bitmaps(bitmaps: Bitmaps) -> list[str]:
-    return [_pack(bitmap_bytes(one)) for one in (bitmaps.own, bitmaps.held, bitmaps.fresh)]
+    """Encode a group's own, held and fresh bitmaps as three compressed base64 strings."""
+    return [_pack(bitmap_bytes(bitmap)) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh)]
 
 
 def _encode_warnings(warnings: tuple[Finding, ...]) -> dict[str, Any]:
-    return {"warnings": [str(one) for one in warnings], "findings": [one.as_event() for one in warnings]}
+    """Encode `warnings` for JSON twice: as sentences, and as structured findings."""
+    return {
+        "warnings": [str(warning) for warning in warnings],
+        "findings": [warning.as_event() for warning in warnings],
+    }
 
 
 def _decode_warnings(data: dict[str, Any]) -> tuple[Finding, ...]:
+    """Rebuild the findings from the JSON that `_encode_warnings` made. An older engine sends only the sentences."""
     return tuple(map(_decode_warning, data["warnings"], data.get("findings") or repeat({})))
 
 
 def _decode_bitmaps(texts: list[str]) -> Bitmaps:
+    """Rebuild a group's bitmaps from the strings that `_encode_bitmaps` made."""
     return Bitmaps(*map(_bitmap, texts))
 
 
 def _encode_voters(voters: VoterSetStatus) -> list[Any] | None:
+    """Encode the status of the voter set as a JSON list; None if there is no voter set."""
     if voters.voter_set == NO_VOTER_SET:
         return None
     return [voter_set_text(voters.voter_set), voters.differs_since_ns, sorted(voters.late)]
 
 
 def _decode_voters(data: list[Any] | None) -> VoterSetStatus:
+    """Rebuild the status of the voter set from the list that `_encode_voters` made."""
     if data is None:
         return VoterSetStatus()
     return VoterSetStatus(read_voter_set(data[0]), data[1], frozenset(map(NodeId, data[2])))
@@ -153,12 +162,14 @@ def _decode_voters(data: list[Any] | None) -> VoterSetStatus:
 # farmd asks several times a second, and the maps seldom change.
 @lru_cache(maxsize=128)
 def _pack(raw: bytes) -> str:
+    """Compress `raw` with zlib, and return it as base64 text."""
     # Level 1: a report is made on the engine's loop, and the maps are regular enough.
     return base64.b64encode(zlib.compress(raw, 1)).decode("ascii")
 
 
 @lru_cache(maxsize=128)
 def _unpack(text: str) -> bytes:
+    """Decode and decompress the base64 `text` that `_pack` made."""
     return zlib.decompress(base64.b64decode(text))
 
 
@@ -176,6 +187,7 @@ _VIEW = partial_form(
 
 
 def _bitmap(text: str) -> int:
+    """Decode a compressed base64 bitmap to an integer. Raises ValueError if its length is wrong."""
     raw = _unpack(text)
     if len(raw) != BITMAP_BYTES:
         raise ValueError(f"a bitmap has {BITMAP_BYTES} bytes, not {len(raw)}")
@@ -183,6 +195,9 @@ def _bitmap(text: str) -> int:
 
 
 def _decode_warning(sentence: str, found: Mapping[str, Any]) -> Finding:
-    """An engine of release 80bd2e1d sends no code, and a later one may send a code that is not known here."""
+    """Rebuild an engine's warning from its code and values, or wrap its `sentence` if the code is not known.
+
+    An engine of release 80bd2e1d sends no code, and a later one may send a code that this release lacks.
+    """
     kind = ENGINE_KINDS.get(found.get("code", ""))
     return kind(**found["values"]) if kind else engine_warning(sentence)

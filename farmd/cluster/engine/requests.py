@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Changes that the daemon asks the engine for, as they come over the line."""
+"""Converts the daemon's requests (drain, ready, weight, leave) to and from their JSON form."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from farmd.model.nodes import NodeId
 
 
 def request_of(arguments: dict[str, Any]) -> Request:
-    """The change that the daemon asks for. Raises FarmError for one that this engine does not know."""
+    """Parse the JSON `arguments` of a daemon's request, such as a drain. Raises FarmError for an unknown kind."""
     match arguments["kind"]:
         case "drain":
             return Drain(NodeId(arguments["member"]))
@@ -28,7 +28,7 @@ def request_of(arguments: dict[str, Any]) -> Request:
 
 
 def arguments_of(request: Request) -> dict[str, Any]:
-    """The inverse of `request_of`."""
+    """Serialize a request, such as a drain, as JSON arguments. The inverse of `request_of`."""
     match request:
         case Drain(node):
             return {"kind": "drain", "member": node}

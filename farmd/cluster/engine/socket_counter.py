@@ -43,9 +43,12 @@ class SocketCounter:
         lib.farm_prepare_hash(ffi.from_buffer("uint64_t[2]", hash_key), self._hash)
 
     def count(self, bitmaps: Sequence[Bitmaps]) -> SocketCount:
-        """Count now; `sockets.connections` says what a count may miss. Raises KernelError."""
-        own = _joined(one.own for one in bitmaps)
-        held = _joined(one.held for one in bitmaps)
+        """Count the TCP sockets by the state of their buckets in `bitmaps`, one per group. Raises KernelError.
+
+        `sockets.connections` says what a count may miss.
+        """
+        own = _joined(group_bitmaps.own for group_bitmaps in bitmaps)
+        held = _joined(group_bitmaps.held for group_bitmaps in bitmaps)
         used = ffi.new("uint8_t[]", _ALL_GROUPS_BYTES)
         census = ffi.new("struct farm_census *", [self._hash, self._rules, len(self._rules), own, held, used])
         with sockets.open_dump() as fd:
@@ -60,21 +63,23 @@ class PortCounter:
     """Counts the sockets at some local addresses and ports, whatever their buckets."""
 
     def __init__(self, ports: Mapping[Address, Iterable[range]]) -> None:
+        """Prepare to count the sockets at each address in `ports`, within its port ranges."""
         rules = []
         for address, ranges in ports.items():
-            free = 0
-            for each in sorted(ranges, key=lambda each: each.start):
-                if rest := range(max(free, each.start), each.stop):  # Rules must not overlap.
+            first_uncovered = 0
+            for port_range in sorted(ranges, key=lambda span: span.start):
+                if rest := range(max(first_uncovered, port_range.start), port_range.stop):  # Rules must not overlap.
                     rules.append(Rule(1, "", address, Protocol.TCP, rest[0], Affinity.CLIENT_IP, 0, rest[-1]))
-                    free = rest.stop
+                    first_uncovered = rest.stop
         self._counter = SocketCounter(rules, bytes(16))
 
     def count(self) -> int:
-        """Count now. Raises KernelError."""
+        """Return the current number of TCP sockets at the addresses and ports. Raises KernelError."""
         return self._counter.count([CLOSED]).unclaimed
 
 
 def _fields(rule: Rule) -> dict[str, object]:
+    """Return the fields of the `struct farm_census_rule` for `rule`."""
     return {
         "vip": list(mapped(rule.vip)),
         "first_port": rule.ports[0],
@@ -87,4 +92,5 @@ def _fields(rule: Rule) -> dict[str, object]:
 
 
 def _joined(bitmaps: Iterable[int]) -> Any:
+    """Concatenate one bitmap per group into a C buffer, padded with zeros for all possible groups."""
     return ffi.from_buffer("uint8_t[]", b"".join(map(bitmap_bytes, bitmaps)).ljust(_ALL_GROUPS_BYTES, b"\0"))

@@ -23,12 +23,12 @@ from farmd.model.rules import ALL_PORTS, Address
 from farmd.model.view import ConfigId
 
 DRAIN_NS = 25_000_000_000
-"""As before a reboot."""
+"""The longest wait for connections to end: the same as before a reboot."""
 _POLL_S = 0.1
 
 
 class GentleStop:
-    """Drains, waits for the connections, and leaves."""
+    """Stops the engine gracefully: drains the node, waits for its connections, and leaves the cluster."""
 
     def __init__(
         self,
@@ -45,11 +45,11 @@ class GentleStop:
 
     @property
     def has_begun(self) -> bool:
-        """Whether this node waits to leave."""
+        """Whether the graceful stop has begun, so that this node is waiting to leave."""
         return self._began_ns is not None
 
     def begin(self) -> None:
-        """Stop in order; at once if this was asked before."""
+        """Start draining this node in order to leave. Leaves at once on a second call, or if a drain cannot help."""
         if self.has_begun or not self._may_wait():
             self._request(Leave())
             return
@@ -58,7 +58,10 @@ class GentleStop:
         self._poll(self._began_ns)
 
     def _may_wait(self) -> bool:
-        """Without another member a drain moves nobody. Without farmd a database moves only when this node is gone."""
+        """Return whether a drain before leaving could move this node's clients.
+
+        It cannot without another member. Without farmd, a database moves only when this node is gone.
+        """
         view = self._node.view
         config = self._configs.get(view.config_id)
         if config is None or self._me not in view.members or len(view.members & config.settings.nodes) < 2:
@@ -66,9 +69,14 @@ class GentleStop:
         return self._me in config.settings.nodes and (self._has_daemon() or not self._has_data())
 
     def _has_data(self) -> bool:
+        """Return whether this node has the clients of a module with data."""
         return has_data(self._node.view, self._me, self._configs)
 
     def _poll(self, began_ns: int) -> None:
+        """Leave the cluster if the drain that began at `began_ns` is done or overdue; otherwise check again soon.
+
+        Once the node is drained, a child process watches its connections.
+        """
         view, waited_ns = self._node.view, boot_ns() - began_ns
         if self._watcher is None and self._me in view.drained and self._may_wait():
             vips = {rule.vip for rule in self._configs[view.config_id].rules}
@@ -82,6 +90,7 @@ class GentleStop:
 
 
 def _await_no_connections(vips: Collection[Address]) -> None:
+    """Block until this host has no TCP connection to `vips`, neither by a socket nor by NAT."""
     sockets = PortCounter(dict.fromkeys(vips, (ALL_PORTS,)))
     while sockets.count() or any(conntrack.all_passed_on(vips).values()):
         time.sleep(5 * _POLL_S)

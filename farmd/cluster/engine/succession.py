@@ -31,7 +31,7 @@ _AGAIN_S = 0.05
 
 
 async def hand_over(export_state: Callable[[], Handover | None], path: str) -> Message:
-    """Start the successor, and end this process when it is ready. Raises FarmError if nothing comes of it.
+    """Start a successor engine, give it the state once it is ready, and exit. Raises FarmError if it fails to load.
 
     `export_state`: halts this engine, returns its handover and closes its sockets; None: not now. `path`: where the
     successor finds its modules (PYTHONPATH).
@@ -61,13 +61,11 @@ async def hand_over(export_state: Callable[[], Handover | None], path: str) -> M
 
 
 def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
-    """This program again, as a successor."""
-    words = sys.orig_argv[: sys.orig_argv.index(OPTION) if OPTION in sys.orig_argv else None]
-    number = to_ancestor.fileno()
+    """Start this program again as a successor engine, which gets the socket `to_ancestor` and PYTHONPATH `path`."""
+    argv = sys.orig_argv[: sys.orig_argv.index(OPTION) if OPTION in sys.orig_argv else None]
+    fd = to_ancestor.fileno()
     try:
-        successor = subprocess.Popen(
-            [*words, OPTION, str(number)], pass_fds=[number], env=os.environ | {"PYTHONPATH": path}
-        )
+        successor = subprocess.Popen([*argv, OPTION, str(fd)], pass_fds=[fd], env=os.environ | {"PYTHONPATH": path})
     except OSError as error:
         raise ENGINE_NOT_REPLACED.error() from error
     with suppress(OSError):
@@ -78,7 +76,9 @@ def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
 
 
 def claim(number: int) -> Handover:
-    """The successor's side: say that we are ready, and wait until our predecessor is dead.
+    """Tell the predecessor engine on the socket descriptor `number` that its successor is ready, and return its state.
+
+    Blocks until the predecessor has exited.
 
     Raises OSError or ValueError if the predecessor sends no complete handover.
     """

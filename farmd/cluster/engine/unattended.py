@@ -66,14 +66,14 @@ _NO_FILTER = FilterControls()
 
 
 class MarkGroupUnavailable(Protocol):
-    """Says of a group whether an unavailability is there."""
+    """A callback that marks a group as unavailable on this node, or as available again."""
 
     def __call__(self, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
-        """See `Node.mark_unavailable`."""
+        """Mark `count` rules of `group` as unavailable for `cause`; 0 clears the cause. See `Node.mark_unavailable`."""
 
 
 class Unattended:
-    """Watches whether a daemon is there."""
+    """Watches for the daemon, and moves new clients to other nodes while it is gone or hangs."""
 
     def __init__(
         self,
@@ -86,7 +86,7 @@ class Unattended:
         emit: Callable[[Event], None],
         controls: FilterControls = _NO_FILTER,
     ) -> None:
-        """`server` knows whether a daemon is connected."""
+        """Prepare the watch. `server` is the engine's socket for the daemon, and knows whether one is connected."""
         self._server = server
         self._node, self._me, self._configs = node, me, configs
         self._mark_unavailable = mark_unavailable
@@ -101,7 +101,7 @@ class Unattended:
         self._macs: dict[str, bytes] = {}
         """The MAC addresses of the service interfaces, at the last poll at which a daemon was connected."""
         self._missed = 0
-        """At how many polls in a row one of them was gone although a daemon was there."""
+        """The number of polls in a row at which a VIP was missing although a daemon was there."""
         self._undo_due_ns: int | None = None
         """When this node must undo an unconfirmed change, as a daemon said last; None if it need not."""
         self._steps_aside = False
@@ -117,32 +117,36 @@ class Unattended:
 
     @property
     def _slack(self) -> int:
-        """The factor for all times that a daemon gets. A view may change the timing while the engine runs."""
+        """The factor by which the current timing stretches all of the daemon's deadlines. A view may change it."""
         config = self._configs.get(self._node.view.config_id)
         return config.settings.timing.slack if config else 1
 
     @property
     def lacks_vip(self) -> bool:
-        """Whether a daemon is there, and yet does not put back a VIP that has vanished."""
+        """Whether a VIP has vanished from this host, and a running daemon has not put it back in time."""
         return self._missed >= _REPAIR_POLLS * self._slack
 
     @property
     def is_unfit(self) -> bool:
-        """Whether the view should leave this node out: it `lacks_vip`, or it is late with an undo."""
+        """Whether the next view should leave this node out, because it lacks a VIP or is late with an undo."""
         return self.lacks_vip or self._steps_aside
 
     @property
     def expected(self) -> Whereabouts:
-        """What the last daemon has set up on this host. A VIP that is newer is no reason to move clients."""
+        """The VIPs and interfaces that the last daemon has set up. A VIP that is newer is no reason to move clients."""
         return self._places
 
     @expected.setter
     def expected(self, told: Whereabouts) -> None:
+        """Adopt the VIPs and interfaces that the daemon has set up, and check them at once."""
         self._places, self._vips = told, deque(told.vips)
         self._poll_again()  # At once, or a VIP might vanish before the engine has ever seen it.
 
     def watch(self) -> None:
-        """From now on a daemon has `GRACE_S` to ask something; one that is connected, `HANG_S`."""
+        """Restart the wait for the daemon's next call, and end the deputy process.
+
+        The daemon has `GRACE_S` to call, or `HANG_S` if it is connected.
+        """
         if self._silence is not None:
             self._silence.cancel()
         self._deputy.end()
@@ -152,12 +156,14 @@ class Unattended:
             self._poll_again()
 
     def _deputize(self) -> None:
+        """Start the deputy process because the daemon is silent, and schedule the check for whether it hangs."""
         self._deputy.begin()
         self._is_alone = True
         self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._doubt)
         self._poll_again()
 
     def _poll_again(self) -> None:
+        """Check VIPs, MAC addresses, filter and a due undo now, and schedule the next such check."""
         if self._poll is not None:
             self._poll.cancel()
         self._poll = asyncio.get_running_loop().call_later(_POLL_S, self._poll_again)
@@ -168,6 +174,7 @@ class Unattended:
         self._poll_undo()
 
     def _poll_undo(self) -> None:
+        """Decide whether this node must step aside because its undo of an unconfirmed change is late, and log that."""
         now_ns = boot_ns()
         is_late = self._undo_due_ns is not None and now_ns >= self._undo_due_ns + LATE_NS
         steps_aside = is_late and should_step_aside(self._node.status(now_ns), self._me)
@@ -180,14 +187,15 @@ class Unattended:
         self._steps_aside = steps_aside
 
     def _miss_vips(self) -> None:
+        """Check that the next batch of VIPs is still on this host. Without a daemon, a lost VIP drains the node."""
         config = self._configs.get(self._node.view.config_id)
         served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
         asked = list(islice(self._vips, _MOST_ASKED))
-        here = {vip for vip in asked if way(vip) is KernelWay.LOCAL}
+        present = {vip for vip in asked if way(vip) is KernelWay.LOCAL}
         self._vips.rotate(-len(asked))
-        gone = [vip for vip in asked if vip in served and vip not in here]
-        self._seen = here | self._seen.intersection(self._vips)
-        self._absent = self._absent.union(gone) - here
+        gone = [vip for vip in asked if vip in served and vip not in present]
+        self._seen = present | self._seen.intersection(self._vips)
+        self._absent = self._absent.union(gone) - present
         lost = self._seen & self._absent & served
         if self._is_alone and gone:
             self._begin(f", and VIP {gone[0]} has vanished from this host")
@@ -195,6 +203,7 @@ class Unattended:
         self._missed = self._missed + 1 if not self._is_alone and lost and lost - places().keys() else 0
 
     def _compare_macs(self) -> None:
+        """Drain this node if an interface's MAC address has changed while there is no daemon."""
         macs = own_macs(self._places)
         if self._server.is_called:
             self._macs = macs
@@ -202,17 +211,23 @@ class Unattended:
             self._begin(f", and {changed[0]} has a different MAC address")
 
     def _miss_filter(self) -> None:
+        """Drain this node if an interface has lost its filter while there is no daemon."""
         for name in self._places.interfaces:
             if self._is_alone and self._is_unpinned(number_of(name)):
                 self._begin(f", and {name} has lost its filter")
 
     def _doubt(self) -> None:
+        """Drain this node if the silent daemon is still connected, and so hangs; otherwise wait until `GRACE_S`."""
         if self._server.is_called:
             self._begin()
         else:
             self._silence = asyncio.get_running_loop().call_later((GRACE_S - HANG_S) * self._slack, self._begin)
 
     def _begin(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
+        """Mark all groups unavailable so that other nodes take new clients, and schedule this node's leave.
+
+        `cause` and `besides` make up the text of the event. Does nothing if the node is drained already.
+        """
         if not self._given_away:
             text = f"{cause}{besides}: this node takes no new clients that others can serve"
             self._emit(Event(EventType.ENGINE_ORPHANED, text, {}))
@@ -221,14 +236,18 @@ class Unattended:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
 
     def _go(self) -> None:
+        """Leave the cluster if the others keep a majority and no database is served here; otherwise try again later."""
         if is_spared(self._node.status(boot_ns())) and not has_data(self._node.view, self._me, self._configs):
             self._leave()
         else:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
 
     def hear(self, call: EngineCall[Any] | None) -> None:
-        """A daemon asks something, so it is there. `withdraw` does not count: daemon after daemon may send it at its
-        start and then fail, because this host or farm.toml is not right."""
+        """Record that the daemon has made `call` and so is alive, and take the clients back unless the filter is lost.
+
+        `withdraw` does not count: daemon after daemon may send it at its start and then fail, because this host or
+        farm.toml is not right.
+        """
         if isinstance(call, WithdrawOffer):
             return
         if isinstance(call, Pulse) and call.announced is not None:
@@ -246,6 +265,7 @@ class Unattended:
             self._farewell.cancel()
 
     def _say(self, there: bool) -> None:
+        """Set or clear, as `there` says, the unavailability UNATTENDED for all groups."""
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
         is_commanded = not self._server.is_called
         for group in range(len(self._node.status(boot_ns()).bitmaps)):
@@ -253,16 +273,19 @@ class Unattended:
 
 
 def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -> bool:
-    """Whether the clients of a module with data are here. Nobody else can serve them before a daemon hands it over."""
+    """Return whether the node `me` has the clients of a module with data in `view`.
+
+    No other node can serve them before a daemon hands the module over.
+    """
     config = configs.get(view.config_id)
     return config is not None and any(view.weights[group][me] for group in config.settings.fenced)
 
 
 def is_spared(status: NodeStatus) -> bool:
-    """Whether the nodes that have a daemon are a majority. This node reports UNATTENDED, so it does not count."""
-    well = {
+    """Return whether the nodes that have a daemon are a quorum. This node reports UNATTENDED, so it does not count."""
+    attended = {
         peer.node
         for peer in status.peers
         if peer.state not in _SILENT and Unavailability.UNATTENDED not in peer.unavailable
     }
-    return status.view.voter_set.quorum(well)
+    return status.view.voter_set.quorum(attended)

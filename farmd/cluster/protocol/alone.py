@@ -31,7 +31,7 @@ _OLD_WORD_NS = 2_000_000_000
 
 
 def step(state: State, now_ns: int, inbox: Inbox) -> None:
-    """Begin, go on or stop serving alone, depending on the peer's silence and on the tiebreaker's vote or the gateway.
+    """Begin, continue or stop serving alone, depending on the peer's silence and on the tiebreaker or gateway.
 
     A node that serves alone carries out requests, and puts a new configuration in force, without its peer.
     """
@@ -44,8 +44,8 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
         state.alone = False
         close(state)
-        third = "the tiebreaker" if state.settings.tiebreaker else "an answer from the gateway"
-        state.emit(EventType.ALONE_ENDED, f"without {third} this node serves nothing", exclusive=True)
+        arbiter = "the tiebreaker" if state.settings.tiebreaker else "an answer from the gateway"
+        state.emit(EventType.ALONE_ENDED, f"without {arbiter} this node serves nothing", exclusive=True)
         return
     if state.leaving:
         return
@@ -62,12 +62,12 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
 
 
 def next_ns(state: State) -> int:
-    """When `step` may have something to do, if nothing is heard."""
+    """Return when `step` may next have to begin serving alone, if the peer stays silent; FAR_NS if never."""
     return lost_ns(state) if (state.gateway or state.vote_until_ns) and not state.leaving else FAR_NS
 
 
 def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, is_flooded: bool) -> None:
-    """Whether the gateway has answered the question of `asked_ns`.
+    """Record whether the gateway has answered the probe that was sent at `asked_ns`.
 
     `is_flooded`: a flood of forged datagrams makes this node deaf to a peer that it has not heard lately. If this node
     was away, its peer's silence then proves nothing, and it must not begin to serve alone.
@@ -81,6 +81,10 @@ def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, 
 
 
 def _allowed(state: State, now_ns: int) -> bool:
+    """Return whether this node may serve alone: it has the tiebreaker's vote or, without one, the gateway answers.
+
+    Clears a vote that has expired.
+    """
     if not state.settings.tiebreaker:
         return state.gateway
     if state.vote_until_ns <= now_ns:
@@ -89,7 +93,10 @@ def _allowed(state: State, now_ns: int) -> bool:
 
 
 def _want_vote(state: State, now_ns: int) -> None:
-    """Ask for the vote as soon as the peer falls silent, so that the store answers while promises run out."""
+    """Decide whether this node wants the tiebreaker's vote, and emit `WantVote` when that changes.
+
+    The vote is asked for as soon as the peer falls silent, so that the store answers while promises run out.
+    """
     # A node that cannot serve everything lets its peer ask first: the peer has the clients, and perhaps the data.
     patience_ns = state.contact_ns if state.fitness.said else 0
     silent = _silent(state, now_ns - patience_ns)
@@ -105,12 +112,12 @@ def _want_vote(state: State, now_ns: int) -> None:
 
 
 def _silent(state: State, now_ns: int) -> bool:
-    """The other node is not heard."""
+    """Return whether no peer is heard, although this engine has run long enough to hear one."""
     return now_ns - state.born_ns > state.contact_ns and not any(state.alive(now_ns, node) for node in state.peers)
 
 
 def _is_out(state: State) -> bool:
-    """The peer may go on without this node, which was taken out of the farm or has not fully joined it yet."""
+    """Return whether the peer may go on without this node, which was removed or has not fully joined yet."""
     if state.view.ballot > NO_BALLOT and not state.has_config:
         return True
     if state.disk is None:  # The tiebreaker is safe only if the peer knows that it has to ask the store, too.
@@ -119,18 +126,27 @@ def _is_out(state: State) -> bool:
 
 
 def _config_id(state: State) -> ConfigId:
-    """The configuration to serve by: the newest farm.toml, if it is ready and allows serving alone in the same way.
+    """Return the id of the configuration to use when serving alone.
+
+    That is the newest farm.toml if it is ready and allows serving alone in the same way, else the view's.
 
     Another store is another way: the peer still asks the old store, and would get its vote.
     """
-    newest, now = state.configs.get(state.newest), state.settings
-    if newest is None or not newest.may_be_alone or (newest.tiebreaker, newest.store) != (now.tiebreaker, now.store):
+    newest, in_force = state.configs.get(state.newest), state.settings
+    if (
+        newest is None
+        or not newest.may_be_alone
+        or (newest.tiebreaker, newest.store) != (in_force.tiebreaker, in_force.store)
+    ):
         return state.view.config_id
     return state.newest if state.ready(state.newest) else state.view.config_id
 
 
 def lost_ns(state: State) -> int:
-    """When the peer counts as lost: neither node has a lease any more that rests on the other node's promise."""
+    """Return when the peer counts as lost: neither node's lease rests on the other's promise any more.
+
+    Returns FAR_NS if this node cannot begin to serve alone.
+    """
     settings = state.settings
     if not settings.may_be_alone or state.alone or not state.is_node or state.decides_alone or _is_out(state):
         return FAR_NS
@@ -152,13 +168,13 @@ def lost_ns(state: State) -> int:
 
 
 def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
-    """Serve everything: make and start a view with this node as its only member."""
+    """Make and start a view with this node as its only member, so that it serves all buckets."""
     ballot = Ballot(max(state.top_counter, state.view.ballot.counter) + 1, state.me, state.boot)
     members = frozenset({state.me})
     config_id = _config_id(state)
-    known = config_id in state.configs
+    is_known = config_id in state.configs
     before = (
-        recast(state, config_id, view_intent.weights) if known else replace(state.view, weights=view_intent.weights)
+        recast(state, config_id, view_intent.weights) if is_known else replace(state.view, weights=view_intent.weights)
     )
     view = successor(replace(before, departures=view_intent.departures), ballot, members, drained=view_intent.drained)
     state.alone = False  # Otherwise `adopt` would report that serving alone has ended.
@@ -172,7 +188,7 @@ def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
 
 
 def extend(state: State, now_ns: int) -> None:
-    """Renew the lease that rests on nobody's promise, but perhaps on the tiebreaker's vote."""
+    """Renew the lease of a node that serves alone. It rests on no promise, and ends with the tiebreaker's vote."""
     if state.alone and _allowed(state, now_ns):
         until_ns = now_ns + state.settings.timing.lease_ns
         state.lease.self_made(min(until_ns, state.vote_until_ns) if state.settings.tiebreaker else until_ns)

@@ -44,13 +44,13 @@ _INBOX_LIFE_NS = 2_000_000_000
 
 
 def as_it_is(state: State) -> ViewIntent:
-    """The wishes that the adopted view fulfils."""
+    """Return the intent for a next view that changes nothing: the adopted view's drains, weights and departures."""
     view = state.view
     return ViewIntent(view.drained, view.weights, frozenset(), state.answered, view.unavailable, view.departures)
 
 
 def describe(state: State, node: NodeId, request: Request) -> str:
-    """`request` of `node` in words."""
+    """Return a phrase for messages that describes `request`, which `node` has made."""
     match request:
         case Drain(target):
             return f"drain {state.name(target)}"
@@ -65,17 +65,17 @@ def describe(state: State, node: NodeId, request: Request) -> str:
 
 
 def _by_node(answered: Iterable[RequestId]) -> dict[NodeId, RequestId]:
-    """The last request of each node."""
+    """Index the request ids in `answered` by the node that made them; the last one of a node wins."""
     return {key.node: key for key in answered}
 
 
 def _is_answered(key: RequestId, last: RequestId | None) -> bool:
-    """`last` is the request `key`, or a later one of the same engine."""
+    """Return whether `last` is the request `key`, or a later request of the same engine."""
     return last is not None and last.boot == key.boot and last.number >= key.number
 
 
 def _is_from_current_engine(state: State, key: RequestId) -> bool:
-    """Whether the engine that sent request `key` has adopted our view.
+    """Return whether the engine that sent the request `key` has adopted this node's view.
 
     If so, the request is not a late message of an earlier engine of that node.
     """
@@ -86,7 +86,7 @@ def _is_from_current_engine(state: State, key: RequestId) -> bool:
 
 
 def _is_configured(state: State, ask: Ask) -> bool:
-    """Whether the configuration in force has the node and the group that the request names."""
+    """Return whether the configuration in force has the node and the group that the request names."""
     match ask.request:
         case SetWeight(node, _, group):
             return node in state.settings.nodes and (group is None or group < len(state.view.weights))
@@ -97,7 +97,10 @@ def _is_configured(state: State, ask: Ask) -> bool:
 
 
 def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> ViewIntent:
-    """Apply `asks` to `view` in order. `answered`: the last request of each node that `view` has carried out."""
+    """Apply the requests `asks` to `view` in order, and return the intent for the next view.
+
+    `answered` has the last request of each node that `view` has carried out.
+    """
     drained, waiting = set(view.drained_by_command), set(view.departures.waiting)
     leaving: set[NodeId] = set()
     weights = [bytearray(table) for table in view.weights]
@@ -150,11 +153,14 @@ class Inbox:
 
     def put(self, now_ns: int, ask: Ask) -> None:
         """Add a request. A repeated request keeps its place, and its lifetime starts over."""
-        self._asks = {key: one for key, one in self._asks.items() if now_ns - one[0] <= _INBOX_LIFE_NS}
+        self._asks = {key: entry for key, entry in self._asks.items() if now_ns - entry[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
 
     def view_intent(self, state: State, now_ns: int) -> ViewIntent:
-        """What the next view should say. Requests that are old, or that a started view has answered, are dropped."""
+        """Return the intent for the next view: the adopted view with all requests applied that are due.
+
+        Drops requests that are old, or that a started view has answered.
+        """
         view = state.view
         if not self._asks and not view.departures.waiting:
             return as_it_is(state)
@@ -167,7 +173,7 @@ class Inbox:
         return fold(view, state.answered, [ask for ask in self._due(state) if _is_configured(state, ask)])
 
     def _due(self, state: State) -> Iterator[Ask]:
-        """The requests whose turn it is, in the order of their arrival; those of one node by their numbers."""
+        """Yield the requests whose turn it is, in the order of their arrival; those of one node by their numbers."""
         last = _by_node(state.answered)
         queues: dict[NodeId, list[RequestId]] = {}
         for key in sorted(self._asks, reverse=True):
@@ -186,6 +192,8 @@ class Inbox:
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
+    """A request of this node that is still pending, with the times for repeating it and giving it up."""
+
     ask: Ask
     since_ns: int
     until_ns: int
@@ -198,7 +206,7 @@ class _Wanted:
 
 
 def _takes_back(new: Request, old: Request) -> bool:
-    """Whether `new` replaces `old`. `old` may wait for a majority for hours, and must not undo `new` then."""
+    """Return whether the request `new` replaces `old`, which may wait for hours and must not undo `new` then."""
     match new, old:
         case ((Drain(node) | Ready(node)), (Drain(other) | Ready(other))):
             return node == other
@@ -210,14 +218,14 @@ def _takes_back(new: Request, old: Request) -> bool:
 
 
 def _has_proposer(state: State, now_ns: int) -> bool:
-    """This node or a live peer could change the view."""
+    """Return whether this node or a live peer could propose a new view."""
     return state.proposes(now_ns) or any(
         peer.proposes and state.alive(now_ns, node) for node, peer in state.peers.items()
     )
 
 
 def _is_done(state: State, ask: Ask) -> bool:
-    """Whether the adopted view, which has started, has carried out our request."""
+    """Return whether the adopted view, which has started, has carried out this node's request `ask`."""
     if isinstance(ask.request, Leave):  # A node that is not a member needs no view to leave.
         return carried_out(state.view, state.me, ask.request)
     return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_configured(state, ask)
@@ -231,28 +239,34 @@ class Asker:
         self._number = 0
 
     def want(self, state: State, now_ns: int, request: Request, *, is_lasting: bool) -> None:
-        """Begin to ask for `request`, and drop the earlier requests that it replaces."""
+        """Queue `request` to be sent until a view carries it out, and drop the earlier requests that it replaces."""
         vouch(state, now_ns, request)
-        self._wanted = {key: one for key, one in self._wanted.items() if not _takes_back(request, one.ask.request)}
+        self._wanted = {
+            key: pending for key, pending in self._wanted.items() if not _takes_back(request, pending.ask.request)
+        }
         self._number += 1
         key = RequestId(state.me, state.boot, self._number)
         life_ns = LEAVE_LIFE_NS if isinstance(request, Leave) else REQUEST_LIFE_NS
         self._wanted[key] = _Wanted(Ask(key, request), now_ns, now_ns + life_ns, 0, now_ns, is_lasting)
 
     def step(self, state: State, now_ns: int, inbox: Inbox) -> None:
-        """Notice what has been carried out, give up what is too old, ask again for the rest."""
+        """Report the pending requests that a view has carried out, give up those that are too old,
+        and resend the rest.
+        """
         for key, wanted in list(self._wanted.items()):
             request = wanted.ask.request
-            what = describe(state, state.me, request)
+            description = describe(state, state.me, request)
             is_late = wanted.is_lasting and now_ns - wanted.since_ns >= PROMPT_NS
             if state.started and _is_done(state, wanted.ask):
                 del self._wanted[key]
                 epoch = state.view.epoch
-                state.emit(EventType.REQUEST_DONE, f"done: {what} (view {epoch})", request=what, epoch=epoch)
+                state.emit(
+                    EventType.REQUEST_DONE, f"done: {description} (view {epoch})", request=description, epoch=epoch
+                )
             elif wanted.has_waited and state.waits_outside(now_ns):  # The others may have got a later command.
                 del self._wanted[key]
-                text = f"request dropped, as the other nodes served without this node meanwhile: {what}"
-                state.emit(EventType.REQUEST_EXPIRED, text, request=what)
+                text = f"request dropped, as the other nodes served without this node meanwhile: {description}"
+                state.emit(EventType.REQUEST_EXPIRED, text, request=description)
             elif is_late and not _has_proposer(state, now_ns):
                 # Send nothing now: a peer would carry the request out before this node sees that it is outdated.
                 next_ns = now_ns + 2 * state.settings.timing.heartbeat_ns
@@ -261,8 +275,8 @@ class Asker:
                 del self._wanted[key]
                 state.emit(
                     EventType.REQUEST_EXPIRED,
-                    f"request dropped, as the nodes did not agree on it in time: {what}",
-                    request=what,
+                    f"request dropped, as the nodes did not agree on it in time: {description}",
+                    request=description,
                 )
             elif now_ns >= wanted.next_ns:
                 self._wanted[key] = replace(
@@ -273,7 +287,7 @@ class Asker:
                 self._ask(state, now_ns, wanted, inbox)
 
     def _ask(self, state: State, now_ns: int, wanted: _Wanted, inbox: Inbox) -> None:
-        """Send it to the lowest voter that may propose; from the third attempt on, to all nodes."""
+        """Send a pending request to the lowest voter that may propose; from the third attempt on, to all nodes."""
         number = wanted.ask.id.number
         ask = replace(wanted.ask, after=max((key.number for key in self._wanted if key.number < number), default=0))
         if state.voting:
@@ -285,13 +299,13 @@ class Asker:
             state.out.append(Send(leader, ask))
 
     def next_ns(self) -> int:
-        """When to step again."""
+        """Return when `step` must next resend or give up a request; FAR_NS if none is pending."""
         return min((min(wanted.next_ns, wanted.until_ns) for wanted in self._wanted.values()), default=FAR_NS)
 
     def is_asking(self) -> bool:
-        """Any request is on its way."""
+        """Return whether any request of this node is still pending."""
         return bool(self._wanted)
 
     def is_leaving(self) -> bool:
-        """A Leave is on its way."""
+        """Return whether this node's request to leave is still pending."""
         return any(isinstance(wanted.ask.request, Leave) for wanted in self._wanted.values())

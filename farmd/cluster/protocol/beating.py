@@ -29,7 +29,10 @@ _BROADCASTS = 64
 
 
 def send_now(state: State, now_ns: int, to: NodeId | None, *, is_for_voters: bool = False) -> None:
-    """Send a heartbeat out of turn. `is_for_voters`: other nodes can wait for the next regular one."""
+    """Send an unscheduled heartbeat to the node `to`, or to all if that is None.
+
+    With `is_for_voters`, a node that does not vote sends it only to voters; the others get the next regular one.
+    """
     _hear_by_voters(state, now_ns, _spared(state, now_ns))
     message, voters = _heartbeat(state, now_ns), state.voters
     without = frozenset(state.peers.keys() - voters if is_for_voters and state.me not in voters else ())
@@ -37,14 +40,17 @@ def send_now(state: State, now_ns: int, to: NodeId | None, *, is_for_voters: boo
 
 
 def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
-    """Send the heartbeat that is due. `is_extra`: see `hurrying`."""
+    """Send the regular heartbeat, as a short `Repeat` if only its numbers have changed.
+
+    `is_extra` marks an additional heartbeat that makes up for losses (see `hurrying`).
+    """
     pace = state.pace
     pace.spared = _spared(state, now_ns)
     _hear_by_voters(state, now_ns, pace.spared)
     message, astray = _heartbeat(state, now_ns), _note_astray(state, now_ns)
     is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
     if is_understood and pace.said is not None and _says_the_same(message, pace.said):
-        _repeat(state, pace.said, tuple(one.seq for one in message.heard), is_extra=is_extra)
+        _repeat(state, pace.said, tuple(echo.seq for echo in message.heard), is_extra=is_extra)
     else:
         pace.said, pace.repeats = message, 0
         is_routine = is_understood and state.me not in state.voters and not message.starved
@@ -52,13 +58,16 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
 
 
 def send_again(state: State, now_ns: int, said: Heartbeat, heard: tuple[Peer, ...]) -> None:
-    """`send_regular` for a caller that knows that there is no news, and that we stand by all peers in `heard`."""
+    """Send the last full heartbeat again with new numbers: a fast path of `send_regular`.
+
+    The caller must know that nothing has changed, and that this node supports all peers in `heard`.
+    """
     _count(state, now_ns)
     _repeat(state, said, tuple([peer.supported_seq for peer in heard]))
 
 
 def hears_spared(state: State, now_ns: int) -> bool:
-    """Whether the peers that were spared can be spared on, and voters have heard them all lately."""
+    """Return whether every peer that gets fewer heartbeats (is spared) was heard lately, by voters and directly."""
     spared = state.pace.spared
     _hear_by_voters(state, now_ns, spared)
     heard_ns, direct_ns = now_ns - state.contact_ns, _turns_ago_ns(state, now_ns)
@@ -67,7 +76,7 @@ def hears_spared(state: State, now_ns: int) -> bool:
 
 
 def overdue_ns(state: State) -> int:
-    """The age at which a heartbeat should have been echoed. Without a loss, that takes at most two intervals.
+    """Return the age at which a heartbeat's echo is overdue. Without a loss, an echo takes at most two intervals.
 
     A lease of more than five heartbeats can wait longer. With a short heartbeat it has to: otherwise every timer that
     is late by a few milliseconds would begin a detour, and a node on a detour never rests.
@@ -77,12 +86,16 @@ def overdue_ns(state: State) -> int:
 
 
 def _count(state: State, now_ns: int) -> None:
-    """`now_ns` was read before the heartbeat is sent, so a lease may be counted from it."""
+    """Take the next heartbeat sequence number, and record `now_ns` as its sending time.
+
+    `now_ns` was read before the heartbeat is sent, so a lease may be counted from it.
+    """
     state.seq += 1
     state.lease.sending(state.seq, now_ns)
 
 
 def _heartbeat(state: State, now_ns: int) -> Heartbeat:
+    """Build this node's next full heartbeat, which uses up a sequence number."""
     _count(state, now_ns)
     oldest = now_ns - state.contact_ns
     ballot = state.view.ballot
@@ -107,7 +120,7 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
         unavailable=state.fitness.said,
         penalties=state.fitness.penalties,
         line=state.line,
-        heard=tuple(one for one in heard if one is not None),
+        heard=tuple(echo for echo in heard if echo is not None),
         config_ids=state.offers(),
         reads_repeats=True,
         sparing=_is_sparing(state, now_ns),
@@ -116,13 +129,17 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
 
 
 def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
+    """Return whether the heartbeats `new` and `old` differ only in their sequence numbers."""
+
     def named(heartbeat: Heartbeat) -> list[tuple[NodeId, int, bool]]:
+        """Return the heartbeat's list of heard peers, without their sequence numbers."""
         return [(node, tag, supported) for node, tag, _, supported in heartbeat.heard]
 
     return named(new) == named(old) and replace(new, seq=old.seq, heard=old.heard) == old
 
 
 def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...], *, is_extra: bool = False) -> None:
+    """Queue a `Repeat` of the last full heartbeat. After a few repeats, only one spared peer at a time gets it."""
     pace = state.pace
     pace.repeats += 1
     without = pace.spared if pace.repeats >= _NEWS_REPEATS else frozenset()
@@ -136,14 +153,17 @@ def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...], *, is_ex
 
 
 def _is_sparing(state: State, now_ns: int) -> bool:
+    """Return whether this node serves under a lease and does not vote, so that it may skip heartbeats to its like."""
     return state.opened and state.lease.deadline_ns > now_ns and state.me not in state.voters
 
 
 def _turns_ago_ns(state: State, now_ns: int) -> int:
+    """Return the oldest time at which a spared peer may last have been heard directly and still be spared."""
     return now_ns - _TURNS * len(state.peers) * state.heartbeat_ns
 
 
 def _spared(state: State, now_ns: int) -> frozenset[NodeId]:
+    """Return the peers that need only occasional heartbeats, because they and this node serve without voting."""
     if not _is_sparing(state, now_ns):
         return frozenset()
     ballot, direct_ns = state.view.ballot, _turns_ago_ns(state, now_ns)
@@ -155,26 +175,37 @@ def _spared(state: State, now_ns: int) -> frozenset[NodeId]:
 
 
 def _hear_by_voters(state: State, now_ns: int, spared: frozenset[NodeId]) -> None:
-    """A spared peer counts as heard when a voter names a newer heartbeat of it. Mostly one voter names them all."""
+    """Count each peer in `spared` as heard if a voter's heartbeat names a newer heartbeat of that peer.
+
+    Usually one voter names them all.
+    """
     if not spared:
         return
-    peers, left = state.peers, set(spared)
+    peers, unheard = state.peers, set(spared)
     voters = sorted((peers[node] for node in state.view.voter_set.voters), key=lambda voter: -voter.heard_ns)
     for voter in voters:
-        if not left or voter.last is None or now_ns - voter.heard_ns > state.contact_ns:
+        if not unheard or voter.last is None or now_ns - voter.heard_ns > state.contact_ns:
             return
-        seqs = voter.heard_seqs or [one.seq for one in voter.last.heard]
+        seqs = voter.heard_seqs or [echo.seq for echo in voter.last.heard]
         for (node, tag, _, _), seq in zip(voter.last.heard, seqs, strict=True):
-            if node in left and seq > (peer := peers[node]).told_seq and peer.last and tag == boot_tag(peer.last.boot):
+            if (
+                node in unheard
+                and seq > (peer := peers[node]).told_seq
+                and peer.last
+                and tag == boot_tag(peer.last.boot)
+            ):
                 peer.hear_of(voter.heard_ns, seq)
-                left.remove(node)
+                unheard.remove(node)
 
 
 # ---- broadcast frames ----
 
 
 def _note_astray(state: State, now_ns: int) -> frozenset[NodeId]:
-    """The peers that get broadcast frames from now on. They save leases, so two nodes that do not vote need none."""
+    """Choose, store and return the peers that get heartbeats in broadcast frames from now on.
+
+    Such frames save leases, so two nodes that do not vote need none between them.
+    """
     voters = state.voters
     peers = (peer for node, peer in state.peers.items() if state.me in voters or node in voters)
     astray = sorted((peer for peer in peers if _is_astray(state, now_ns, peer)), key=lambda peer: -peer.mutual_ns)
@@ -183,7 +214,7 @@ def _note_astray(state: State, now_ns: int) -> frozenset[NodeId]:
 
 
 def _is_astray(state: State, now_ns: int, peer: Peer) -> bool:
-    """Whether `peer` needs broadcast frames, because ordinary frames may not reach it.
+    """Return whether `peer` needs broadcast frames, because ordinary frames may not reach it.
 
     A peer says for `contact_ns` after our last heartbeat that it hears us. Waiting that long could cost the lease. So
     we also check which heartbeat it names: without a loss, that one is at most two intervals old. Under another ballot

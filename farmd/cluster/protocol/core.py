@@ -119,8 +119,13 @@ class Node:
         handover: Handover | None = None,
         promised_until_ns: int = NEVER_NS,
     ) -> None:
-        """`voter_set`: the last `Remember` on the disk. `older`: the configuration last in force, if farm.toml is
-        newer. `handover`: the state of the engine that this engine replaces. `promised_until_ns`: see `State`."""
+        """Start the protocol for one run of an engine, with the boot id `boot`.
+
+        - `voter_set`: the last `Remember` on the disk.
+        - `older`: the configuration that was last in force, if farm.toml is newer.
+        - `handover`: the state of the engine that this engine replaces.
+        - `promised_until_ns`: when the promises of earlier engines end.
+        """
         self._state = state = State(settings, boot, now_ns, bitmap_of, voter_set)
         state.promised_until_ns = promised_until_ns
         if older is not None:
@@ -137,7 +142,10 @@ class Node:
             import_state(state, now_ns, handover)
 
     def export_state(self) -> Handover | None:
-        """See `farmd.cluster.protocol.handover`. All commands so far must have been carried out."""
+        """Halt this node and return its state for a successor engine; None while it writes to its disk or leaves.
+
+        All commands so far must have been carried out. See `farmd.cluster.protocol.handover`.
+        """
         self._state.pace.rest = None
         return export_state(self._state)
 
@@ -146,8 +154,11 @@ class Node:
     def receive(
         self, now_ns: int, sender: NodeId, message: ClusterMessage, arrived_ns: int | None = None
     ) -> list[Command]:
-        """A message from `sender` is here. `arrived_ns`: it has waited since then, or longer. Never name a time that
-        may be before its real arrival: a promise counts from it."""
+        """Handle `message` from `sender`, and return the commands to carry out.
+
+        `arrived_ns` is when the message arrived, if it has waited. Never give a time that may be before its real
+        arrival: a promise counts from it.
+        """
         state = self._state
         peer = state.peers.get(sender)
         if peer is None or state.halted:
@@ -183,7 +194,7 @@ class Node:
         return self._done()
 
     def tick(self, now_ns: int) -> list[Command]:
-        """Time has passed; call it at or after `next_wakeup_ns`."""
+        """Do the timed work that is due, and return the commands. Call this at or after `next_wakeup_ns`."""
         rest = self._state.pace.rest
         if rest is None:
             return self._tick(now_ns)
@@ -194,6 +205,7 @@ class Node:
         return self._done()
 
     def _tick(self, now_ns: int) -> list[Command]:
+        """Run all timed work (lease expiry, requests, heartbeat, election) without the shortcut for a resting node."""
         state = self._state
         state.pace.rest = None
         if state.halted:
@@ -220,11 +232,11 @@ class Node:
 
     @property
     def may_doze(self) -> bool:
-        """Whether routine messages can wait until the next event. They must be received before it, with their times."""
+        """Whether routine messages may wait until the next event. They must be received before it, with their times."""
         return may_doze(self._state, self._next_beat_ns)
 
     def next_wakeup_ns(self) -> int:
-        """When to call `tick` at the latest."""
+        """Return the latest time at which `tick` must be called next."""
         state = self._state
         if state.halted:
             return FAR_NS
@@ -249,7 +261,10 @@ class Node:
         return min(times)
 
     def request(self, now_ns: int, request: Request, *, is_lasting: bool = False) -> list[Command]:
-        """Ask for a change; an event reports the outcome. `is_lasting`: keep asking until there is a majority."""
+        """Ask the cluster for a change such as a drain, and return the commands. An event reports the outcome.
+
+        With `is_lasting`, the node keeps asking until there is a majority.
+        """
         if isinstance(request, Leave) and not self._state.leaving:
             self._state.leaving = True
             # Tell everybody before the view does, so that nobody takes this for a failure.
@@ -258,23 +273,26 @@ class Node:
         return self._tick(now_ns)
 
     def forget_held(self, now_ns: int, group: int, buckets: int) -> list[Command]:
-        """The daemon saw no connection left in these held buckets."""
+        """Release the held `buckets` (a bitmap) of `group`, in which the daemon saw no connection left."""
         self._state.pace.rest = None
         drop_held(self._state, group, buckets)
         return self._done()
 
     def offer(self, now_ns: int, *known: Settings) -> list[Command]:
-        """The node can use each of these configurations from now on. The first is its farm.toml's."""
+        """Tell the node that it can use the configurations `known` from now on. The first is its farm.toml's."""
         offer(self._state, now_ns, known)
         return self._tick(now_ns)
 
     def withdraw(self, now_ns: int) -> list[Command]:
-        """Until the next `offer` the node can use no tables but those that its filter uses now."""
+        """Restrict the node to the configuration that its filter uses now, until the next `offer`."""
         withdraw(self._state, now_ns)
         return self._tick(now_ns)
 
     def remembered(self, now_ns: int, voter_set: VoterSet) -> list[Command]:
-        """`voter_set` is durably on the disk: after a `Remember`, or because a person has given the other voters up."""
+        """Tell the node that `voter_set` is durably on its disk, and resume a proposal that waited for that.
+
+        This follows a `Remember`, or an administrator's decision to give the other voters up.
+        """
         state = self._state
         state.disk, state.writing, state.pace.rest = voter_set, None, None
         state.know(voter_set.since)
@@ -286,18 +304,24 @@ class Node:
         return self._done()
 
     def report_connections(self, established: int, held: int) -> None:
-        """Counts for everybody's status; they ride on the next heartbeat."""
+        """Store this node's connection counts, which the next heartbeat carries to every node's status."""
         state = self._state
         if (state.established, state.held, state.counted) != (established, held, True):
             state.established, state.held, state.counted, state.pace.rest = established, held, True, None
 
     def gateway(self, now_ns: int, reachable: bool, asked_ns: int = FAR_NS, is_flooded: bool = False) -> list[Command]:
-        """Profile `available`: see `alone.reach_gateway`. Without `asked_ns` the answer never ages."""
+        """Record whether the gateway has answered the probe of `asked_ns`, for the profile `available`.
+
+        Without `asked_ns` the answer never ages. For `is_flooded` see `alone.reach_gateway`.
+        """
         alone.reach_gateway(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
         return self._tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
-        """The vote of `store` is this node's until then; 0: no more. Without `store`, of the store in force."""
+        """Record that this node has the vote of the tiebreaker `store` until `until_ns`; 0 means no longer.
+
+        An empty `store` means the one in force. The vote of any other store does not count.
+        """
         state = self._state
         if until_ns - GRANT_NS <= state.paused_at_ns:
             until_ns = max(0, until_ns - state.missed_ns)
@@ -305,7 +329,7 @@ class Node:
         return self._tick(now_ns)
 
     def service(self, now_ns: int, usable: bool, deaf: bool = False) -> list[Command]:
-        """Whether clients can reach this node, and whether it hears peers by other networks only."""
+        """Record whether clients can reach this node (`usable`), and whether only other networks bring heartbeats."""
         self._state.deaf = deaf
         if self._state.unfit != (not usable):
             self._state.unfit, self._state.unfit_since_ns = not usable, now_ns
@@ -315,17 +339,25 @@ class Node:
     def mark_unavailable(
         self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
     ) -> list[Command]:
-        """This node cannot serve new clients of `count` rules of `group`: see `Fitness.change`."""
+        """Record that this node cannot serve `count` rules of `group` for `cause`, and tell the peers. 0 clears it.
+
+        See `Fitness.change`.
+        """
         mark_unavailable(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
         beat(self._state, now_ns)
         return self._tick(now_ns)
 
     def set_overloaded(self, is_overloaded: bool) -> None:
-        """Whether this engine is short of processor time. It then sends no extra heartbeats, and asks for none."""
+        """Record whether this engine is short of processor time. It then sends no extra heartbeats,
+        and asks for none.
+        """
         self._state.pace.is_overloaded = is_overloaded
 
     def set_last_resort(self, group: int, is_last_resort: bool) -> None:
-        """See `Fitness.set_last_resort`. Call `mark_unavailable` next."""
+        """Set whether this node, though unavailable, may serve `group` if no node is healthy.
+
+        Call `mark_unavailable` next. See `Fitness.set_last_resort`.
+        """
         self._state.fitness.set_last_resort(group, is_last_resort)
 
     @property
@@ -334,7 +366,10 @@ class Node:
         return self._state.fitness.last_resort
 
     def stalled(self, now_ns: int, for_ns: int) -> list[Command]:
-        """Rule 8: this process did not run for `for_ns`; the shell has dropped what waited in its sockets."""
+        """Handle a stall in which this process did not run for `for_ns`: peers are not blamed for that silence.
+
+        The caller has already dropped the datagrams that waited in its sockets (rule 8).
+        """
         state = self._state
         if for_ns > state.settings.timing.lease_ns // 2:
             milliseconds = for_ns // 1_000_000
@@ -345,7 +380,7 @@ class Node:
         return self._tick(now_ns)
 
     def paused(self, now_ns: int, for_ns: int) -> list[Command]:
-        """This machine and its clock were paused for `for_ns`. So lease and tiebreaker's vote end that much earlier."""
+        """Handle a pause of this machine and its clock: the lease and the tiebreaker's vote end `for_ns` earlier."""
         state = self._state
         state.lease.set_back(for_ns)
         if state.written_deadline_ns:
@@ -362,16 +397,16 @@ class Node:
 
     @property
     def config_status(self) -> ConfigStatus:
-        """What the shell must know of configurations and voters."""
+        """The state of configurations and voters, which the engine needs to choose its sockets and peers."""
         return self._state.config_status()
 
     @property
     def view(self) -> View:
-        """The adopted view, without the price of a whole `status`."""
+        """The view that this node has adopted. Cheaper than a whole `status`."""
         return self._state.view
 
     def expects_each_heartbeat(self, node: NodeId) -> bool:
-        """Whether this node or `node` votes. Other nodes may spare each other (`beating`)."""
+        """Return whether `node` sends this node every heartbeat, as it does if either of them votes (see `beating`)."""
         voters = self._state.settings.voters
         return self._state.me in voters or node in voters
 
@@ -381,7 +416,7 @@ class Node:
         return self._state.started and spokesman(self._state.view) == self._state.me
 
     def status(self, now_ns: int) -> NodeStatus:
-        """A frozen picture of this node."""
+        """Return an immutable snapshot of this node's state and of what it knows about its peers."""
         return self._member_states.status(self._state, now_ns, is_asking=self._asker.is_asking())
 
     def check_invariants(self) -> None:
@@ -391,6 +426,10 @@ class Node:
     # ---- messages ----
 
     def _on_heartbeat(self, now_ns: int, arrived_ns: int, peer: Peer, message: Repeat) -> None:
+        """Process a heartbeat of `peer`: record it, renew the lease by its echo, and promise to support the peer.
+
+        A peer whose view is behind is brought up to date.
+        """
         state, heartbeat, before = self._state, message.of, peer.last
         if heartbeat is not before or arrived_ns - peer.heard_ns > state.contact_ns:
             state.pace.rest = None
@@ -405,30 +444,31 @@ class Node:
                 guard(state)
                 self._election.step(now_ns)
             state.know(heartbeat.ballot)
-        same = heartbeat.ballot == state.view.ballot
-        if (mine := peer.mine) is not None:
+        is_same_ballot = heartbeat.ballot == state.view.ballot
+        if (echo_of_me := peer.mine) is not None:
             peer.in_contact(arrived_ns, state.contact_ns)
-            if same and mine.supported:
+            if is_same_ballot and echo_of_me.supported:
                 echo(state, now_ns, peer.id, peer.mine_seq, heartbeat.clear)
-            if same and state.voting:
+            if is_same_ballot and state.voting:
                 support(state, now_ns, arrived_ns, peer, heartbeat)
             if heartbeat.unfit:
                 peer.steady_ns = arrived_ns  # Its hold-down begins when clients can reach it again.
                 self._election.step(now_ns)
         if state.pace.rest is not None:
             return  # All that follows was done for the heartbeat that this one repeats.
-        if same and not state.clear:
+        if is_same_ballot and not state.clear:
             check_clear(state, now_ns)
-        if same and heartbeat.leased and not heartbeat.alone:
+        if is_same_ballot and heartbeat.leased and not heartbeat.alone:
             state.prove()
-        idle = same and heartbeat.started and not heartbeat.leased
+        idle = is_same_ballot and heartbeat.started and not heartbeat.leased
         peer.idle_ns = (arrived_ns if peer.idle_ns == NEVER_NS else peer.idle_ns) if idle else NEVER_NS
-        if (heartbeat.ballot < state.view.ballot or (same and not heartbeat.started)) and state.started:
+        if (heartbeat.ballot < state.view.ballot or (is_same_ballot and not heartbeat.started)) and state.started:
             bring_up(state, now_ns, peer)
         if heartbeat is not before and not heartbeat.holding:
             check_settled(state, now_ns)
 
     def _on_propose(self, now_ns: int, sender: NodeId, proposal: Propose) -> None:
+        """Handle a proposed view: adopt it, first write its voter set to the disk, promise again, or refuse it."""
         state = self._state
         ballot = proposal.view.ballot
         state.know(ballot)
@@ -455,7 +495,7 @@ class Node:
         self._election.step(now_ns)
 
     def _on_goodbye(self, now_ns: int, peer: Peer, message: Goodbye) -> None:
-        """The sender has closed everything: our promise to that incarnation ends, and no view has to wait for it."""
+        """Handle a peer that has left and closed its filter: end the promise to it, so that no view waits for that."""
         state = self._state
         state.promises.forget(peer.id, (peer.line if peer.boot == message.boot else None) or message.boot)
         if peer.boot in (message.boot, None):
@@ -467,12 +507,14 @@ class Node:
     # ---- time ----
 
     def _plan_beat(self, now_ns: int) -> None:
+        """Schedule the next regular heartbeat one interval after the last, or after `now_ns` if that has passed."""
         heartbeat_ns = self._state.heartbeat_ns
         self._next_beat_ns += heartbeat_ns
         if self._next_beat_ns <= now_ns:
             self._next_beat_ns = now_ns + heartbeat_ns
 
     def _beat(self, now_ns: int) -> None:
+        """Send the regular heartbeat, and do the checks of held buckets and member states that go with it."""
         state = self._state
         self._plan_beat(now_ns)
         check_held(state, now_ns)
@@ -482,7 +524,10 @@ class Node:
         self._member_states.note(state, now_ns)
 
     def _leave(self, now_ns: int) -> bool:
-        """Rule 9: once the farm goes on without us (or will not say so in time), close, say goodbye, halt (True)."""
+        """Advance this node's leave (rule 9), and return True once it has halted.
+
+        When the cluster goes on without this node, or has not agreed in time, it closes the filter and sends `Goodbye`.
+        """
         state = self._state
         if not state.leaving:
             return False
@@ -497,5 +542,6 @@ class Node:
         return state.halted
 
     def _done(self) -> list[Command]:
-        out, self._state.out = self._state.out, []
-        return out
+        """Return the queued commands, and empty the queue."""
+        commands, self._state.out = self._state.out, []
+        return commands

@@ -80,13 +80,13 @@ class Election:
 
     @property
     def is_idle(self) -> bool:
-        """The last step has found no change to be needed."""
+        """Whether the last step found that no new view is needed."""
         return self.stage is Stage.IDLE and self._needed_ns == NEVER_NS
 
     # ---- driving ----
 
     def step(self, now_ns: int) -> None:
-        """Take the next step of a change, if one is needed."""
+        """Advance the election of a new view, if one is needed and it is this node's turn. Sets `wake_ns`."""
         state = self._state
         self.wake_ns = FAR_NS
         has_majority, members = state.hears_majority(now_ns), state.view.members
@@ -133,7 +133,7 @@ class Election:
         self._count(now_ns, view_intent)
 
     def _needed(self, now_ns: int, view_intent: ViewIntent) -> bool:
-        """Something about the adopted view should change, as far as can be told without asking."""
+        """Return whether the adopted view should change, as far as this node can tell without asking the voters."""
         state = self._state
         if not state.started or ahead(state, now_ns):
             return self._stuck(now_ns)
@@ -142,28 +142,34 @@ class Election:
         return self._steps(now_ns, view_intent) or next_view(state, now_ns, view_intent, None).changes(state)
 
     def _only_disks(self, now_ns: int, view_intent: ViewIntent) -> bool:
-        """Only the voter set should change. Several voters that proposed it would outbid each other on slow disks."""
+        """Return whether the voter set is the only thing that may need to change, so that there is no hurry.
+
+        Several voters that proposed such a change would outbid each other on slow disks.
+        """
         state = self._state
         if not state.started or ahead(state, now_ns) or next_suspicion_ns(state) <= now_ns:
             return False
         return not next_view(state, now_ns, view_intent, None).changes(state)
 
     def _steps(self, now_ns: int, view_intent: ViewIntent) -> bool:
-        """The voter set is not yet what it should be."""
+        """Return whether the view's voter set differs from the one that the next view should have."""
         return self._next_voter_set(now_ns, view_intent) != self._state.view.voter_set
 
     def _stuck(self, now_ns: int) -> bool:
-        """Whether the newest view has waited too long for its START. A live proposer gets more time."""
+        """Return whether the newest view has waited too long for its START. A live proposer gets more time."""
         state = self._state
         heartbeat_ns = state.heartbeat_ns
         proposer = state.view.ballot.proposer
-        there = proposer != state.me and proposer in state.peers and state.alive(now_ns, proposer)
+        is_proposer_alive = proposer != state.me and proposer in state.peers and state.alive(now_ns, proposer)
         if state.view.ballot == NO_BALLOT:
             return next_view(state, now_ns, self._inbox.view_intent(state, now_ns), None).changes(state)
-        return now_ns - state.adopted_ns >= (3 * heartbeat_ns if there else heartbeat_ns)
+        return now_ns - state.adopted_ns >= (3 * heartbeat_ns if is_proposer_alive else heartbeat_ns)
 
     def _rank(self, now_ns: int) -> int:
-        """How many voters with a lower number may lead. One that only our disk has dropped may be leading just that."""
+        """Return how many live voters with a lower number could propose before this node.
+
+        A voter that only this node's disk has dropped counts too: it may be proposing that very change.
+        """
         state = self._state
         lower = (node for node in state.voter_set.voters | state.present_voter_set.voters if node < state.me)
         silent_ns = state.promise_ns - state.heartbeat_ns // 2
@@ -178,6 +184,7 @@ class Election:
     # ---- asking ----
 
     def _ask(self, now_ns: int, view_intent: ViewIntent) -> None:
+        """Start a pre-vote: choose the ballot and voter set to ask the voters about."""
         state = self._state
         self.stage = Stage.ASKING
         if not self._is_good():
@@ -194,17 +201,20 @@ class Election:
         self._resend_ns = now_ns
 
     def _is_good(self) -> bool:
-        """Whether we may ask with the same ballot again. A voter that has refused a ballot refuses it forever."""
+        """Return whether the last ballot may be used for another pre-vote. A voter's refusal of a ballot is final."""
         state, ballot = self._state, self._ballot
         return ballot == state.reserved > max(state.view.ballot, self._outbid) and ballot.counter >= state.top_counter
 
     def _new_ballot(self) -> Ballot:
-        """Above every ballot seen, and unlike any other: the boot id tells our incarnations apart."""
+        """Return a ballot above every ballot seen. The boot id makes it unique among this node's engine runs."""
         state = self._state
         return Ballot(max(state.top_counter, state.reserved.counter) + 1, state.me, state.boot)
 
     def _next_voter_set(self, now_ns: int, view_intent: ViewIntent) -> VoterSet:
-        """The voter set in force, or one step nearer to the one that farm.toml wants (`farmd.model.view.VoterSet`)."""
+        """Return the voter set for the next view: the one in force, or one step nearer to what farm.toml wants.
+
+        See `farmd.model.view.VoterSet`.
+        """
         state, ballot, asked = self._state, self._ballot, self._voter_set
         base, target = state.voter_set, state.settings.voters
         if state.disk is None or state.is_invited(now_ns):
@@ -245,17 +255,19 @@ class Election:
             return self._ended(base) if proven else base
         if base.lists[-1] != target:
             # A node that has our view has a disk that is not empty, and can found no other farm.
-            here = [
+            in_view = [
                 node
                 for node in target
                 if node == state.me or (state.alive(now_ns, node) and state.peers[node].ballot == state.view.ballot)
             ]
-            return base.adding(ballot, target) if 2 * len(here) > len(target) else base
+            return base.adding(ballot, target) if 2 * len(in_view) > len(target) else base
         return self._ended(base) if proven else base
 
     def _ended(self, base: VoterSet) -> VoterSet:
-        """`base` without its old lists. While some disk has a newer voter set and would refuse that, return `base` with
-        all its lists under our ballot instead.
+        """Return the voter set `base` without its old lists, which completes a change of voters.
+
+        While some disk has a newer voter set and would refuse that, return `base` with all its lists under this node's
+        ballot instead.
 
         A disk that has written the very set that we ask for does not count as newer. Otherwise quick disks would make
         us ask for a new voter set each time, and a slow disk would never catch up.
@@ -266,7 +278,7 @@ class Election:
         return base.adding(self._ballot) if self._latest > base.since and not is_asked else ended
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
-        """A voter answered our question, or refused our proposal."""
+        """Handle a voter's `reply` to this node's pre-vote, or its refusal of the proposal, and step on."""
         state = self._state
         state.know(reply.highest)
         state.peers[sender].disk = reply.voter_set
@@ -294,7 +306,9 @@ class Election:
         self.step(now_ns)
 
     def _count(self, now_ns: int, view_intent: ViewIntent) -> None:
-        """Enough answers? Then propose, or wait until just before a silent node loses its majority of promises."""
+        """Evaluate the replies to the pre-vote: decide if a quorum agrees, else ask again, fetch a
+        view, or back off.
+        """
         state, settings, voter_set = self._state, self._state.settings, self._voter_set
         steps = state.started and voter_set != state.view.voter_set
         beside = state.beside(now_ns)  # Their disks write our set while they serve.
@@ -323,7 +337,7 @@ class Election:
             self._pause(now_ns)
 
     def _repeat(self, now_ns: int, missing: list[NodeId]) -> int:
-        """Ask the nodes that have not answered once more. Returns the time of the next repetition."""
+        """Send the pre-vote to the `missing` nodes if a repetition is due, and return the time of the next one."""
         if now_ns < self._resend_ns:
             return self._resend_ns
         for node in missing:
@@ -331,7 +345,10 @@ class Election:
         return now_ns + self._state.settings.retry_ns
 
     def _fetch(self, now_ns: int) -> None:
-        """We have no quorum without a voter that knows a newer view: fetch that view, as the next must build on it."""
+        """Request the newest view from the voter that has it, because the next view must build on it.
+
+        Called when there is no quorum without a voter that knows a newer view.
+        """
         if now_ns < self._fetch_ns:
             return
         self._fetch_ns = now_ns + self._state.settings.retry_ns
@@ -340,6 +357,7 @@ class Election:
         self._state.out.append(Send(newest, Fetch()))
 
     def _decide(self, now_ns: int, view_intent: ViewIntent) -> None:
+        """Plan the next view after a successful pre-vote, and propose it, wait for promises to run out, or drop it."""
         state = self._state
         plan = next_view(state, now_ns, view_intent, self._poll)
         view = state.view
@@ -361,7 +379,10 @@ class Election:
             self._pause_until_ns = self.wake_ns = now_ns + state.heartbeat_ns // 2
 
     def _pause(self, now_ns: int) -> None:
-        """Another node proposes, or no node answers: try again later, each voter after a different time."""
+        """Abandon this attempt and back off, because another node proposes or no node answers.
+
+        Each voter waits for a different time.
+        """
         state = self._state
         self.stage = Stage.IDLE
         self._failures = min(self._failures + 1, 3)
@@ -372,6 +393,10 @@ class Election:
     # ---- proposing ----
 
     def _propose(self, now_ns: int, plan: NextView) -> None:
+        """Build the view for `plan`, adopt it, and propose it to the peers.
+
+        If its voter set is not on this node's disk yet, only have that written first.
+        """
         state, view_intent, voter_set = self._state, plan.view_intent, self._voter_set
         if not state.has_voter_set(voter_set):
             state.remember(voter_set)
@@ -394,27 +419,32 @@ class Election:
         self._drive(now_ns)
 
     def accepts(self, ballot: Ballot) -> bool:
-        """Whether this voter may adopt a view that has not started: nothing below the highest ballot it agreed to.
+        """Return whether this voter may adopt an unstarted view with `ballot`: none below the highest it agreed to.
 
         Exception: the highest ballot is our own, and we have not proposed it yet. Then we build on the lower view.
         """
-        own = self.stage is not Stage.PROPOSING and self._state.reserved == self._ballot
-        return own or ballot >= self._state.reserved
+        is_own_unproposed = self.stage is not Stage.PROPOSING and self._state.reserved == self._ballot
+        return is_own_unproposed or ballot >= self._state.reserved
 
     def passed(self, view: View) -> None:
-        """Our disk refuses `view`. If the disk has a later voter set, the next view need not build on `view`."""
+        """Record that this node's disk refuses the started `view`.
+
+        If the disk has a later voter set, the next view need not build on `view`.
+        """
         disk = self._state.disk
         if disk is not None and disk.covers(view.voter_set):
             self._past = max(self._past, view.ballot)
 
     def on_promise(self, now_ns: int, sender: NodeId, promise: Promise) -> None:
-        """A node adopted our proposal."""
+        """Count the `promise` by which `sender` has adopted this node's proposal, and step on."""
         if self.stage is Stage.PROPOSING and promise.ballot == self._ballot:
             self._promised[sender] = promise
             self.step(now_ns)
 
     def _drive(self, now_ns: int) -> None:
-        """Start the view if the nodes that we hear have promised; else ask them again, or give up after a lease."""
+        """Start the proposed view if the nodes that are heard have promised; else resend it, or
+        give up after a lease.
+        """
         state, settings = self._state, self._state.settings
         if state.view.ballot != self._ballot or state.started:
             self.stage = Stage.IDLE
@@ -433,14 +463,14 @@ class Election:
             self.wake_ns = self._resend_ns
 
     def _send_proposal(self, now_ns: int, missing: list[NodeId], expected: list[NodeId]) -> None:
-        """First to all nodes; then, often, to those that should have answered."""
+        """Send the proposed view: the first time to all `missing` nodes, later only to the `expected` live ones."""
         state = self._state
         for node in missing if self._resend_ns == self._begun_ns else expected:
             state.out.append(Send(node, Propose(state.view, False, state.answered)))
         self._resend_ns = now_ns + state.settings.retry_ns
 
     def _start(self, now_ns: int) -> None:
-        """Rule 6: tell everybody."""
+        """Send START for the proposed view to all nodes, and start the view on this node (rule 6)."""
         self.stage = Stage.IDLE
         self._failures = 0
         self._needed_ns = NEVER_NS

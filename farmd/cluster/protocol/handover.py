@@ -71,8 +71,10 @@ Kind = TypeVar("Kind", bound=ClusterMessage)
 
 
 def export_state(state: State) -> Handover | None:
-    """Halt this engine, and return everything that the successor must know. None: not now, because the node waits for
-    its disk or leaves the farm."""
+    """Halt this engine's core, and return everything that the successor must know.
+
+    Returns None, and halts nothing, while the node waits for its disk or leaves the cluster.
+    """
     if state.halted or state.leaving or state.writing is not None:
         return None
     state.halted = True
@@ -108,7 +110,7 @@ def export_state(state: State) -> Handover | None:
 
 
 def import_state(state: State, now_ns: int, handover: Handover) -> None:
-    """Go on where the predecessor ended. Its deadline stands; only echoes of our own heartbeats extend it.
+    """Restore the predecessor's `handover` into `state`. Its lease stands, and only new echoes extend it.
 
     Raises LookupError, TypeError or ValueError if this release cannot read the handover.
     """
@@ -128,8 +130,8 @@ def import_state(state: State, now_ns: int, handover: Handover) -> None:
     state.view, state.answered = proposal.view, proposal.answered
     state.start = _unpacked(handover["start"], Start)
     state.last_started, state.replaced = _view(handover["last_started"]), _view(handover["replaced"])
-    for node, known in handover["peers"].items():
-        state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), known)
+    for node, peer_data in handover["peers"].items():
+        state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), peer_data)
     state.fitness.last_resort = frozenset(handover.get("last_resort", ()))  # Not in release f4aa1ade.
     for group, cause, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Unavailability(cause), count)
@@ -139,7 +141,7 @@ def import_state(state: State, now_ns: int, handover: Handover) -> None:
 
 
 def _take_filter(state: State, handover: Handover) -> None:
-    """Write tables, bitmaps, lease and routes again: the successor may have a new filter."""
+    """Restore the filter's state from `handover`, and queue commands that write it again: the filter may be new."""
     state.bitmaps = tuple(Bitmaps(*bitmaps) for bitmaps in handover["planes"])
     state.contested = tuple(handover["contested"])
     state.shares = state.unanswered = (0,) * len(state.bitmaps)
@@ -148,7 +150,9 @@ def _take_filter(state: State, handover: Handover) -> None:
         state.out.append(WriteTables(state.tables.config_id))
     if state.view.config_id == state.settings.config_id:
         state.shares = state.view.shares(state.me, state.bitmap_of)
-    state.vouched = frozenset(name for name, its in zip(state.settings.groups, state.bitmaps, strict=False) if its.own)
+    state.vouched = frozenset(
+        name for name, group_bitmaps in zip(state.settings.groups, state.bitmaps, strict=False) if group_bitmaps.own
+    )
     state.add_peers(state.view.voter_set.voters)
     state.keep_time()
     state.lease.deadline_ns, state.lease.proven = state.written_deadline_ns, state.opened
@@ -159,20 +163,24 @@ def _take_filter(state: State, handover: Handover) -> None:
 
 
 def _peer(node: NodeId, known: dict[str, Any]) -> Peer:
+    """Rebuild the peer `node` from its entry `known` in a handover."""
     plain = {name: known[key] for key, name in _PLAIN_OF_PEER.items()}
     last = _unpacked(known["last"], Heartbeat)
     return Peer(node, last, last.seq if last else 0, supported_ballot=Ballot(*known["supported_ballot"]), **plain)
 
 
 def _packed(message: ClusterMessage | None) -> str | None:
+    """Encode `message` in its binary form, as hex text for the handover. None stays None."""
     return None if message is None else encode(message).hex()
 
 
 def _packed_view(view: View | None) -> str | None:
+    """Encode `view` as hex text for the handover, wrapped in a `Propose`. None stays None."""
     return None if view is None else _packed(Propose(view, True, ()))
 
 
 def _unpacked(text: str | None, kind: type[Kind]) -> Kind | None:
+    """Decode the hex `text` as a message of the class `kind`; None stays None. Raises WireError for another class."""
     message = None if text is None else decode(bytes.fromhex(text))
     if message is not None and not isinstance(message, kind):
         raise WireError(f"{kind.__name__} was expected")
@@ -180,5 +188,6 @@ def _unpacked(text: str | None, kind: type[Kind]) -> Kind | None:
 
 
 def _view(text: str | None) -> View | None:
+    """Decode the view from hex text that `_packed_view` made. None stays None."""
     proposal = _unpacked(text, Propose)
     return None if proposal is None else proposal.view

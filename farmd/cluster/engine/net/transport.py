@@ -97,8 +97,8 @@ class Transport:
             for address_and_port in wanted.keys() - self._sockets.keys():
                 opened[address_and_port] = _open(*address_and_port)
         except KernelError:
-            for failed_batch_socket in opened.values():
-                failed_batch_socket.close()
+            for new_socket in opened.values():
+                new_socket.close()
             raise
         self._twins |= {sock: twin for sock in opened.values() if (twin := _open_twin(sock)) is not None}
         unneeded = [sock for key, (_, sock) in self._sockets.items() if key not in wanted]

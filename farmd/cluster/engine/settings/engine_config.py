@@ -49,7 +49,7 @@ class Endpoints:
 
 @dataclass(frozen=True, slots=True)
 class EngineConfig:
-    """What the engine needs of one farm.toml."""
+    """The part of one farm.toml that the engine needs."""
 
     settings: Settings
     endpoints: Endpoints
@@ -59,7 +59,7 @@ class EngineConfig:
 
     @classmethod
     def of(cls, config: FarmConfig, hash_key: bytes) -> Self:
-        """What the engine needs of `config`."""
+        """Extract the engine's part from the cluster configuration `config`."""
         settings = Settings(
             me=config.me.id,
             role=config.me.role,
@@ -79,11 +79,11 @@ class EngineConfig:
             replicas=config.replicas,
             names={member.id: member.name for member in config.members},
         )
-        places = {member.id: tuple(map(str, member.addresses)) for member in config.members}
-        return cls(settings, Endpoints(config.port, places), config.service_rules, config.shared_mac)
+        addresses = {member.id: tuple(map(str, member.addresses)) for member in config.members}
+        return cls(settings, Endpoints(config.port, addresses), config.service_rules, config.shared_mac)
 
     def encode(self) -> dict[str, Any]:
-        """As plain JSON values."""
+        """Serialize this configuration as plain JSON values. The inverse of `decode`."""
         settings = self.settings
         return {
             **_SETTINGS.write(settings),
@@ -95,7 +95,7 @@ class EngineConfig:
 
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> Self:
-        """The inverse of `encode`. KeyError, TypeError or ValueError: the daemon speaks another version."""
+        """Parse the JSON that `encode` made. Raises KeyError, TypeError or ValueError for another version's format."""
         settings = replace(_SETTINGS.read(data), names={node: name for node, name, *_ in data["members"]})
         places = {NodeId(node): tuple(places) for node, _, *places in data["members"]}
         rules = tuple(map(_rule, data["rules"]))
@@ -103,16 +103,19 @@ class EngineConfig:
 
 
 def has_tiebreaker(config: ClusterConfig) -> bool:
-    """Only two nodes need a tiebreaker: of three, two are a majority."""
+    """Return whether the cluster uses a tiebreaker: one is configured, and it has just two members,
+    both voting nodes.
+    """
     return bool(config.tiebreaker) and len(config.members) == len(config.nodes) == len(config.voters) == 2
 
 
 def _rule(data: Sequence[Any]) -> Rule:
+    """Rebuild a rule from its JSON row, as `EngineConfig.encode` writes it."""
     vip, index, name, protocol, port, affinity, group, last_port = data
     return Rule(index, name, ip_address(vip), Protocol(protocol), port, Affinity(affinity), group, last_port)
 
 
 def name_in(configs: Iterable[EngineConfig], node: NodeId) -> str:
-    """What people call a member of any of these configurations."""
-    known = (config.settings.names for config in configs)
-    return next((names[node] for names in known if node in names), f"node {node}")
+    """Return the name of `node` from the first of `configs` that has it; "node N" if none does."""
+    name_tables = (config.settings.names for config in configs)
+    return next((names[node] for names in name_tables if node in names), f"node {node}")

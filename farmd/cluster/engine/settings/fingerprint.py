@@ -13,7 +13,10 @@ from farmd.findings.catalogue.engine import FARM_RENAMED
 
 
 def fingerprint(config: FarmConfig) -> str:
-    """A hash over what a running engine cannot change: farm, number, role, whether it filters, and `pin_dir`."""
+    """Return a hash of the settings that a running engine cannot change.
+
+    Those are the cluster's name, this node's number and role, whether it filters, and `pin_dir`.
+    """
     parts = (
         config.farm,
         config.me.id,
@@ -25,7 +28,7 @@ def fingerprint(config: FarmConfig) -> str:
 
 
 def check_change(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if `after` cannot take the place of `before`, however it is done.
+    """Raise Refused if `after` can never replace `before`: the cluster is renamed, or `check_contents` objects.
 
     Servers with different names of the farm do not hear each other.
     """
@@ -37,6 +40,13 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def needing_new_engine(before: FarmConfig, after: FarmConfig) -> list[str]:
-    """Servers that need another engine if `after` takes the place of `before`: connections to their VIPs are reset."""
+    """Return the names of the servers whose engine must be replaced if `after` replaces `before`.
+
+    Connections to their VIPs are then reset.
+    """
     old = {member.name: fingerprint(replace(before, me=member)) for member in before.members}
-    return [one.name for one in after.members if old.get(one.name, "") not in ("", fingerprint(replace(after, me=one)))]
+    return [
+        member.name
+        for member in after.members
+        if old.get(member.name, "") not in ("", fingerprint(replace(after, me=member)))
+    ]

@@ -20,7 +20,7 @@ _LARGEST = 65536
 
 
 def read_key_file(path: Path) -> KeyRing:
-    """The key ring in `path`.
+    """Read the cluster's key ring from `path`, and make the file private if others could read it.
 
     Raises:
         ConfigError: missing, unreadable, malformed, or others can read it and its mode cannot be changed.
