@@ -194,10 +194,10 @@ def _bitmap(text: str) -> int:
     return int.from_bytes(raw, "little")
 
 
-def _decode_warning(sentence: str, found: Mapping[str, Any]) -> Finding:
+def _decode_warning(sentence: str, finding_data: Mapping[str, Any]) -> Finding:
     """Rebuild an engine's warning from its code and values, or wrap its `sentence` if the code is not known.
 
     An engine of release 80bd2e1d sends no code, and a later one may send a code that this release lacks.
     """
-    kind = ENGINE_KINDS.get(found.get("code", ""))
-    return kind(**found["values"]) if kind else engine_warning(sentence)
+    kind = ENGINE_KINDS.get(finding_data.get("code", ""))
+    return kind(**finding_data["values"]) if kind else engine_warning(sentence)

@@ -57,13 +57,13 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
         state.out.append(Send(None, message, astray, is_routine=is_routine, is_extra=is_extra))
 
 
-def send_again(state: State, now_ns: int, said: Heartbeat, heard: tuple[Peer, ...]) -> None:
+def send_again(state: State, now_ns: int, last_full: Heartbeat, heard: tuple[Peer, ...]) -> None:
     """Send the last full heartbeat again with new numbers: a fast path of `send_regular`.
 
     The caller must know that nothing has changed, and that this node supports all peers in `heard`.
     """
     _count(state, now_ns)
-    _repeat(state, said, tuple([peer.supported_seq for peer in heard]))
+    _repeat(state, last_full, tuple([peer.supported_seq for peer in heard]))
 
 
 def hears_spared(state: State, now_ns: int) -> bool:
@@ -131,22 +131,22 @@ def _heartbeat(state: State, now_ns: int) -> Heartbeat:
 def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
     """Return whether the heartbeats `new` and `old` differ only in their sequence numbers."""
 
-    def named(heartbeat: Heartbeat) -> list[tuple[NodeId, int, bool]]:
+    def heard_without_seqs(heartbeat: Heartbeat) -> list[tuple[NodeId, int, bool]]:
         """Return the heartbeat's list of heard peers, without their sequence numbers."""
         return [(node, tag, supported) for node, tag, _, supported in heartbeat.heard]
 
-    return named(new) == named(old) and replace(new, seq=old.seq, heard=old.heard) == old
+    return heard_without_seqs(new) == heard_without_seqs(old) and replace(new, seq=old.seq, heard=old.heard) == old
 
 
-def _repeat(state: State, said: Heartbeat, heard_seqs: tuple[int, ...], *, is_extra: bool = False) -> None:
+def _repeat(state: State, last_full: Heartbeat, heard_seqs: tuple[int, ...], *, is_extra: bool = False) -> None:
     """Queue a `Repeat` of the last full heartbeat. After a few repeats, only one spared peer at a time gets it."""
     pace = state.pace
     pace.repeats += 1
     without = pace.spared if pace.repeats >= _NEWS_REPEATS else frozenset()
     if without:  # One of them by turns, so that none keeps old news, and a broken way between two nodes shows.
         without -= {sorted(without)[(pace.repeats + state.me) % len(without)]}
-    repeat = Repeat(said, state.seq, heard_seqs)
-    state.out.append(Send(None, repeat, pace.astray, without, is_routine=not said.starved, is_extra=is_extra))
+    repeat = Repeat(last_full, state.seq, heard_seqs)
+    state.out.append(Send(None, repeat, pace.astray, without, is_routine=not last_full.starved, is_extra=is_extra))
 
 
 # ---- sparing ----
