@@ -12,6 +12,8 @@ from typing import Annotated, cast
 
 import typer
 
+from farmd.base.errors import reason
+from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
 from farmd.cli.output import note
@@ -19,6 +21,7 @@ from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
 from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
 from farmd.findings.catalogue.rolling import DEPLOY_SOURCE_MISSING
+from farmd.findings.catalogue.sync import NOT_A_RELEASE
 from farmd.model.rolling import CHECK_S, DRAIN_S, ReleaseOrder
 from farmd.operations import archive
 from farmd.operations.attach import attach as attach_to
@@ -73,8 +76,8 @@ def deploy(
         if target:  # A mistake shows before the upload.
             find_target(session, "-", target)
         source = _unpack()
-    elif not os.path.isdir(source := os.path.realpath(directory)):
-        raise DEPLOY_SOURCE_MISSING.error(source=directory)
+    else:
+        source = _real_folder(directory)
     with ExitStack() as unpacked:
         if is_unpacked:
             unpacked.callback(archive.remove_unpacked, source)
@@ -98,6 +101,15 @@ def deploy(
         deployment = begin(session, order)
         unpacked.pop_all()  # The deployment may outlast farmctl, and removes the files itself.
     session.follow(attach_to(session, deployment))
+
+
+def _real_folder(directory: Path) -> str:
+    if not os.path.isdir(directory):
+        raise DEPLOY_SOURCE_MISSING.error(source=directory)
+    try:
+        return str(real_path(directory))
+    except OSError as error:
+        raise NOT_A_RELEASE.error(source=directory, cause=reason(error)) from error
 
 
 def _unpack() -> str:

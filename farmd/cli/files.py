@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 from dataclasses import asdict
 from pathlib import Path
@@ -25,7 +24,6 @@ _IF_IT_RUNS = (
     "A running cluster refuses this key. To add a node, run `farmctl invite`; if the cluster was set up by hand, "
     "copy its farm.key. To change the cluster's key, run `farmctl cluster rekey`."
 )
-_KEY_MODE = 0o600
 
 
 @verb()
@@ -66,19 +64,15 @@ def keygen(
 
 def write_new(path: Path, data: bytes) -> None:
     """Create `path` with mode 0600 and write `data`. If the write fails, remove the file. Raises FarmError."""
+    from farmd.base.files.user_tree import create_file
+
     try:
-        file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, _KEY_MODE)
-        with contextlib.ExitStack() as unfinished, os.fdopen(file, "wb") as stream:
-            unfinished.callback(path.unlink, missing_ok=True)
-            stream.write(data)
-            stream.flush()
-            os.fsync(file)
-            unfinished.pop_all()
+        create_file(path, data)
     except FileExistsError as error:
         raise FILE_EXISTS.error(path=path) from error
-    except PermissionError as error:
-        raise FILE_NEEDS_ROOT.error(path=path) from error
     except OSError as error:
+        if isinstance(error, PermissionError) and os.geteuid() != 0:
+            raise FILE_NEEDS_ROOT.error(path=path) from error
         raise NEW_FILE_UNWRITABLE.error(path=path, cause=reason(error)) from error
 
 

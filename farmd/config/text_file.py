@@ -10,6 +10,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import ConfigError, Problem, reason
+from farmd.base.files.user_tree import open_file
 
 MAX_BYTES = 1 << 20
 """A farm.toml with 64 members and 1000 rules has about 150 kB."""
@@ -31,7 +32,7 @@ _DASHES = "\u2010\u2011\u2012\u2013\u2014\u2212"
 def read_bytes(path: Path, missing: str = "Write one, or name another file.", most: int = MAX_BYTES) -> bytes:
     """The content of a file. Raises ConfigError if it cannot be read, or has more than `most` bytes."""
     try:
-        with path.open("rb") as file:
+        with open_file(path) as file:
             data = file.read(most + 1)
     except FileNotFoundError:
         raise ConfigError.of_file(path, "there is no such file", missing) from None

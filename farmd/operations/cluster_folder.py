@@ -9,12 +9,13 @@ modules/NAME.safe           a package
 from __future__ import annotations
 
 import shutil
-import tempfile
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from farmd.base.errors import writing
+from farmd.base.files.durable import replace_file
+from farmd.base.files.user_tree import pinned_folder, staging_folder
 from farmd.base.terminal import printable
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
@@ -61,23 +62,27 @@ class InForce:
 
 
 def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
-    """Write the cluster's settings and modules into `folder`, and return the modules' names."""
+    """Write the cluster's settings and modules into `folder`, and return the modules' names.
+
+    Only the caller can read the files, as on a node. A revision does not know which of them hold secrets.
+    """
     if folder.resolve() == now.config.path.resolve().parent:
         raise found.EXPORT_INTO_CONFIGURATION.error(folder=folder)
     if not replaces and any((folder / name).exists() for name in (FARM_TOML, MODULES)):
         raise found.EXPORT_OVERWRITES.error(folder=folder)
-    with writing(folder, "Name a folder that you may write to"):
-        (folder / MODULES).mkdir(parents=True, exist_ok=True)
+    with (
+        writing(folder, "Name a folder that you may write to"),
+        pinned_folder(folder, make=True) as top,
+        pinned_folder(folder / MODULES, make=True) as modules,
         # All is written before anything is replaced, so that a full disk leaves the folder as it was.
-        with tempfile.TemporaryDirectory(prefix=".new-", dir=folder / MODULES) as name:
-            staging = Path(name)
-            cluster_files.write_modules(now.files.modules, staging)
-            (staging / FARM_TOML).write_text(portable.for_folder(now.files.farm_toml))
-            for old in _modules_in(folder / MODULES):  # Other files there, such as a README, stay.
-                old.rename(staging / f"old-{old.name}")
-            for new in _modules_in(staging / MODULES):
-                new.rename(folder / MODULES / new.name)
-            shutil.move(staging / FARM_TOML, folder / FARM_TOML)
+        staging_folder(folder / MODULES) as staging,
+    ):
+        cluster_files.write_modules(now.files.modules, staging, 0o700)
+        replace_file(top / FARM_TOML, portable.for_folder(now.files.farm_toml).encode())
+        for old in _modules_in(modules):  # Other files there, such as a README, stay.
+            old.rename(staging / f"old-{old.name}")
+        for new in _modules_in(staging / MODULES):
+            new.rename(modules / new.name)
     return [module.name for module in now.config.modules]
 
 

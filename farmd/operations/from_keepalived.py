@@ -23,7 +23,6 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
-from shutil import copytree
 
 from farmd.base.errors import FarmError, NotFound
 from farmd.base.net.codec import from_json, to_json
@@ -34,6 +33,7 @@ from farmd.config.module import store
 from farmd.config.module.folder import MODULES
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import review
+from farmd.config.module.source import copy_folder
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.config.module.writer import render_module
 from farmd.findings.catalogue.keepalived import (
@@ -303,7 +303,7 @@ class _TakeOver:
     ) -> Steps[None]:
         for module in modules:
             with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
-                folder = Path(copytree(module.folder, Path(temporary) / module.name))
+                copy_folder(module.folder, folder := Path(temporary) / module.name)
                 if not as_written:
                     (folder / MODULE_FILE).write_text(render_module(module))
                 store.add(self._config, folder)

@@ -3,7 +3,6 @@
 
 from __future__ import annotations
 
-import shutil
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -13,6 +12,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, Refused
 from farmd.config.module import store
 from farmd.config.module.folder import MODULES, load_any
 from farmd.config.module.reader import MODULE_FILE
+from farmd.config.module.source import copy_folder
 from farmd.findings.catalogue.mirror_changes import (
     BAD_MIRROR_CHANGE,
     CHANGE_FAILED,
@@ -137,7 +137,7 @@ def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
     """Give all servers this module.toml, and wait until farmd here goes by it."""
     folder = config.absolute().parent / MODULES / name
     with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
-        draft = Path(shutil.copytree(folder, Path(temporary, name)))
+        copy_folder(folder, draft := Path(temporary, name))
         (draft / MODULE_FILE).write_text(text)
         with store.named_as(folder, draft):
             store.add(config, draft, {}, name)

@@ -16,6 +16,7 @@ from farmd.base.errors import (
     TimedOut,
     reason,
 )
+from farmd.base.files.user_tree import open_file
 from farmd.base.phrases import listed
 from farmd.client import Client
 from farmd.diagnosis import diagnose
@@ -107,7 +108,8 @@ def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
     offered = {}
     for file in files:
         try:
-            data = file.read_bytes()
+            with open_file(file) as stream:
+                data = stream.read()
         except OSError as error:
             raise PACKAGE_UNREADABLE.error(package=file, cause=reason(error)) from error
         offered[package.read(data, str(file))] = data

@@ -296,16 +296,19 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
         yield Path(staging) / MODULES / name
 
 
-def write_modules(modules: Mapping[str, StoredFile], staging: Path) -> None:
-    """Write these files into the folder `modules` in `staging`. Raises OSError."""
+def write_modules(modules: Mapping[str, StoredFile], staging: Path, mode: int = 0o755) -> None:
+    """Write these files into the folder `modules` in the private folder `staging`. Raises OSError.
+
+    Folders and programs get `mode`. Other files get it without the right to execute.
+    """
     (staging / MODULES).mkdir(mode=0o755, exist_ok=True)
     for path, file in modules.items():
         target = staging / MODULES / path
         target.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         target.write_bytes(file.data)
-        target.chmod(0o755 if file.is_program else 0o644)
+        target.chmod(mode if file.is_program else mode & 0o666)
         for parent in target.relative_to(staging).parents[:-1]:
-            (staging / parent).chmod(0o755)
+            (staging / parent).chmod(mode)
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:

@@ -9,6 +9,8 @@ import pwd
 from contextlib import suppress
 from pathlib import Path
 
+from farmd.base.errors import reason
+from farmd.base.files.links import real_path
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.releases import NO_SUCH_OWNER
 from farmd.findings.catalogue.sync import DEPLOY_BEFORE_SYNC, NOT_A_RELEASE, NOT_SHARED, SYNC_PATH_UNFIT
@@ -71,7 +73,10 @@ class ReleaseJob:
 
     def _source(self) -> Path:
         given = self._request.source
-        source = Path(os.path.realpath(given))
+        try:
+            source = real_path(Path(given))
+        except OSError as error:
+            raise NOT_A_RELEASE.error(source=given, cause=reason(error)) from error
         if not os.path.isabs(given) or not source.is_dir():
             cause = f"{self._node.me} has no such directory"
         elif overlap(source, self._tree.live.real):

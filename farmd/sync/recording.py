@@ -10,7 +10,6 @@ import errno
 import os
 import stat
 from collections.abc import Callable
-from functools import cache
 from pathlib import Path
 
 from farmd.base.errors import FarmError
@@ -25,6 +24,7 @@ from farmd.trees.batches import read_plain
 from farmd.trees.beneath import GONE
 
 _TRIES = 3
+_CAPABILITIES = b"security.capability".hex()
 
 
 class TreeRecorder:
@@ -45,6 +45,7 @@ class TreeRecorder:
         self._count = count
         self._owners = OwnerNames()
         self._site = ""
+        self._new_owner: tuple[str, str] | None = None
         self._released: Manifest | None = None
 
     def whole(self) -> Manifest:
@@ -70,9 +71,7 @@ class TreeRecorder:
         A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
         permissions; a new one gets those of the directory above it. An `owner`, a user and a group, gets it all.
         """
-        if owner is not None:
-            self._owners.user = cache(lambda _: owner[0])
-            self._owners.group = cache(lambda _: owner[1])
+        self._new_owner = owner
         self._site = site
         self._released = base
         edits = {}
@@ -97,7 +96,8 @@ class TreeRecorder:
             way.pop()
             if (base := self._released) is not None:
                 old = base.listing(base.entry(self._shared(name)))
-                listing = {last: _as_released(one, old.get(last)) for last, one in listing.items()}
+                for last, entry in listing.items():
+                    listing[last] = _as_released(_given_to(self._new_owner, entry), old.get(last))
             folder = folder._replace(data=put_listing(self._packs, listing))
             if not way:
                 return folder
@@ -195,6 +195,17 @@ class TreeRecorder:
 
     def _unreadable(self, name: str, cause: str) -> FarmError:
         return SYNC_UNREADABLE.error(path=self._path, name=readable(name) or ".", cause=cause)
+
+
+def _given_to(owner: tuple[str, str] | None, entry: ManifestEntry) -> ManifestEntry:
+    """Return `entry` with this user and group. As with chown, a file that changes hands loses its privileges."""
+    if owner is None or owner == (entry.user, entry.group):
+        return entry
+    entry = entry._replace(user=owner[0], group=owner[1])
+    if entry.is_directory:
+        return entry
+    extended = {name: value for name, value in entry.extended.items() if name != _CAPABILITIES}
+    return entry._replace(mode=entry.mode & ~(stat.S_ISUID | stat.S_ISGID), extended=extended)
 
 
 def _as_released(new: ManifestEntry, old: ManifestEntry | None) -> ManifestEntry:

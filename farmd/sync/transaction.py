@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Any, Protocol, Self
 
 from farmd.base.errors import FarmError
+from farmd.base.files.user_tree import pinned_folder
 from farmd.compat import sync_peers
 from farmd.config.module.sharing import CERTBOT_FOLDER
 from farmd.findings.catalogue.sync import (
@@ -149,8 +150,8 @@ class Transaction:
         """Read a directory into the store."""
         self._touch(tree)
         count = _ByteCounter(self._report, tree.path).count
-        recorder = TreeRecorder(tree.store.packs, source, tree.path, tree.live.patterns, count)
-        with self._node.failing(tree.path):
+        with self._node.failing(tree.path), pinned_folder(source) as pinned:
+            recorder = TreeRecorder(tree.store.packs, pinned, tree.path, tree.live.patterns, count)
             manifest = confined(partial(read, recorder), tree.store.folder)
             tree.store.packs.drain()
         return manifest

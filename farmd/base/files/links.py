@@ -3,6 +3,7 @@
 
 On Debian the user postgres owns the folders above PostgreSQL's data. So farmd resolves a directory's path once, when it
 creates the mirror (`real_path`). From then on it follows no link in that path (`open_folder`).
+`user_tree` does both for the paths that commands are given.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ from farmd.base.files.handles import scoped, through_for_others
 _MOST_LINKS = 40
 
 
-def open_folder(path: Path, *, make: bool = False) -> int:
-    """Open a folder with O_PATH, through no symbolic link. `make`: make missing folders on the way.
+def open_folder(path: Path, *, make: bool = False, mode: int = 0o777) -> int:
+    """Open a folder with O_PATH, through no symbolic link. `make`: make missing folders on the way, with `mode`.
 
     Raises OSError: ELOOP for a link. It asks the folder's own file system nothing, so a dead mount cannot block it.
     """
@@ -31,13 +32,22 @@ def open_folder(path: Path, *, make: bool = False) -> int:
             try:
                 if make:
                     with suppress(FileExistsError):
-                        os.mkdir(name, dir_fd=above)
+                        os.mkdir(name, mode, dir_fd=above)
                 fd = os.open(name, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)
             except OSError as error:
                 if error.errno == errno.ENOTDIR and reached.is_symlink():
                     raise OSError(errno.ELOOP, f"{reached} is a symbolic link", str(path)) from error
                 raise OSError(error.errno, error.strerror, str(path)) from error
     return fd
+
+
+def open_name(path: Path, flags: int) -> int:
+    """Open a file or folder through no symbolic link. O_PATH opens a link at the end itself. Raises OSError."""
+    with scoped(open_folder(path.parent)) as above:
+        try:
+            return os.open(path.name or ".", flags | os.O_NOFOLLOW, dir_fd=above)
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(path)) from error
 
 
 @contextmanager
@@ -85,9 +95,7 @@ def real_path(path: Path, followed: list[Path] | None = None) -> Path:
             followed.append(real)
             target = real_path(real.parent / text, followed)
             if not may_lead(owner, target):
-                cause = (
-                    f"this link belongs to user {owner}, and leads to {target}, which is not a folder of that user. "
-                )
+                cause = f"the link {real} belongs to user {owner}, and leads to {target}, which is not that user's. "
                 raise OSError(errno.EPERM, f"{cause}If it is right, run `chown -h root {real}`", str(real))
             real = target
     return real
@@ -95,18 +103,17 @@ def real_path(path: Path, followed: list[Path] | None = None) -> Path:
 
 def read_link(path: Path) -> tuple[int, str] | None:
     """The owner and the text of the link `path`, both of the same link. None if no link is there. Raises OSError."""
-    with (
-        suppress(FileNotFoundError),
-        scoped(open_folder(path.parent)) as above,
-        scoped(os.open(path.name or ".", os.O_PATH | os.O_NOFOLLOW, dir_fd=above)) as fd,
-    ):
+    with suppress(FileNotFoundError), scoped(open_name(path, os.O_PATH)) as fd:
         if stat.S_ISLNK((about := os.fstat(fd)).st_mode):
             return about.st_uid, os.readlink("", dir_fd=fd)
     return None
 
 
 def may_lead(owner: int, real: Path) -> bool:
-    """Whether a link of this owner may lead to `real`: root's may, others only to their owner's folder."""
-    with suppress(OSError), scoped(open_folder(real)) as fd:
-        return owner in (0, os.fstat(fd).st_uid)
-    return owner == 0
+    """Whether a link of this owner may lead to `real`. Root's and our own may; another only to what its owner owns."""
+    if owner in (0, os.geteuid()):
+        return True
+    with suppress(OSError), scoped(open_name(real, os.O_PATH)) as fd:
+        about = os.fstat(fd)
+        return about.st_uid == owner and not stat.S_ISLNK(about.st_mode)
+    return False

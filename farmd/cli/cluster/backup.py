@@ -71,6 +71,7 @@ def restore(
     node replace` there instead.
     """
     from farmd.base.files.durable import replace_file
+    from farmd.base.files.user_tree import open_file
     from farmd.config.farm import reader
     from farmd.joining import founding
     from farmd.revisions.archive import RevisionArchive
@@ -79,7 +80,8 @@ def restore(
 
     founding.check_new(founding.FOLDER)
     try:
-        data = json.loads(file.read_text())
+        with open_file(file) as stream:
+            data = json.load(stream)
         saved, others = Revision.decode(data), data.get("others", {})
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise NOT_A_BACKUP.error(path=file, cause=reason(error)) from error

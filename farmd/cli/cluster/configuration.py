@@ -106,7 +106,7 @@ def export(
     """Write the cluster's settings and modules into a folder, for git and `farmctl apply DIR`.
 
     It leaves out keys, accounts, webhooks, the tiebreaker, and the nodes' numbers and addresses. Modules are copied as
-    they are, so look for passwords in your own scripts and settings.
+    they are, so only you can read the files. Look for passwords in them before you share them.
     """
     from farmd.operations import cluster_folder
 

@@ -32,6 +32,7 @@ _EDITORS = ("sensible-editor", "nano", "vi")
 @verb()
 def new(session: Session, name: ModuleArgument) -> None:
     """Make a folder with a first module.toml. Fill it in, then run `farmctl module add` with it."""
+    from farmd.base.files.user_tree import create_file, pinned_folder
     from farmd.config.module.folder import check_name
     from farmd.config.module.reader import MODULE_FILE
     from farmd.config.module.writer import FIRST
@@ -39,9 +40,9 @@ def new(session: Session, name: ModuleArgument) -> None:
     check_name(name)
     path = Path(name) / MODULE_FILE
     with writing(path, "Choose another name, or run it in another folder"):
-        (path.parent / "bin").mkdir(parents=True, exist_ok=True)
-        with path.open("x") as file:
-            file.write(FIRST.format(name=name))
+        with pinned_folder(path.parent, make=True) as folder:
+            (folder / "bin").mkdir(exist_ok=True)
+        create_file(path, FIRST.format(name=name).encode(), 0o666)
     session.emit(
         "ModuleFiles", {"path": str(path)}, f"{path} is written. Edit it, then run `farmctl module add {name}/`"
     )
@@ -59,6 +60,7 @@ def edit(
     from farmd.config.module import store
     from farmd.config.module.reader import MODULE_FILE
     from farmd.config.module.review import review
+    from farmd.config.module.source import copy_folder
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
     from farmd.config.text_file import decode_anyhow
 
@@ -66,7 +68,7 @@ def edit(
     refuse_other_edits(session, config, module)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         draft = Path(temporary) / module
-        shutil.copytree(folder, draft)
+        copy_folder(folder, draft)
         opened, macros = _files(draft), parse_settings(settings or [])
         if macros and is_package(folder):
             macros = load_package(folder).macros | macros
@@ -131,7 +133,7 @@ def package(
     output: Annotated[Path | None, typer.Option("--output", "-o", help="The file  [default: MODULE.safe]")] = None,
     config: ConfigOption = DEFAULT_CONFIG,
 ) -> None:
-    """Write a module into one file, to add it elsewhere."""
+    """Write a module into one file, to add it elsewhere. Only you can read the file."""
     from farmd.config.module import store
     from farmd.config.safekit.package import pack
 

@@ -8,12 +8,15 @@ from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from farmd.base.errors import writing
+from farmd.base.errors import ConfigError, writing
+from farmd.base.files.durable import replace_file
+from farmd.base.files.user_tree import pinned_folder
 from farmd.base.net.codec import from_json
 from farmd.config.keepalived.modules import Imported
 from farmd.config.keepalived.statements import LineFate
 from farmd.config.module.reader import MODULE_FILE, parse_module
 from farmd.config.module.writer import render_module
+from farmd.config.text_file import read_bytes
 from farmd.findings.catalogue.keepalived import NOT_AN_IMPORT, OUTPUT_EXISTS
 
 _FILE = "import.json"
@@ -44,17 +47,16 @@ def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, over
     with writing(folder, "Name another folder with --output"):
         for path, text in texts.items():
             parse_module(text, path)
-            if not overwrite and path.exists() and path.read_bytes() != text.encode():
+            if not overwrite and path.exists() and read_bytes(path) != text.encode():
                 raise OUTPUT_EXISTS.error(path=path)
-        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path, text in {**texts, folder / _FILE: json.dumps(asdict(record), indent=2) + "\n"}.items():
-            path.parent.mkdir(mode=0o700, exist_ok=True)
-            path.write_bytes(text.encode())
+            with pinned_folder(path.parent, make=True, mode=0o700) as parent:
+                replace_file(parent / path.name, text.encode())
 
 
 def read_import(folder: Path) -> ImportRecord:
     """What `write_import` has noted. Raises BadRequest."""
     try:
-        return from_json(ImportRecord, json.loads((folder / _FILE).read_text()), is_strict=True)
-    except (OSError, ValueError, TypeError, KeyError):
+        return from_json(ImportRecord, json.loads(read_bytes(folder / _FILE)), is_strict=True)
+    except (ConfigError, ValueError, TypeError, KeyError):
         raise NOT_AN_IMPORT.error(folder=folder, file=_FILE) from None

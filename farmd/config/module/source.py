@@ -4,11 +4,11 @@
 from __future__ import annotations
 
 import os
-import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from farmd.base.errors import ConfigError
+from farmd.base.errors import ConfigError, reason
+from farmd.base.files.user_tree import open_file, read_tree
 from farmd.base.phrases import some_of
 from farmd.config.module.folder import plain_file
 from farmd.config.module.reader import MODULE_FILE
@@ -23,6 +23,8 @@ PACKAGE_SUFFIX = ".safe"
 _OWN_FILES = {".toml": MODULE_FILE, ".xml": USERCONFIG}
 _BESIDE = ("bin", "conf", MACROS, MODULE_FILE)
 """What comes with a module's file. Its folder may be a person's home, and all servers get what is taken."""
+_MOST_READ_BYTES = 32 << 20
+"""`review` has the real limit. This one stops a folder that was named by mistake from filling the memory."""
 
 
 def is_source(path: Path) -> bool:
@@ -50,7 +52,7 @@ def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = la
     Raises ConfigError, BadRequest, and OSError if `target` cannot be written.
     """
     if source.is_dir():
-        _copy(source, target)
+        copy_folder(source, target)
     elif source.suffix.lower() in _OWN_FILES and not _is_zip(source):
         _copy_file(source, target, warn)
     elif source.suffix.lower() in (PACKAGE_SUFFIX, ".zip") or _is_zip(source):
@@ -67,6 +69,25 @@ def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = la
     write_macros(target, read_macros(target) | dict(macros))
 
 
+def copy_folder(folder: Path, target: Path, without: Sequence[str] = ()) -> None:
+    """Copy a module's folder to the new folder `target`, except its entries `without`. Links become what they lead to.
+
+    Raises ConfigError, and OSError if `target` cannot be written.
+    """
+    try:
+        entries = read_tree(folder, _MOST_READ_BYTES, without)
+    except OSError as error:
+        cause = f"it cannot be copied: {reason(error)}"
+        raise ConfigError.of_file(Path(error.filename), cause, "Correct or remove it.") from None
+    for name, mode, data in entries:
+        if data is None:
+            (target / name).mkdir(parents=True)
+        else:
+            (target / name).write_bytes(data)
+        # The source may be read-only, or writable for all.
+        (target / name).chmod(mode & 0o755 | (0o700 if data is None else 0o600))
+
+
 def _folder_of(source: Path) -> Path | None:
     """The module's folder, if `source` is its module.toml or userconfig.xml."""
     if source.name not in (MODULE_FILE, Path(USERCONFIG).name):
@@ -77,7 +98,7 @@ def _folder_of(source: Path) -> Path | None:
 
 def _is_zip(path: Path) -> bool:
     try:
-        with path.open("rb") as file:
+        with open_file(path) as file:
             return file.read(4) == b"PK\x03\x04"
     except OSError:
         return False
@@ -88,21 +109,11 @@ def _copy_file(source: Path, target: Path, warn: Warn) -> None:
     if folder := _folder_of(source):
         wanted = {*_BESIDE} - {"conf" if own.name == MODULE_FILE else MODULE_FILE}
         others = sorted(one.name for one in folder.iterdir() if one.name not in {*wanted, source.name})
-        _copy(folder, target, without=others)
+        copy_folder(folder, target, without=others)
         if others:
             warn(found.LEFT_OUT(file=source.name, names=some_of(others)))
     own.parent.mkdir(parents=True, exist_ok=True)
     own.write_bytes(data)
-
-
-def _copy(folder: Path, target: Path, without: Sequence[str] = ()) -> None:
-    try:
-        shutil.copytree(folder, target, ignore=lambda at, _: without if Path(at) == folder else ())
-    except shutil.Error as error:  # Such as a link that leads nowhere.
-        path, _, why = error.args[0][0]
-        raise ConfigError.of_file(Path(path), f"it cannot be copied: {why}", "Correct or remove it.") from None
-    for path in (target, *target.rglob("*")):  # The source may be read-only.
-        path.chmod(path.stat().st_mode | 0o200)
 
 
 def _convert_own_file(target: Path, warn: Warn) -> None:

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
 
 from farmd.base.errors import ConfigError, reason
+from farmd.base.files.user_tree import create_file
 from farmd.base.phrases import some_of
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.safekit.reader import SafeModule, parse_userconfig
@@ -125,10 +126,12 @@ def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath
 
 
 def pack(folder: Path, package: Path) -> None:
-    """Write the module in `folder` into one file, which `unpack` reads. Raises OSError."""
-    with zipfile.ZipFile(package, "x", zipfile.ZIP_DEFLATED) as archive:
+    """Write the module in `folder` into the new private file `package`, which `unpack` reads. Raises OSError."""
+    content = io.BytesIO()
+    with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
         for path in sorted(one for one in folder.rglob("*") if one.is_file()):
             archive.write(path, path.relative_to(folder))
+    create_file(package, content.getvalue())
 
 
 def parse_settings(settings: list[str]) -> dict[str, str]:

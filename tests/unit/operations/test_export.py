@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """An export over a folder that has one already."""
 
+import os
 import resource
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -52,3 +54,27 @@ def test_a_write_that_fails_leaves_the_folder_as_it_was(folder):
         resource.setrlimit(resource.RLIMIT_FSIZE, limits)
 
     assert (failure.value.finding, files_in(folder)) == ("file-unwritable", BEFORE)
+
+
+def test_no_other_user_can_read_what_was_exported(folder):
+    (folder / "farm.toml").chmod(0o644)
+    modules = {"db/api.env": StoredFile(b"secret"), "db/bin/start": StoredFile(b"secret", is_program=True)}
+
+    export(replace(NOW, files=replace(NOW.files, modules=modules)), folder, replaces=True)
+
+    names = ("farm.toml", "modules/db/api.env", "modules/db/bin/start", "modules/db")
+    assert [(folder / name).stat().st_mode & 0o777 for name in names] == [0o600, 0o600, 0o700, 0o700]
+
+
+@pytest.mark.root
+@pytest.mark.parametrize("name", ["cluster", "cluster/modules"])
+def test_a_users_link_does_not_choose_which_of_roots_folders_is_replaced(folder, tmp_path_factory, name):
+    home = tmp_path_factory.mktemp("home")
+    (link := home / name).parent.mkdir(exist_ok=True)
+    link.symlink_to(folder)
+    os.lchown(link, 65534, 65534)
+
+    with pytest.raises(FarmError, match="chown -h root"):
+        export(NOW, home / "cluster", replaces=True)
+
+    assert files_in(folder) == BEFORE

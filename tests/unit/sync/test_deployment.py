@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import struct
 import subprocess
 from dataclasses import replace
 from pathlib import Path
@@ -273,6 +274,36 @@ def test_an_owner_gets_the_files_on_all_nodes(cluster, release):
     shop = two.site / "shop"
     assert {(file.owner(), file.group()) for file in (shop, *shop.rglob("*"))} == {("www-data", "www-data")}
     assert two.site.owner() == "root"
+
+
+@pytest.mark.parametrize(("owner", "keeps"), [("root", False), ("nobody:root", False), ("nobody", True), ("", True)])
+def test_a_file_that_gets_another_owner_loses_its_privileges(cluster, release, owner, keeps):
+    first, two, _ = cluster.agents
+    binds_low_ports = struct.pack("<5I", 0x02000001, 1 << 10, 0, 0, 0)
+    (tool := release / "tool").touch()
+    os.chown(tool, 65534, 65534)
+    tool.chmod(0o6755)
+    os.setxattr(tool, "security.capability", binds_low_ports)
+    (release / "css").chmod(0o2755)
+
+    assert Deploying(first, release, owner=owner).end("commit") is None
+
+    assert (two.site / "tool").stat().st_mode & 0o7777 == (0o6755 if keeps else 0o755)
+    assert ("security.capability" in os.listxattr(two.site / "tool")) == keeps
+    assert (two.site / "css").stat().st_mode & 0o7777 == 0o2755
+
+
+def test_a_users_link_is_followed_only_to_that_users_release(cluster, release, tmp_path):
+    first, two, _ = cluster.agents
+    (link := tmp_path / "current").symlink_to("release")
+    os.lchown(link, 65534, 65534)
+
+    assert Deploying(first, link).end("commit") == "not-a-release"
+    assert (two.site / "index.html").read_text() != "second"
+
+    os.chown(release, 65534, 65534)
+    assert Deploying(first, link).end("commit") is None
+    assert (two.site / "index.html").read_text() == "second"
 
 
 def test_each_node_ends_its_own_part_when_the_operation_goes_silent(cluster, release):

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The one way for a command to read or write a path that a person has named. Everything here may raise OSError.
+
+farmctl runs as root, often on a folder of another user, such as a CI's. That user can put a link in the place of any
+name there, at any moment. So a path is resolved by `links.real_path`, which refuses a link to another user's files,
+and the result is opened through no link.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import BinaryIO, NamedTuple
+
+from farmd.base.files.durable import write_all
+from farmd.base.files.handles import scoped, through
+from farmd.base.files.links import open_folder, open_name, private_folder, real_path
+from farmd.base.phrases import in_bytes
+from farmd.base.places import DEFAULT_CONFIG
+
+_NOT_OF_USERS = (Path("/proc"), Path("/dev/fd"), Path("/dev/stdin"), DEFAULT_CONFIG.parent)
+"""No other user can make a link there. Only the kernel can follow those of a pipe, as in `<(curl ...)`."""
+
+
+class TreeEntry(NamedTuple):
+    """A file or folder that `read_tree` has read."""
+
+    name: Path
+    """Relative to the tree's top."""
+    mode: int
+    """Without set-user-ID and set-group-ID, because a copy has another owner."""
+    data: bytes | None
+    """None for a folder."""
+
+
+def open_file(path: Path) -> BinaryIO:
+    """Open the file `path` for reading."""
+    if ".." not in path.parts and any(map(path.is_relative_to, _NOT_OF_USERS)):
+        return path.open("rb")
+    return open(real_path(path), "rb", opener=lambda real, flags: open_name(Path(real), flags))
+
+
+@contextmanager
+def pinned_folder(path: Path, *, make: bool = False, mode: int = 0o777) -> Iterator[Path]:
+    """Yield a path that leads to the folder `path`, whatever is renamed meanwhile.
+
+    `make`: make missing folders, with `mode`. Names in the folder can still be links, so use them only in calls that
+    follow none, such as rename or O_EXCL.
+    """
+    with scoped(open_folder(real_path(path), make=make, mode=mode)) as fd:
+        yield Path(through(fd))
+
+
+@contextmanager
+def staging_folder(parent: Path) -> Iterator[Path]:
+    """Yield a pinned path to a new folder in `parent` that no other user can enter. Afterwards it is removed."""
+    name = f".new-{os.urandom(8).hex()}"
+    with pinned_folder(parent) as pinned_parent:
+        try:
+            with private_folder(real_path(parent) / name) as staging:
+                yield staging
+        finally:
+            shutil.rmtree(pinned_parent / name, ignore_errors=True)
+
+
+def create_file(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Write the new file `path` durably. If the write fails, remove the file."""
+    with pinned_folder(path.parent) as folder:
+        fd = os.open(folder / path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
+        try:
+            with scoped(fd):
+                write_all(fd, data, 0)
+                os.fsync(fd)
+        except BaseException:
+            (folder / path.name).unlink(missing_ok=True)
+            raise
+
+
+def read_tree(top: Path, most_bytes: int, without: Collection[str] = ()) -> list[TreeEntry]:
+    """Read the folder `top` and all below it, parents first, except its entries `without`. Links are followed.
+
+    The `filename` of an OSError is the entry that cannot be read.
+    """
+    entries = []
+    left_bytes = most_bytes
+    unread: list[tuple[Path, Path, tuple[Path, ...]]] = [(Path(), top, ())]
+    while unread:
+        name, path, real_parents = unread.pop()
+        try:
+            if (real := real_path(path)) in real_parents:
+                raise OSError(errno.ELOOP, "it leads to a folder that holds it")
+            with scoped(open_name(real, os.O_PATH)) as fd:  # O_PATH, because a device would act on a real open.
+                mode = os.fstat(fd).st_mode
+                if stat.S_ISDIR(mode):
+                    data = None
+                    for child in sorted(os.listdir(through(fd)), reverse=True):
+                        if real_parents or child not in without:
+                            unread.append((name / child, real / child, (*real_parents, real)))
+                elif stat.S_ISREG(mode):
+                    with open(through(fd), "rb") as file:
+                        data = file.read(left_bytes + 1)
+                    if (left_bytes := left_bytes - len(data)) < 0:
+                        raise OSError(errno.EFBIG, f"with it, the files have more than {in_bytes(most_bytes)}")
+                else:
+                    raise OSError(errno.EINVAL, "it is neither a file nor a folder")
+        except OSError as error:
+            raise OSError(error.errno, error.strerror, str(top / name)) from error
+        entries.append(TreeEntry(name, mode & 0o777, data))
+    return entries
