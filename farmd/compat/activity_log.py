@@ -9,7 +9,9 @@ from farmd.config.mirror.reader import FIRST_SOCKET
 
 
 def drop_old_activity_log(folder: Path) -> None:
-    """Delete that log and the memos. The next resync compares everything; the record stays.
+    """Delete a mirror's activity log and memos from `folder`, if release a8d736c1 wrote them.
+
+    The next resync then compares everything. The mirror's record stays.
 
     The folder of the memos goes last: it shows that there is still something to delete. The caller must hold the
     agent's lock.

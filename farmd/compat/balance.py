@@ -17,10 +17,15 @@ async def maybe_too_old(nodes: ClusterNodes, needs_minor: int = 7) -> list[str]:
     """Return the other members that run a release before 0.`needs_minor`, or may: they do not answer."""
     old_versions = tuple(f"0.{minor}." for minor in range(needs_minor))
     versions = await asyncio.gather(*(_version(nodes, node) for node in nodes.others))
-    return [node for node, one in zip(nodes.others, versions, strict=True) if not one or one.startswith(old_versions)]
+    return [
+        node
+        for node, version in zip(nodes.others, versions, strict=True)
+        if not version or version.startswith(old_versions)
+    ]
 
 
 async def _version(nodes: ClusterNodes, node: str) -> str:
+    """Return the farmd version that `node` reports, retrying for `_WAIT_S`; empty if it does not answer."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_WAIT_S):
             while True:

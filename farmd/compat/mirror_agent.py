@@ -27,11 +27,11 @@ class FirstAgent(Client):
         )
 
     def runs(self) -> bool:
-        """A killed agent leaves its socket behind, but not its lock."""
+        """Return whether the old agent is running. A killed agent leaves its socket behind, but not its lock."""
         with suppress(OSError, FarmError):
             return self.path.exists() and is_running(self.path.parent)
         return False
 
     def stop(self, *, force: bool) -> Mapping[str, Any]:
-        """A primary resigns first. Raises FarmError."""
+        """Ask the old agent to stop, and return its answer. A primary resigns first. Raises FarmError."""
         return dict(self._call("POST", "/v1/mirror/stop", "Operation", {"force": force}).data)

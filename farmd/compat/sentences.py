@@ -16,23 +16,26 @@ from farmd.findings.finding import Finding
 
 
 def engine_warning(sentence: str) -> Finding:
-    """A warning of an engine that has no code here."""
+    """Wrap an engine's warning `sentence` that has no known code in a finding, split into cause and remedy."""
     cause, _, remedy = sentence.partition(". ")
     return ENGINE_WARNING(cause=cause, remedy=remedy)
 
 
 def remedy_of(refusal: FarmError) -> str:
-    """The next step without farmctl's option `--accept`, which every release sends as a part of it."""
+    """Return the next step of `refusal` without the hint at `--accept`, which every release appends to it."""
     return refusal.next_step.removesuffix(option_to(refusal.accept))
 
 
 def has_failed_too_often(trouble: str) -> bool:
-    """Whether a module's state file of release 80bd2e1d says that it was stopped after too many failures."""
+    """Return whether a module's stored `trouble` text means that it was stopped after too many failures.
+
+    The state files of release 80bd2e1d have only that text.
+    """
     return trouble.startswith("stopped for good")
 
 
 def is_confirmation(revision: Mapping[str, Any]) -> bool:
-    """Whether the revision with this summary confirms the one before it.
+    """Return whether the configuration `revision` only confirms the revision before it.
 
     A stored revision has no field for that, and can gain none: each release must compute the same digest for it.
     """
@@ -40,12 +43,15 @@ def is_confirmation(revision: Mapping[str, Any]) -> bool:
 
 
 def is_undo_note(note: str) -> bool:
-    """Whether a version of shared paths undoes a rejected one. Release 8c51dd8b stores and passes on only its note."""
+    """Return whether the `note` of a shared path's version says that it undoes a rejected version.
+
+    Agents of release 8c51dd8b store and pass on only that note.
+    """
     return re.fullmatch(r"undoes \d+: check .+ failed on \S+", note) is not None
 
 
 def cause_from_peer(failure: str) -> str:
-    """Why a pass or resync has failed on a mirror's other node, without the subject that this node's error repeats.
+    """Return the `failure` text from a mirror's other node without its prefix "the peer: ".
 
     The agents of every release send each other that failure as one sentence.
     """

@@ -22,29 +22,36 @@ from farmd.trees.walk import walk
 
 
 def check_copies(places: list[Path], fingerprint: Path) -> None:
-    """Raise OSError if anything in `places` has changed. Reads no contents: every change of a file sets its ctime."""
+    """Raise OSError if the snapshot's files in `places` no longer match the digest in the file `fingerprint`.
+
+    Reads no contents: every change of a file sets its ctime.
+    """
     digest = hashlib.blake2b()
     for place in places:
-        for path, about in itertools.chain([("", place.lstat())], walk(place)):
-            facts = about.st_ino, about.st_mode, about.st_size, about.st_mtime_ns, about.st_ctime_ns
+        for path, file_stat in itertools.chain([("", place.lstat())], walk(place)):
+            facts = file_stat.st_ino, file_stat.st_mode, file_stat.st_size, file_stat.st_mtime_ns, file_stat.st_ctime_ns
             digest.update(os.fsencode(f"{path}\0{facts}"))
     if digest.digest() != fingerprint.read_bytes():
         raise damaged("somebody has changed it")
 
 
 def restore_copy(source: Path, target: Path, excluded: tuple[str, ...]) -> None:
-    """Make `target` equal to `source` with the checksum engine. Excluded files stay. Raises FarmError."""
+    """Make the directory `target` equal to `source` with the checksum engine. Raises FarmError.
+
+    Files that match `excluded` stay as they are.
+    """
     sender, receiver = (ChecksumRun(Options(root, mode=PassMode.COPY, excluded=excluded)) for root in (source, target))
     ours, theirs = socket.socketpair()
 
     def send() -> None:
+        """Run the sending side of the copy, and then shut its socket down so that the receiver ends."""
         try:
             sender.source(ours.fileno(), ours.fileno())
         finally:
             ours.shutdown(socket.SHUT_RDWR)
 
-    with closing(sender), closing(receiver), ours, theirs, ThreadPoolExecutor(1) as other:
-        sending = other.submit(send)
+    with closing(sender), closing(receiver), ours, theirs, ThreadPoolExecutor(1) as executor:
+        sending = executor.submit(send)
         counters = receiver.target(theirs.fileno(), theirs.fileno())
         sending.result()
     if counters.errors:

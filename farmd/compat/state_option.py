@@ -30,31 +30,33 @@ _OPTION = Annotated[Path | None, typer.Option("--state", envvar="FARMCTL_MIRRORS
 
 
 def with_state(verb: Any) -> Callable[..., None]:
-    """The same verb with the hidden option `--state`."""
+    """Wrap the `farmctl mirror` command `verb` so that it also takes the hidden option `--state`."""
 
     @wraps(verb)
     def run(session: Session, *words: Any, state: Path | None = None, **arguments: Any) -> None:
+        """Run the command; with a `state` folder that no farmd manages, against a temporary farmd."""
         if state is None or _has_farmd(state.resolve()):
             verb(session, *words, **arguments)
             return
         with _farmd_for(state.resolve()) as socket:
             verb(session.override(socket), *words, **arguments)
 
-    own = inspect.signature(verb, eval_str=True).parameters.values()
+    parameters = inspect.signature(verb, eval_str=True).parameters.values()
     option = inspect.Parameter("state", inspect.Parameter.KEYWORD_ONLY, default=None, annotation=_OPTION)
-    run.__signature__ = inspect.Signature([*own, option])  # type: ignore[attr-defined]
+    run.__signature__ = inspect.Signature([*parameters, option])  # type: ignore[attr-defined]
     VERBS[run] = VERBS[verb]
     return run
 
 
 def _has_farmd(state: Path) -> bool:
+    """Return whether `state` is the mirrors folder of a regular farmd's state directory."""
     is_in_state_dir = state.name == "mirrors" and state.with_name(EVENTS_FILE).exists()
     return is_in_state_dir or state == (DEFAULT_STATE_DIR / "mirrors").resolve()
 
 
 @contextmanager
 def _farmd_for(state: Path) -> Iterator[Path]:
-    """Run a farmd that is in no farm and has the mirrors in `state`. Yields its socket."""
+    """Run a temporary farmd, outside any cluster, for the mirrors in `state`, and yield its API socket."""
     with writing(state, "Give --state a folder that you may write to"):
         state.mkdir(mode=0o700, parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="farmd-") as name, open(f"{name}/log", "wb") as log:

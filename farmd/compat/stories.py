@@ -7,22 +7,22 @@ from farmd.model.storydata import StoryData
 
 
 def cause_of_refusal(text: str) -> str:
-    """For a story, the cause of an event `module.refused` without a code: without the details after a colon."""
+    """Extract the cause for a story from the `text` of an old `module.refused` event, without its details."""
     return text.partition(": ")[2].partition(":")[0].replace("this copy", "its replica")
 
 
 def former_owners(cause: str) -> list[str]:
-    """Includes the nodes that an event `module.takes_over` without the value `former_owners` names."""
+    """Return all words of an old `module.takes_over` event's `cause`. The former owners' names are among them."""
     return cause.split()
 
 
 def waits_for_module(cause: str, module: str) -> bool:
-    """Whether an event without the value `needs` blames `module`."""
+    """Return whether the `cause` text of an old event, which lacks the value `needs`, blames `module`."""
     return f"module {module} is" in cause
 
 
 def sentences_in(text: str) -> list[str]:
-    """The sentences of a story that was stored as one text."""
+    """Split a story that was stored as one `text` into its sentences."""
     return text.removesuffix(".").split(". ") if text else []
 
 
@@ -31,8 +31,8 @@ def completed_story(story: StoryData) -> StoryData:
     if "sentences" in story:
         return story
     text = story["text"]
-    found = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
-    present = found[0] if found else ""
+    match = re.search(r" It (is not healthy yet|does not serve there yet).*", text, re.DOTALL)
+    present = match[0] if match else ""
     left = re.fullmatch(r"(\S+) (gave its clients away|was rebooted)", story.get("cause", ""))
     return {
         **story,

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 def subject_of(problem: ProblemData) -> Subject:
-    """Return what a problem is about."""
+    """Return the nodes, services and resource that `problem` is about, derived from its values if it has no subject."""
     if sent := problem.get("subject"):
         return Subject(tuple(sent["nodes"]), tuple(sent["services"]), sent["resource"])
     if "values" in problem and (kinds := kinds_by_code().get(problem["code"])):

@@ -23,7 +23,7 @@ from farmd.sync.wire import SyncChannel
 
 
 def unpack(node: SyncNode, tree: SharedTree, version: Manifest | None) -> copying.Owners:
-    """Put a version into the scratch folder, and return who owns its files."""
+    """Extract `version` of a shared path into its emptied scratch folder, and return its files' owners by name."""
     root = tree.store.scratch
     tree.is_untidy = True
     trees.remove(root.parent, root.name)
@@ -33,15 +33,19 @@ def unpack(node: SyncNode, tree: SharedTree, version: Manifest | None) -> copyin
         files.give_permissions(root, [""])
         confined(partial(files.extract, root, version.listing(version.root)), root)
     names = OwnerNames()
-    found = {(one.st_uid, one.st_gid) for name in trees.covered(root, None) if (one := trees.about(root, name))}
+    owner_ids = {
+        (file_stat.st_uid, file_stat.st_gid)
+        for name in trees.covered(root, None)
+        if (file_stat := trees.about(root, name))
+    }
     return {
-        "user": {user: uid for uid, _ in found if isinstance(user := names.user(uid), str)},
-        "group": {group: gid for _, gid in found if isinstance(group := names.group(gid), str)},
+        "user": {user: uid for uid, _ in owner_ids if isinstance(user := names.user(uid), str)},
+        "group": {group: gid for _, gid in owner_ids if isinstance(group := names.group(gid), str)},
     }
 
 
 def send(node: SyncNode, tree: SharedTree, channel: SyncChannel, call: FetchVersion) -> None:
-    """Be the source of a pass over what `unpack` has made."""
+    """Send the files that `unpack` has put into the scratch folder to the old agent that asks with `call`."""
     root = tree.store.scratch
     only = copying.selection(root, call.changes)
     channel.send(call.reply(only))
@@ -51,7 +55,7 @@ def send(node: SyncNode, tree: SharedTree, channel: SyncChannel, call: FetchVers
 
 
 def receive(node: SyncNode, tree: SharedTree, peer: str, offer: NewVersion, old: Manifest | None) -> Manifest:
-    """Copy the peer's tree over the version `old`, and pack the result."""
+    """Fetch the offered version from the old agent on `peer`, on top of the version `old`, and return it packed."""
     root = tree.store.scratch
     renumbering = _renumbered(offer.owners, tree.path, node.me)
     changes = offer.changes if old else None
@@ -71,11 +75,14 @@ def receive(node: SyncNode, tree: SharedTree, peer: str, offer: NewVersion, old:
 
 
 def _renumbered(owners: copying.Owners, path: str, me: str) -> copying.Renumbering:
-    """Another node's owners with their numbers here. Raises Refused if this node lacks one."""
+    """Return the pairs (peer's id, local id) for the users and groups in `owners` whose numbers differ on this node.
+
+    Raises Refused if this node lacks one of them.
+    """
     pairs: dict[str, list[tuple[int, int]]] = {"user": [], "group": []}
-    for kind, found in pairs.items():
+    for kind, kind_pairs in pairs.items():
         for name, theirs in owners[kind].items():
             if (ours := user_id(name) if kind == "user" else group_id(name)) is None:
                 raise SYNC_UNKNOWN_OWNER.error(path=path, kind=kind, name=name, me=me)
-            found += [(theirs, ours)] if theirs != ours else []
+            kind_pairs += [(theirs, ours)] if theirs != ours else []
     return pairs

@@ -22,7 +22,10 @@ _CHANGES = "changes.json"
 
 
 def migrate(ledger: VersionLedger, store: PathStore, path: str) -> None:
-    """Pack the trees, if any. They are only read until the ledger names the pack. Raises OSError, FarmError."""
+    """Convert the versions of the shared `path` from trees to packs, if needed, and delete the trees.
+
+    The trees are only read until the ledger names the pack. Raises OSError, FarmError.
+    """
     record = ledger[path]
     if record.version and not record.roots and (store.folder / "tree").is_dir():
         try:
@@ -36,6 +39,7 @@ def migrate(ledger: VersionLedger, store: PathStore, path: str) -> None:
 
 
 def _pack(store: PathStore, record: PathRecord, path: str) -> list[str]:
+    """Pack the current tree and each older version that has an undo folder. Returns their roots, oldest first."""
     undos = {folder.name: folder for folder in store.folder.glob("undo/*")}
     version = TreeRecorder(store.packs, store.folder / "tree", path, ()).whole()
     if ((pending := store.folder / "pending") / _CHANGES).exists():
@@ -53,7 +57,10 @@ def _pack(store: PathStore, record: PathRecord, path: str) -> list[str]:
 
 
 def _before(version: Manifest, undo: Path, path: str) -> Manifest:
-    """After a crash, a changed name may not have been moved to `undo` yet, or have been moved back."""
+    """Return the version before `version`, rebuilt from the changes and old files in the folder `undo`.
+
+    After a crash, a changed name may not have been moved to `undo` yet, or may have been moved back.
+    """
     old = undo / "tree"
     _, changes = _read(undo)
     moved = {name: kind for name, kind in changes.items() if kind is ChangeKind.ADDED or trees.about(old, name)}
@@ -62,5 +69,6 @@ def _before(version: Manifest, undo: Path, path: str) -> Manifest:
 
 
 def _read(folder: Path) -> tuple[int, Changes]:
+    """Return the version's time and its changed names from the `changes.json` in an undo `folder`."""
     data = json.loads((folder / _CHANGES).read_bytes())
     return data["at_ns"], read_changes(data["changes"])

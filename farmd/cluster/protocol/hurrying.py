@@ -25,7 +25,7 @@ _PAUSE_PER_PEER_NS = 1_000_000
 
 
 def note_heartbeat(state: State, now_ns: int, peer: Peer) -> None:
-    """A heartbeat of `peer` has come. Begin to hurry if that node is starved, or this one."""
+    """Start sending extra heartbeats if the heartbeat just received shows that `peer` or this node loses many."""
     pace = state.pace
     if pace.is_overloaded:
         return
@@ -39,7 +39,10 @@ def note_heartbeat(state: State, now_ns: int, peer: Peer) -> None:
 
 
 def plan_extra_beat(state: State, now_ns: int) -> None:
-    """Call it before each regular or extra heartbeat."""
+    """Schedule the next extra heartbeat if this node or a peer is starved of heartbeats; otherwise cancel it.
+
+    Call this before each regular or extra heartbeat.
+    """
     pace, lease_ns = state.pace, state.view.lease_ns
     if pace.is_overloaded:
         pace.starved_until_ns, pace.extra_ns = NEVER_NS, FAR_NS
@@ -54,4 +57,5 @@ def plan_extra_beat(state: State, now_ns: int) -> None:
 
 
 def _hears_starved_peer(state: State, now_ns: int) -> bool:
+    """Return whether a peer that this node hears is asking for extra heartbeats."""
     return any(peer.last and peer.last.starved and state.hears(now_ns, node) for node, peer in state.peers.items())

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a new view means for people: who joined, left or failed, who is drained, whose weight changed."""
+"""Emits the events for a new view: who joined, left or failed, who is drained, whose weight changed."""
 
 from __future__ import annotations
 
@@ -11,7 +11,10 @@ from farmd.model.view import View
 
 
 def emit_view(state: State, now_ns: int) -> None:
-    """The adopted view has started: tell what differs from the last one that did, and count failures (hold-down)."""
+    """Emit events for the view that has just started and for how it differs from the last one.
+
+    Also counts the failures of members, for their hold-downs.
+    """
     view, before = state.view, state.last_started
     state.last_started, state.replaced = view, before
     members = sorted(view.members)
@@ -34,7 +37,7 @@ def emit_view(state: State, now_ns: int) -> None:
 
 
 def is_dismissed(state: State, node: NodeId) -> bool:
-    """Whether `node` is out of the view by plan: the view's configuration makes it a witness, or does not name it."""
+    """Return whether `node` is out of the view on purpose: the configuration makes it a witness, or omits it."""
     if node in state.view.members:
         return False
     if state.has_config:
@@ -44,6 +47,7 @@ def is_dismissed(state: State, node: NodeId) -> bool:
 
 
 def _gone(state: State, now_ns: int, node: NodeId) -> None:
+    """Emit the event for `node`, which is no longer in the view: it left, or it failed and gets a hold-down."""
     peer = state.peers.get(node)
     orderly = state.leaving if peer is None else peer.left or (peer.last is not None and peer.last.leaving)
     if orderly or is_dismissed(state, node):
@@ -58,12 +62,15 @@ def _gone(state: State, now_ns: int, node: NodeId) -> None:
     unfit = state.unfit if peer is None else peer.last is not None and peer.last.unfit
     text = f"clients cannot reach {state.name(node)}" if unfit else f"{state.name(node)} failed"
     connections = None if peer is None or peer.last is None else peer.last.established
-    more = {"unfit": unfit, "connections": connections}
-    state.emit(EventType.MEMBER_FAILED, text, member=node, epoch=state.view.epoch, **more)
+    details = {"unfit": unfit, "connections": connections}
+    state.emit(EventType.MEMBER_FAILED, text, member=node, epoch=state.view.epoch, **details)
 
 
 def emit_failover(state: State, now_ns: int) -> None:
-    """Our share is open: if a node failed, say how long that took since the last message from it."""
+    """Emit how long the takeover took since the failed node's last heartbeat; nothing if no node has failed.
+
+    Call this when this node's share has opened.
+    """
     heard_ns, started_ns, state.failed_heard_ns = state.failed_heard_ns, state.started_ns, None
     if heard_ns is None or started_ns is None:
         return
@@ -78,11 +85,12 @@ def emit_failover(state: State, now_ns: int) -> None:
 
 
 def _changes(state: State, before: View, view: View) -> None:
+    """Emit events for the drains, availability and weights in which `view` differs from the view `before`."""
     for node in sorted(view.drained - before.drained):
         state.emit(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
     for node in sorted(before.drained - view.drained):
-        does = "takes clients again" if node in view.members else "is no longer drained"
-        state.emit(EventType.MEMBER_READY, f"{state.name(node)} {does}", member=node, epoch=view.epoch)
+        outcome = "takes clients again" if node in view.members else "is no longer drained"
+        state.emit(EventType.MEMBER_READY, f"{state.name(node)} {outcome}", member=node, epoch=view.epoch)
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
     _unavailable(state, before, view)
@@ -98,15 +106,18 @@ def _changes(state: State, before: View, view: View) -> None:
 
 
 def _unavailable(state: State, before: View, view: View) -> None:
-    """Which nodes give their share of a group to others, and which have it back."""
+    """Emit an event for each node that gives its share of a group to others in `view`, or has it back."""
     if not state.settings.config_id == before.config_id == view.config_id:
         return  # We do not know the names of these views' groups.
     for group, name in enumerate(state.settings.groups):
-        was, now = (one.unavailable[group] if group < len(one.unavailable) else frozenset() for one in (before, view))
-        to = sorted({NodeId(owner) for owner in view.owners[group]} & view.members)
+        was, now = (
+            compared.unavailable[group] if group < len(compared.unavailable) else frozenset()
+            for compared in (before, view)
+        )
+        takers = sorted({NodeId(owner) for owner in view.owners[group]} & view.members)
         for node in sorted((now - was) & view.members):
-            text = f"{state.name(node)} gives its clients of {name} to {', '.join(map(state.name, to))}"
-            state.emit(EventType.SHARE_GIVEN, text, member=node, group=name, to=to, epoch=view.epoch)
+            text = f"{state.name(node)} gives its clients of {name} to {', '.join(map(state.name, takers))}"
+            state.emit(EventType.SHARE_GIVEN, text, member=node, group=name, to=takers, epoch=view.epoch)
         # A drained node, or one without a weight, no longer counts as unavailable, but it takes no clients.
         for node in sorted(node for node in was - now if view.weight(group, node)):
             text = f"{state.name(node)} takes clients of {name} again"

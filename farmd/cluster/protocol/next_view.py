@@ -30,14 +30,16 @@ class Poll:
     until_ns: dict[NodeId, dict[NodeId, int]] = field(default_factory=dict)
 
     def add(self, now_ns: int, voter: NodeId, reply: PreVoteReply) -> None:
-        """Take in an answer; its remaining times run from now, which is late and therefore safe."""
+        """Record the `reply` of `voter`. Its remaining promise times count from now, which is late
+        and therefore safe.
+        """
         self.replies[voter] = reply
         self.until_ns[voter] = {node: now_ns + microseconds * 1000 for node, microseconds in reply.remaining}
 
 
 @dataclass(frozen=True, slots=True)
 class NextView:
-    """The members to propose, not before the given time."""
+    """The plan for the next view: its members, intent and configuration, and the earliest time to propose it."""
 
     members: frozenset[NodeId]
     view_intent: ViewIntent
@@ -46,7 +48,7 @@ class NextView:
     lacking: frozenset[NodeId]
 
     def changes(self, state: State) -> bool:
-        """The adopted view is not like this yet."""
+        """Return whether this plan differs from the adopted view."""
         view = state.view
         if (self.config_id, self.lacking) != (view.config_id, view.lacking):
             return True
@@ -54,7 +56,10 @@ class NextView:
 
 
 def next_view(state: State, now_ns: int, view_intent: ViewIntent, poll: Poll | None) -> NextView:
-    """What the next view should be. Without a `poll` only nodes that said goodbye are gone: use that before asking."""
+    """Plan the next view: which members stay, go or join, under which configuration, and from when.
+
+    Without the voters' answers in `poll`, only nodes that sent `Goodbye` count as gone. Use that before a pre-vote.
+    """
     members = state.view.members
     left = frozenset(node for node in members if node != state.me and state.peers[node].left)
     gone, not_before_ns = left, NEVER_NS
@@ -74,18 +79,25 @@ def next_view(state: State, now_ns: int, view_intent: ViewIntent, poll: Poll | N
     joiners = _joiners(state, now_ns, stay, config_id, poll) - view_intent.leaving
     lacking = frozenset(node for node in stay if _lacks(state, node, config_id))
     members = stay | joiners
-    idle = _by_name(state, config_id, unavailable(state, now_ns, members - lacking, view_intent))
-    view_intent = view_intent if view_intent.unavailable == idle else replace(view_intent, unavailable=idle)
+    unavailable_nodes = _by_name(state, config_id, unavailable(state, now_ns, members - lacking, view_intent))
+    view_intent = (
+        view_intent
+        if view_intent.unavailable == unavailable_nodes
+        else replace(view_intent, unavailable=unavailable_nodes)
+    )
     return NextView(members, view_intent, not_before_ns, config_id, lacking)
 
 
 def is_calm(state: State, now_ns: int) -> bool:
-    """Every member was heard just now, none waits for its lease after an outage, and none is about to be given up."""
+    """Return whether every member was just heard, none awaits its lease after an outage, and none is a suspect."""
     return next_suspicion_ns(state) > now_ns and not any(_unsettled(state, now_ns, node) for node in state.view.members)
 
 
 def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> View:
-    """The adopted view with these weights, under the configuration `config_id`. Groups keep their weights by name."""
+    """Return the adopted view with `weights`, converted to the configuration `config_id`.
+
+    Groups keep their weights and owners by name.
+    """
     view, old, new = state.view, state.configs.get(state.view.config_id), state.configs[config_id]
     if old is new:
         return replace(view, weights=weights)
@@ -103,55 +115,60 @@ def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> Vie
 
 
 def recast_weights(in_view: bytes, old_file: bytes, new_file: bytes) -> bytes:
-    """A group's weights under a new farm.toml. A weight that people have set stands until the file changes it."""
+    """Return a group's weights under a new farm.toml. A weight set by command stands until the file changes it."""
     return bytes(new if new != old else now for now, old, new in zip(in_view, old_file, new_file, strict=True))
 
 
 def _by_name(state: State, config_id: ConfigId, idle: UnavailableNodes) -> UnavailableNodes:
-    """Reorder `idle` from the groups of the adopted view to the groups of `config_id`, matched by name."""
+    """Reorder the unavailable nodes `idle` from the adopted view's groups to those of `config_id`, matched by name."""
     old, new = state.configs.get(state.view.config_id), state.configs[config_id]
     if old is new or not idle:
         return idle
-    known = {} if old is None else dict(zip(old.groups, idle, strict=True))
-    found = tuple(known.get(name, frozenset()) for name in new.groups)
-    return found if any(found) else ()
+    by_group_name = {} if old is None else dict(zip(old.groups, idle, strict=True))
+    reordered = tuple(by_group_name.get(name, frozenset()) for name in new.groups)
+    return reordered if any(reordered) else ()
 
 
 def _config_id(state: State, now_ns: int, members: frozenset[NodeId]) -> ConfigId:
-    """The next configuration: the newest if all members want it; else the one in force; else what most nodes have."""
-    now, newest = state.view.config_id, state.newest
-    if (members and newest != now and state.ready(newest)) or state.outvotes(now_ns):
+    """Return the configuration for the next view.
+
+    That is the newest if all members have it; else the one in force; else the one that most live nodes have.
+    """
+    in_force, newest = state.view.config_id, state.newest
+    if (members and newest != in_force and state.ready(newest)) or state.outvotes(now_ns):
         return newest
-    if members and now in state.configs:
-        return now
+    if members and in_force in state.configs:
+        return in_force
     alive = frozenset(node for node in (state.me, *state.peers) if state.alive(now_ns, node))
     return max(state.configs, key=lambda config_id: (_havers(state, config_id, alive), config_id))
 
 
 def _havers(state: State, config_id: ConfigId, alive: frozenset[NodeId]) -> int:
+    """Return how many of the `alive` nodes that the configuration `config_id` names could use it."""
     return sum(state.has(node, config_id) for node in alive & state.configs[config_id].nodes)
 
 
 def _lacks(state: State, node: NodeId, config_id: ConfigId) -> bool:
+    """Return whether `node` lacks the configuration `config_id`. For a node never heard, the adopted view decides."""
     if node != state.me and state.peers[node].last is None:
         return config_id == state.view.config_id and node in state.view.lacking
     return not state.has(node, config_id)
 
 
 def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[NodeId]:
-    """`members` without the nodes that clients cannot reach. If clients can reach no member, all members stay."""
+    """Return `members` without the nodes that clients cannot reach. If clients can reach none, all stay."""
     unfit = state.unfit_nodes() if state.patience.believes_unfit(now_ns) else frozenset()
     return members - unfit or members if unfit else members
 
 
 def unchanged(state: State) -> NextView:
-    """The adopted view as it is."""
+    """Return a plan for the next view that is the same as the adopted view."""
     view = state.view
     return NextView(view.members, as_it_is(state), NEVER_NS, view.config_id, view.lacking)
 
 
 def ahead(state: State, now_ns: int) -> bool:
-    """A voter that we hear has adopted a newer view than we have, and nobody brought it to us.
+    """Return whether a live voter has adopted a newer view than this node's, which nobody has sent here.
 
     The view of a peer that serves alone does not count: that peer rejoins after its hold-down.
     """
@@ -169,17 +186,20 @@ def ahead(state: State, now_ns: int) -> bool:
 
 
 def next_suspicion_ns(state: State) -> int:
-    """When the first member becomes a suspect if it stays silent."""
+    """Return when the first member becomes suspected of failure if it stays silent; FAR_NS without other members."""
     return min((_suspect_ns(state, node) for node in state.view.members if node != state.me), default=FAR_NS)
 
 
 def _suspect_ns(state: State, node: NodeId) -> int:
-    """From when on this voter would give `node` up."""
+    """Return from when this voter would drop `node` from the view; NEVER_NS if it has left already."""
     return NEVER_NS if state.peers[node].left else max(_silent_ns(state, node), state.patience.silent_ns)
 
 
 def _silent_ns(state: State, node: NodeId) -> int:
-    """Half a heartbeat before our promise to `node` ends; sooner if we support it and it has long had no lease."""
+    """Return when `node` counts as failed by its silence: half a heartbeat before this voter's promise to it ends.
+
+    The time is earlier if the node has long had no lease, and later if it has just restarted.
+    """
     peer = state.peers[node]
     until_ns = max(state.promises.until(node), state.adopted_ns + state.promise_ns)
     if peer.supported_ballot == NO_BALLOT and peer.mutual_ns != NEVER_NS:
@@ -192,7 +212,7 @@ def _silent_ns(state: State, node: NodeId) -> int:
 
 
 def _quiet(state: State, now_ns: int, node: NodeId) -> bool:
-    """A heartbeat or two are missing."""
+    """Return whether `node` has missed more than two heartbeats."""
     if node == state.me:
         return False
     heartbeat_ns = state.heartbeat_ns
@@ -200,7 +220,7 @@ def _quiet(state: State, now_ns: int, node: NodeId) -> bool:
 
 
 def _unsettled(state: State, now_ns: int, node: NodeId) -> bool:
-    """Whether a view that can wait should wait for `node`.
+    """Return whether a view that is not urgent should wait for `node`, which is quiet or just back from an outage.
 
     The promise to a quiet member would delay every lease. After an outage the leases must come back first, because a
     node that adopts a view without its lease gives up the connections of all buckets that move (`bitmaps_under`).
@@ -215,7 +235,7 @@ def _unsettled(state: State, now_ns: int, node: NodeId) -> bool:
 
 
 def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> tuple[frozenset[NodeId], int]:
-    """The suspects that cannot renew, and when to propose without them.
+    """Return the suspected members that cannot renew their lease, and when to propose a view without them.
 
     If another member is silent too, wait for it up to a heartbeat: causes are often common, and its promise would hold
     up the new view anyway (rule 6).
@@ -223,18 +243,21 @@ def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> 
     suspects = [node for node in members if node != state.me and _suspect_ns(state, node) <= now_ns]
     free_ns = {node: _free_ns(state, node, poll) for node in suspects}
     heartbeat_ns = state.heartbeat_ns
-    soon = [at for at in free_ns.values() if at <= now_ns + heartbeat_ns]
+    soon = [at_ns for at_ns in free_ns.values() if at_ns <= now_ns + heartbeat_ns]
     if not soon:
         return frozenset(), NEVER_NS
     others = members - set(suspects) - {state.me}
     if any(_quiet(state, now_ns, node) for node in others):
         batch_ns = min(soon) + heartbeat_ns
         return frozenset(), max(max(soon), min(batch_ns, now_ns + state.settings.retry_ns))
-    return frozenset(node for node, at in free_ns.items() if at <= now_ns + heartbeat_ns), max(soon)
+    return frozenset(node for node, at_ns in free_ns.items() if at_ns <= now_ns + heartbeat_ns), max(soon)
 
 
 def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
-    """When fewer than a majority can still stand by `node`, minus `lead_ns`; FAR_NS if that time is not known."""
+    """Return when a view without `node` may be proposed: `lead_ns` before it loses its majority of promises.
+
+    Returns FAR_NS if the answers in `poll` do not tell that time.
+    """
     voter_set = state.view.voter_set
     ends: dict[NodeId, int] = {}
     for voter in voter_set.voters:
@@ -254,7 +277,7 @@ def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
 def _joiners(
     state: State, now_ns: int, stay: frozenset[NodeId], config_id: ConfigId, poll: Poll | None
 ) -> frozenset[NodeId]:
-    """Nodes to let in: steadily heard for their hold-down, or at once if nobody serves.
+    """Return the nodes to let into the next view: those steadily heard for their hold-down, or all if none serves.
 
     A node that serves `beside` us is let in at once, too, when its disk has our set. Before that it could not adopt
     the view.
@@ -262,13 +285,13 @@ def _joiners(
     settings = state.configs[config_id]
     serving = bool(stay)
     outside = settings.nodes - stay - state.view.members if serving else settings.nodes - stay
-    ripe, beside = set(), state.beside(now_ns)
+    admitted, beside = set(), state.beside(now_ns)
     if poll is not None:
         beside &= poll.replies.keys()
     for node in outside:
         if node == state.me:
             if not state.leaving and not (serving and state.unfit):
-                ripe.add(node)
+                admitted.add(node)
             continue
         peer = state.peers[node]
         if peer.last is None or peer.left or peer.last.leaving or not state.alive(now_ns, node):
@@ -279,28 +302,31 @@ def _joiners(
         # Two nodes that each serve alone answer every client twice: the sooner they share a view, the better.
         both_alone = (state.alone and peer.last.alone) or node in beside
         if not serving or both_alone or now_ns - peer.steady_ns >= _hold_down_ns(state, now_ns, node, stay):
-            ripe.add(node)
-    if not serving and not _all_there(state, now_ns, ripe):
+            admitted.add(node)
+    if not serving and not _all_there(state, now_ns, admitted):
         return frozenset()
-    return frozenset(ripe)
+    return frozenset(admitted)
 
 
 def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeId]) -> int:
-    """The hold-down of `node`. It is short if `node` would run a database that no node of `stay` serves.
+    """Return the hold-down of `node`. It is short if `node` would run a database that no node of `stay` serves.
 
     The database would otherwise be down for up to a minute. The node that served it last still waits the shortest
     hold-down, because the other node may be taking over.
     """
     view, in_force = state.view, state.configs.get(state.view.config_id)
-    said, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
+    causes, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
     for group, nodes in in_force.replicas.items() if in_force is not None else ():
-        is_willing = node in nodes and (group >= len(said) or said[group] <= Unavailability.RECOVERING)
+        is_willing = node in nodes and (group >= len(causes) or causes[group] <= Unavailability.RECOVERING)
         if is_willing and not any(view.weights[group][member] for member in stay):
             waits_ns.append(state.settings.timing.hold_down_ns if view.weights[group][node] and nodes & stay else 0)
     return min(waits_ns)
 
 
 def _all_there(state: State, now_ns: int, ripe: set[NodeId]) -> bool:
-    """The first view waits a little for every configured node, so that a farm that boots together starts together."""
+    """Return whether a first view may start: all configured nodes are in `ripe`, or the wait for them is over.
+
+    The short wait lets a cluster that boots together start together.
+    """
     since_ns = state.born_ns + state.settings.restart_ns + 2 * state.settings.timing.lease_ns
     return ripe >= state.settings.nodes or now_ns >= since_ns

@@ -12,16 +12,19 @@ from farmd.model.view import NO_BALLOT
 
 
 def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
-    """The node can use each of `known` from now on, and does so when a view says so. The first is farm.toml's."""
+    """Make `known` the configurations that this node could use, and tell the peers. The first is farm.toml's.
+
+    A view decides which of them is used.
+    """
     _forget(state)
     for settings in known:
         state.learn(settings)
     state.newest = known[0].config_id
-    force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
-    if force is not None and (state.tables is None or state.tables.config_id != force.config_id):
+    in_force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
+    if in_force is not None and (state.tables is None or state.tables.config_id != in_force.config_id):
         # We lacked the configuration in force. The view may still give us a share, if its proposer did not know that.
-        write(state, without_taken(state, state.view, force, bitmaps_under(state, force)))
-        use_config(state, now_ns, force)
+        write(state, without_taken(state, state.view, in_force, bitmaps_under(state, in_force)))
+        use_config(state, now_ns, in_force)
         state.shares = state.view.shares(state.me, state.bitmap_of)
         state.contested = state.start.contested if state.start is not None else (0,) * len(state.shares)
         state.opened = False
@@ -30,7 +33,9 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
 
 
 def withdraw(state: State, now_ns: int) -> None:
-    """Until the next `offer` only the tables in use are available: the daemon is about to overwrite the other set."""
+    """Drop all configurations but the filter's active one, because the daemon is about to overwrite
+    the other tables.
+    """
     before = state.configs
     _forget(state)
     if state.configs.keys() != before.keys():
@@ -38,6 +43,7 @@ def withdraw(state: State, now_ns: int) -> None:
 
 
 def _forget(state: State) -> None:
+    """Forget all configurations except the one whose tables the filter uses."""
     tables = state.tables
     state.configs = {} if tables is None else {tables.config_id: tables}
     if tables is not None:

@@ -17,42 +17,49 @@ from farmd.model.unavailability import Unavailability
 def mark_unavailable(
     state: State, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
 ) -> None:
-    """See `Fitness.change`; the filter hears of it, too."""
+    """Record that `cause` affects `count` rules of `group` on this node, and update what the filter holds back.
+
+    See `Fitness.change`.
+    """
     state.fitness.change(now_ns, group, cause, count, is_commanded=is_commanded)
     guard(state)
 
 
 def told(last: Heartbeat | None) -> tuple[bytes, bytes]:
-    """Unavailability and penalties in a heartbeat."""
+    """Return the unavailability and the penalties, by group, in the heartbeat `last`; both empty for None."""
     return (b"", b"") if last is None else (last.unavailable, last.penalties)
 
 
 def _penalty(state: State, node: NodeId, group: int) -> int:
-    """What `node` said last about `group`."""
+    """Return the penalty that `node` last reported for `group`; 0 if it reported none."""
     penalties = state.fitness.penalties if node == state.me else told(state.peers[node].last)[1]
     return penalties[group] if group < len(penalties) else 0
 
 
 def _counts_alike(state: State, node: NodeId) -> bool:
-    """Whether `node`'s last heartbeat numbers groups as our view does. It may not during a change of configuration."""
+    """Return whether the last heartbeat of `node` numbers groups as this node's view does.
+
+    It may not during a change of configuration.
+    """
     last = None if node == state.me else state.peers[node].last
     return last is None or last.config_ids[-1:] == (state.view.config_id,)
 
 
 def _penalties(state: State, now_ns: int, group: int, nodes: frozenset[NodeId]) -> dict[NodeId, int]:
-    """The penalty of each node. A node that we do not hear or understand keeps the state that the view gives it.
+    """Return the penalty in `group` of each of `nodes`. One that is not heard or understood keeps its state in the
+    view.
 
     Otherwise a voter that hears the node and a voter that does not would replace each other's views forever.
     """
     before = state.view.unavailable[group] if state.view.unavailable else frozenset()
     heard = (node for node in nodes if state.hears(now_ns, node) and _counts_alike(state, node))
-    known = {node: _penalty(state, node, group) for node in heard}
-    serves = min((penalty - (node in before) for node, penalty in known.items()), default=0)
-    return known | {node: FULL_PENALTY if node in before else max(serves, 0) for node in nodes - known.keys()}
+    reported = {node: _penalty(state, node, group) for node in heard}
+    serves = min((penalty - (node in before) for node, penalty in reported.items()), default=0)
+    return reported | {node: FULL_PENALTY if node in before else max(serves, 0) for node in nodes - reported.keys()}
 
 
 def unavailable(state: State, now_ns: int, members: frozenset[NodeId], view_intent: ViewIntent) -> UnavailableNodes:
-    """Which nodes should count as weight 0 in the next view.
+    """Return, by group, the members that should count as weight 0 in the next view; () if there are none.
 
     A group goes to the nodes that lack the fewest of its rules, preferably not recovering ones. A drained node serves
     if it lacks fewer rules than all others (`View.weight`): refusing clients is worse than ignoring a drain. If no node
@@ -62,18 +69,21 @@ def unavailable(state: State, now_ns: int, members: frozenset[NodeId], view_inte
         peers = (state.peers[node].last for node in members if node != state.me)
         if not any(last.unavailable for last in peers if last is not None):
             return ()
-    found = []
+    by_group = []
     for group, table in enumerate(view_intent.weights):
         able = frozenset(node for node in members if table[node])
         out = state.view.unavailable[group] if state.view.unavailable else frozenset()
-        found.append(worse_nodes(_penalties(state, now_ns, group, able), view_intent.drained, out))
-    return tuple(found) if any(found) else ()
+        by_group.append(worse_nodes(_penalties(state, now_ns, group, able), view_intent.drained, out))
+    return tuple(by_group) if any(by_group) else ()
 
 
 def worse_nodes(
     penalties: Mapping[NodeId, int], drained: frozenset[NodeId], out: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """`unavailable` for one group. `penalties` has the members with a weight; `out` those that are unavailable now."""
+    """Return the nodes of one group whose penalty is worse than the best, and so should get no new clients.
+
+    `penalties` has the members with a weight, and `out` those that are unavailable now.
+    """
     able = frozenset(penalties)
     serving = able - drained
     least = min((penalties[node] for node in serving), default=0)
@@ -89,7 +99,7 @@ def worse_nodes(
 
 
 def guard(state: State) -> None:
-    """Tell the filter of which groups another member can serve more rules than this node, if that has changed."""
+    """Tell the filter, on a change, the groups in which another member can serve more rules than this node."""
     others = state.view.members - state.view.lacking - {state.me}
     groups = set()
     for group, table in enumerate(state.view.weights):

@@ -34,7 +34,11 @@ SPREAD_NS = 20_000_000
 
 
 def tell_half_open(state: State, before: tuple[Bitmaps, ...]) -> None:
-    """Call it after a release; `before` are the bitmaps until then. Clients that would get no answer here must move."""
+    """Queue the command to tell peers this node's half-open connections in the buckets that it has just released.
+
+    `before` are the bitmaps before the release. Nothing is told where this node cannot serve, since those clients must
+    move.
+    """
     causes = dict(enumerate(state.fitness.said))
     groups = set()
     for group, (old, new) in enumerate(zip(before, state.bitmaps, strict=False)):
@@ -45,19 +49,25 @@ def tell_half_open(state: State, before: tuple[Bitmaps, ...]) -> None:
 
 
 def replay(state: State, now_ns: int, before: tuple[int, ...]) -> None:
-    """Our share has opened; `before` are the buckets, by group, that were open here already."""
+    """Replay the unanswered SYNs of the buckets that this node has just opened.
+
+    `before` has, by group, the buckets that were open here already.
+    """
     _answer(state, now_ns, tuple(new.own ^ (new.own & old) for new, old in zip(state.bitmaps, before, strict=True)))
 
 
 def replay_elsewhere(state: State, now_ns: int) -> None:
-    """Delivery `directed`: a view has started. Send SYNs that only this node has seen to their new owners."""
+    """Replay the SYNs of buckets that a new view gave to other nodes, so that the filter forwards them there.
+
+    Only with delivery `directed`, where no other node has seen those SYNs.
+    """
     if state.settings.directed and state.is_node and state.replaced is not None:
         if state.replaced.config_id != state.view.config_id or not state.has_config:
             return  # Buckets mean other clients now.
         moved = []
         for old, new in zip(state.replaced.owners, state.view.owners, strict=False):
-            mine = state.bitmap_of(new, state.me)
-            moved.append(bitmap_from_bits(was != now for was, now in zip(old, new, strict=True)) & ~mine)
+            own_share = state.bitmap_of(new, state.me)
+            moved.append(bitmap_from_bits(was != now for was, now in zip(old, new, strict=True)) & ~own_share)
         _answer(state, now_ns, tuple(moved))
 
 
@@ -82,7 +92,10 @@ def _answer(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
 
 
 def replay_later(state: State, now_ns: int) -> None:
-    """Carry out what `replay` has put off. The filter leaves out buckets that have moved on since."""
+    """Replay the SYNs that `replay` has put off, once their time has come.
+
+    The filter leaves out buckets that have moved on since.
+    """
     if now_ns < state.replay_ns:
         return
     state.out.append(ReplaySyns(state.unanswered, max(_since_ns(state, now_ns), state.gap_ns)))
@@ -93,5 +106,8 @@ def replay_later(state: State, now_ns: int) -> None:
 
 
 def _since_ns(state: State, now_ns: int) -> int:
-    """From when on SYNs count: before the filter's tables changed, a bucket meant other clients."""
+    """Return the arrival time of the oldest SYNs to replay: `LOOK_BACK_NS` ago, but not before the tables changed.
+
+    Under earlier tables a bucket meant other clients.
+    """
     return max(now_ns - LOOK_BACK_NS, state.tables_ns)

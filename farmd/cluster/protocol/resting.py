@@ -19,14 +19,23 @@ from farmd.model.view import NO_BALLOT
 
 
 def find_rest(state: State, now_ns: int) -> NodeRest | None:
-    """Call it after a whole tick that has sent the regular heartbeat, and has left no request or election open."""
+    """Return the heartbeat and peers with which this node can rest; None if something may soon need a decision.
+
+    Call this after a whole tick that has sent the regular heartbeat, and has left no request or election open.
+    """
     pace, view = state.pace, state.view
-    said = pace.said
-    if said is None or not pace.repeats or pace.astray or not _is_settled(state) or not _is_well_leased(state, now_ns):
+    last_full = pace.said
+    if (
+        last_full is None
+        or not pace.repeats
+        or pace.astray
+        or not _is_settled(state)
+        or not _is_well_leased(state, now_ns)
+    ):
         return None
-    if (said.ballot, said.leased) != (view.ballot, state.opened):  # The tick has gone on after the heartbeat.
+    if (last_full.ballot, last_full.leased) != (view.ballot, state.opened):  # The tick has gone on after the heartbeat.
         return None
-    heard = tuple(state.peers[one.node] for one in said.heard)
+    heard = tuple(state.peers[entry.node] for entry in last_full.heard)
     named = {state.me, *(peer.id for peer in heard)}
     if not named >= view.members or not all(_is_steady(state, peer) for peer in heard):
         return None
@@ -35,11 +44,11 @@ def find_rest(state: State, now_ns: int) -> NodeRest | None:
         return None
     if state.me in state.voters and not is_calm(state, now_ns):
         return None
-    return NodeRest(said, heard, tuple(peer for peer in heard if peer.id not in pace.spared))
+    return NodeRest(last_full, heard, tuple(peer for peer in heard if peer.id not in pace.spared))
 
 
 def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
-    """Send the heartbeat that is due, if the node is still at rest."""
+    """Repeat the heartbeat and return True if this node is still at rest. False means that a whole tick is needed."""
     if now_ns >= next_held_check_ns(state):
         return False
     late_ns, old_seq = now_ns - state.heartbeat_ns * 3 // 2, state.seq - 1
@@ -54,7 +63,7 @@ def rest_on(state: State, now_ns: int, rest: NodeRest) -> bool:
 
 
 def may_doze(state: State, next_beat_ns: int) -> bool:
-    """Whether routine heartbeats can wait for the next tick: no view is on its way, and the lease lacks no echo.
+    """Return whether routine heartbeats can wait for the next tick: no view is pending, and the lease lacks no echo.
 
     Without a loss, the heartbeat before the last one has been echoed when the last one is sent.
     """
@@ -65,11 +74,12 @@ def may_doze(state: State, next_beat_ns: int) -> bool:
 
 
 def _is_well_leased(state: State, now_ns: int) -> bool:
-    """The lease outlasts the next heartbeat. A witness has none."""
+    """Return whether this node's lease lasts for two more heartbeats. True for a witness, which needs none."""
     return state.lease.deadline_ns > now_ns + 2 * state.heartbeat_ns if state.opened else not state.is_node
 
 
 def _is_settled(state: State) -> bool:
+    """Return whether this node is in its normal state, with a started view and no change or timed work pending."""
     voter_set = state.view.voter_set
     is_changing = state.writing is not None or state.disk != voter_set or voter_set.lists != (state.settings.voters,)
     is_moving = min(state.replay_ns, state.fitness.next_ns(), state.pace.extra_ns) < FAR_NS
@@ -78,6 +88,7 @@ def _is_settled(state: State) -> bool:
 
 
 def _is_steady(state: State, peer: Peer) -> bool:
+    """Return whether `peer` is in its normal state under this node's view: supported, serving or a witness, and fit."""
     last = peer.last
     if last is None or peer.mine is None or not last.ballot == peer.supported_ballot == state.view.ballot:
         return False

@@ -30,31 +30,35 @@ from farmd.model.view import NO_BALLOT, View
 
 
 def beat(state: State, now_ns: int, to: NodeId | None = None, *, is_for_voters: bool = False) -> None:
-    """Rule 1: send a heartbeat at once (`send_now`). `now_ns` was read before, so a lease may be counted from it."""
+    """Send a heartbeat at once, to the node `to` or to all, and count this voter's own echo of it (rule 1).
+
+    `now_ns` was read before, so a lease may be counted from it.
+    """
     send_now(state, now_ns, to, is_for_voters=is_for_voters)
     _echo_own(state, now_ns)
 
 
 def beat_regularly(state: State, now_ns: int, *, is_extra: bool = False) -> None:
-    """As `beat`, for the heartbeat that is due."""
+    """Send the regular or an extra heartbeat to the peers, and count this voter's own echo of it."""
     plan_extra_beat(state, now_ns)
     send_regular(state, now_ns, is_extra=is_extra)
     _echo_own(state, now_ns)
 
 
 def _echo_own(state: State, now_ns: int) -> None:
+    """Count this node's echo of its own latest heartbeat towards its lease, if it votes."""
     if state.voting:
         echo(state, now_ns, state.me, state.seq, state.clear)
 
 
 def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> None:
-    """Rule 3: a voter (perhaps we ourselves) stands by our heartbeat `seq` under our view."""
+    """Count the echo of this node's heartbeat `seq` by `voter`, and renew the lease if a quorum has echoed (rule 3)."""
     if state.serves and not state.leaving and state.lease.echoed(now_ns, voter, seq, clear):
         renew(state, now_ns)
 
 
 def renew(state: State, now_ns: int) -> None:
-    """Pass the deadline on to the kernel, and open what the view gives us if that is still to be done."""
+    """Write a later lease deadline to the kernel, and open this node's share of the view if it is still closed."""
     if state.lease.deadline_ns > state.written_deadline_ns:
         note_renewal(state)
         state.written_deadline_ns = state.lease.deadline_ns
@@ -63,7 +67,10 @@ def renew(state: State, now_ns: int) -> None:
 
 
 def adopt(state: State, now_ns: int, proposal: Propose) -> None:
-    """Rule 5: release what the view does not give us, then adopt it, then promise. Nothing is extended by this."""
+    """Adopt the proposed view: release the buckets that it takes away, switch to it, then promise (rule 5).
+
+    The lease is not extended by this.
+    """
     expire(state, now_ns)
     if not state.is_draining:
         state.draining_since_ns = now_ns
@@ -101,49 +108,52 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
 def without_taken(
     state: State, view: View, config: Settings | None, bitmaps: tuple[Bitmaps, ...]
 ) -> tuple[Bitmaps, ...]:
-    """`bitmaps` without connections to a database that another node takes.
+    """Return `bitmaps` without the held buckets of databases that another node takes in `view`.
 
     The daemons here may hang while the old database runs on. Its clients would then read stale data.
     """
-    left, used = list(bitmaps), config or state.tables
+    remaining, tables = list(bitmaps), config or state.tables
     # A node without tables holds nothing. Its files may have more groups than the bitmaps that it has inherited.
-    for group in used.fenced if used else ():
+    for group in tables.fenced if tables else ():
         others = view.members - {state.me}
         shares = (view.share(group, node, state.bitmap_of) for node in others) if config else (ALL_BUCKETS,)
         for taken in shares:
-            left[group] = forget_held(left[group], taken)
-    return tuple(left)
+            remaining[group] = forget_held(remaining[group], taken)
+    return tuple(remaining)
 
 
 def bitmaps_under(state: State, config: Settings | None) -> tuple[Bitmaps, ...]:
-    """This node's bitmaps by group of `config`, closed to new clients where its buckets mean other clients than now.
+    """Return this node's bitmaps for the groups of `config`, closed to new clients where buckets change their meaning.
 
     Until this node has opened its share of the present view, another node may still serve by an older configuration.
     That configuration may have a rule that the present one lacks. So groups with a new rule are closed too, or both
     nodes would answer. After a lost lease all bitmaps are closed: other nodes may have reset this node's connections.
     """
-    now = (CLOSED,) * len(state.bitmaps) if state.lost else state.bitmaps
+    current = (CLOSED,) * len(state.bitmaps) if state.lost else state.bitmaps
     if config is None or _is_used(state, config):
-        return now
+        return current
     before = state.tables.placement if state.tables is not None else ()
     moved = (displaced if state.opened else added)(before, config.placement)
-    used = any(bitmaps.claims for bitmaps in now)
+    used = any(bitmaps.claims for bitmaps in current)
     groups = len(config.groups)
-    bitmaps = (now + (CLOSED,) * groups)[:groups]
-    kept = [closed_anew(used) if group in moved else each for group, each in enumerate(bitmaps)]
-    had = dict(zip(state.tables.groups, now, strict=False)) if state.tables is not None else {}
+    bitmaps = (current + (CLOSED,) * groups)[:groups]
+    kept = [closed_anew(used) if group in moved else group_bitmaps for group, group_bitmaps in enumerate(bitmaps)]
+    had = dict(zip(state.tables.groups, current, strict=False)) if state.tables is not None else {}
     for group in config.fenced.intersection(moved):  # Another node may still serve a database that this one never had.
         kept[group] = Bitmaps(held=had.get(config.groups[group], CLOSED).claims)
     return tuple(kept)
 
 
 def _is_used(state: State, config: Settings) -> bool:
-    """The filter uses this configuration already."""
+    """Return whether the filter already uses the tables of `config`."""
     return state.tables is not None and state.tables.config_id == config.config_id
 
 
 def use_config(state: State, now_ns: int, config: Settings | None) -> None:
-    """Let the filter place clients as `config` says. Every group that this changes was closed before."""
+    """Switch the filter and this node's settings to `config`; does nothing for None.
+
+    The caller has closed every group whose buckets change their meaning.
+    """
     if config is not None and _is_used(state, config):
         state.tables = state.settings = config  # The daemon has read the same again.
     elif config is not None:
@@ -161,7 +171,7 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
 
 
 def begin(state: State, now_ns: int, start: Start) -> None:
-    """Rule 6: the view that we have adopted has started."""
+    """Handle START for the adopted view: write the routes, emit its events, and open this node's share (rule 6)."""
     if start.ballot != state.view.ballot or state.started or len(start.contested) != len(state.view.owners):
         return
     state.started, state.started_ns = True, now_ns
@@ -180,35 +190,42 @@ def begin(state: State, now_ns: int, start: Start) -> None:
 
 
 def direct(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
-    """Tell the filter which node takes which bucket in the started view: the farm is directed, or may be soon."""
+    """Queue the command that tells the filter each bucket's owner and next holder in the started view.
+
+    The filter needs them with delivery `directed`, which may also come into force later.
+    """
     if not state.is_node:
         return
     owners = state.view.owners
     layers = holders or ((),) * len(owners)
-    asked = tuple(following(state.me, group, each) for group, each in zip(owners, layers, strict=False))
-    state.out.append(WriteRoutes(owners, asked))
+    next_holders = tuple(
+        following(state.me, group, group_layers) for group, group_layers in zip(owners, layers, strict=False)
+    )
+    state.out.append(WriteRoutes(owners, next_holders))
 
 
 def announce_vips(state: State) -> None:
-    """Let one node announce where the VIPs are. In a directed farm that draws the neighbours to this node, so it is
-    done only if they may be wrong: in the first view, in the first directed view, and when a member is lost.
+    """Queue an announcement of the VIPs, if this is the node that should make it for the new view.
+
+    With delivery `directed` an announcement draws the neighbours to this node. So it is made only if they may be wrong:
+    in the first view, in the first directed view, and when a member is lost.
     """
     before = state.last_started
-    known = None if before is None else state.configs.get(before.config_id)
-    stays = known is not None and known.directed and state.settings.directed
-    speaks = announcer(before, state.view) if before is not None and stays else spokesman(state.view)
-    if speaks == state.me:
+    former_config = None if before is None else state.configs.get(before.config_id)
+    stays = former_config is not None and former_config.directed and state.settings.directed
+    speaker = announcer(before, state.view) if before is not None and stays else spokesman(state.view)
+    if speaker == state.me:
         state.out.append(Announce())
 
 
 def promise(state: State, to: NodeId) -> None:
-    """Answer a proposal that was adopted: everything not ours is released by now."""
+    """Send PROMISE for the adopted view to its proposer `to`. All buckets of other nodes are released by now."""
     if to != state.me:
         state.out.append(Send(to, Promise(state.view.ballot, state.voting, claims_of(state))))
 
 
 def bring_up(state: State, now_ns: int, peer: Peer) -> None:
-    """Give a peer the view or the START that it missed, if we know that this view is the living one.
+    """Send `peer` the view or the START that it missed, if this node knows that its view is the current one.
 
     A node that serves alone sends its view only to a peer without a view: with an empty disk that peer could not vote
     otherwise. A peer that serves `beside` us is invited into the next view instead, because the present view would take
@@ -222,7 +239,7 @@ def bring_up(state: State, now_ns: int, peer: Peer) -> None:
 
 
 def help_on(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
-    """Send a peer our view, and its START if we have that."""
+    """Send `peer` this node's view if it has another, and the view's START if this node has that."""
     peer.resent_ns = now_ns
     if peer.ballot != state.view.ballot:
         state.out.append(Send(peer.id, Propose(state.view, started, state.answered)))
@@ -231,7 +248,10 @@ def help_on(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
 
 
 def claims_of(state: State) -> tuple[int, ...]:
-    """By group of the view, the buckets of which this node may have connections; all, if it uses other tables."""
+    """Return, by group, the bitmap of the buckets in which this node may have connections.
+
+    If the filter uses other tables than the view's, that is all buckets or none.
+    """
     if state.tables is not None and state.tables.config_id == state.view.config_id:
         return tuple(bitmaps.claims for bitmaps in state.bitmaps)
     used = any(bitmaps.claims for bitmaps in state.bitmaps)
@@ -239,13 +259,15 @@ def claims_of(state: State) -> tuple[int, ...]:
 
 
 def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
-    """Rule 6: START for the adopted view, with the buckets of which a live node other than the owner has connections.
+    """Build START for the adopted view, with the buckets in which a node other than the owner has connections.
 
     A member whose promise is still on its way may have some of any bucket.
     """
     owners = state.view.owners
     everything = (ALL_BUCKETS,) * len(owners)
-    claims = dict.fromkeys(state.view.members, everything) | {node: one.claims for node, one in promises.items()}
+    claims = dict.fromkeys(state.view.members, everything) | {
+        node: node_promise.claims for node, node_promise in promises.items()
+    }
     claims[state.me] = claims_of(state)
     contested = [0] * len(owners)
     for node, claimed in claims.items():
@@ -259,19 +281,23 @@ def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
     order = sorted(state.view.members, key=lambda node: (node != state.me and node not in promises, node))
     held = {node: claims[node] for node in order}
     layers = tuple(
-        holders(each, {node: bitmaps[group] for node, bitmaps in held.items() if len(bitmaps) > group})
-        for group, each in enumerate(owners)
+        holders(group_owners, {node: bitmaps[group] for node, bitmaps in held.items() if len(bitmaps) > group})
+        for group, group_owners in enumerate(owners)
     )
     return Start(state.view.ballot, tuple(contested), layers)
 
 
 def check_clear(state: State, now_ns: int, *, beats: bool = True) -> None:
-    """Rule 6: once no promise under an older view is left, our echoes may carry leases; say so at once."""
+    """Mark this voter as clear once its promises under older views are over, so that its echoes count (rule 6).
+
+    With `beats`, it then sends a heartbeat at once.
+    """
     if state.clear or not state.voting:
         return
     ballot = state.view.ballot
 
     def moved(node: NodeId, line: BootId) -> bool:
+        """Return whether the engine line `line` of `node` has adopted this node's ballot."""
         peer = state.peers[node]
         return peer.line == line and peer.ballot == ballot
 
@@ -283,7 +309,7 @@ def check_clear(state: State, now_ns: int, *, beats: bool = True) -> None:
 
 
 def open_share(state: State, now_ns: int) -> None:
-    """Open our share once the view has started and a lease under this very view proves that nobody else serves it."""
+    """Open this node's buckets once the view has started, and a lease under it proves that nobody else serves them."""
     if state.opened or not state.started or not state.serves or not state.is_node:
         return
     if not state.lease.proven or state.lease.deadline_ns <= now_ns:
@@ -292,7 +318,7 @@ def open_share(state: State, now_ns: int) -> None:
     if not state.alone:
         state.prove()
     shares = zip(state.bitmaps, shares_to_open(state), state.contested, strict=True)
-    opened = tuple(acquire(*each, bereft=state.misses_somebody) for each in shares)
+    opened = tuple(acquire(*group_state, bereft=state.misses_somebody) for group_state in shares)
     before = tuple(bitmaps.own for bitmaps in state.bitmaps)
     write(state, opened)
     replay(state, now_ns, before)
@@ -303,21 +329,21 @@ def open_share(state: State, now_ns: int) -> None:
 
 
 def vouch(state: State, now_ns: int, request: Request) -> None:
-    """If `request` vouches for a database, open its group, which may have waited for that."""
+    """Open the group of a database if `request` is farmd's word that no other node has taken it over."""
     if note_vouching(state, now_ns, request) and state.opened:
         state.opened = False
         open_share(state, now_ns)
 
 
 def expire(state: State, now_ns: int) -> None:
-    """Close everything once the deadline has passed. Held buckets are held again if the lease comes back in this view,
-    because until then the new owners leave those connections alone. In another view they may have reset them.
-    Connections to a database are given up, because this view may be one that the voters have replaced and forgotten.
+    """Close all buckets if the lease has expired. Held buckets are kept, in case the lease comes back in this view.
+
+    Until then the new owners leave those connections alone; in another view they may have reset them.
     """
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
         served = any(bitmaps.claims for bitmaps in state.bitmaps)
-        fenced, each = state.settings.fenced, enumerate(state.bitmaps)
-        write(state, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in each))
+        fenced, by_group = state.settings.fenced, enumerate(state.bitmaps)
+        write(state, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in by_group))
         is_planned = is_dismissed(state, state.me)
         close_lease(state)
         state.lost |= served
@@ -327,13 +353,13 @@ def expire(state: State, now_ns: int) -> None:
 
 
 def close(state: State) -> None:
-    """Serve nothing and hold nothing."""
+    """Close all buckets, including held ones, and end the lease."""
     write(state, (CLOSED,) * len(state.bitmaps))
     close_lease(state)
 
 
 def close_lease(state: State) -> None:
-    """Close the filter at once and forget every echo."""
+    """End the lease in the filter at once, and forget every echo."""
     state.lease.close()
     state.pace.rest = None
     state.opened = False
@@ -343,13 +369,13 @@ def close_lease(state: State) -> None:
 
 
 def end_alone(state: State) -> None:
-    """Go back to serving by a majority's consent only."""
+    """Stop serving alone, so that this node needs a majority again, and emit the event."""
     state.alone = False
     state.emit(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
 def write(state: State, bitmaps: tuple[Bitmaps, ...]) -> None:
-    """Write `bitmaps` if they differ from what the kernel has."""
+    """Store `bitmaps` and queue the command to write them to the kernel, unless they are unchanged."""
     if bitmaps == state.bitmaps:
         return
     state.bitmaps = bitmaps

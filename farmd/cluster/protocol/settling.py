@@ -23,14 +23,14 @@ CLAIMS_EVERY_NS = 30_000_000_000
 
 
 def drop_held(state: State, group: int, buckets: int) -> None:
-    """No connection of `buckets` is left here."""
+    """Release the held `buckets` (a bitmap) of `group`, because no connection is left in them."""
     bitmaps = list(state.bitmaps)
     bitmaps[group] = forget_held(bitmaps[group], buckets)
     write(state, tuple(bitmaps))
 
 
 def check_held(state: State, now_ns: int) -> None:
-    """Let go of all held buckets at a drain's deadline. Until then, tell the peers which are left."""
+    """Release all held buckets at a drain's deadline. Until then, tell the peers now and then which are left."""
     if now_ns >= _deadline_ns(state):
         write(state, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
     elif now_ns >= next_held_check_ns(state):
@@ -39,24 +39,25 @@ def check_held(state: State, now_ns: int) -> None:
 
 
 def next_held_check_ns(state: State) -> int:
-    """From when `check_held` has something to do."""
+    """Return when `check_held` next has something to do; FAR_NS if no bucket is held."""
     if not state.holding:
         return FAR_NS
     return min(_deadline_ns(state), max(state.adopted_ns, state.claimed_ns) + CLAIMS_EVERY_NS)
 
 
 def _deadline_ns(state: State) -> int:
+    """Return when this node's drain must give up its held buckets; FAR_NS if it is not draining."""
     return state.draining_since_ns + state.settings.drain_deadline_ns if state.is_draining else FAR_NS
 
 
 def note_claims(state: State, sender: Peer, promise: Promise) -> None:
-    """Remember in which buckets a peer may still have connections."""
+    """Record in which buckets `sender` may still have connections, if its `promise` is for the adopted view."""
     if promise.ballot == state.view.ballot:
         state.claims[sender.id] = promise.claims
 
 
 def check_settled(state: State, now_ns: int) -> None:
-    """Settle the fresh buckets that no live peer may hold any more."""
+    """Clear the mark `fresh` of this node's buckets in which no live peer may have connections any more."""
     if not state.fresh:
         return
     claimed = (0,) * len(state.bitmaps)
@@ -71,7 +72,7 @@ def check_settled(state: State, now_ns: int) -> None:
 
 
 def _may_hold(state: State, now_ns: int, peer: Peer) -> bool:
-    """A live peer holds moved connections, or has not yet said whether it does under this view.
+    """Return whether the live `peer` holds moved connections, or has not yet said so under this view.
 
     A member that only this node does not hear counts as alive. If no node hears it, the next view leaves it out.
     """

@@ -25,7 +25,7 @@ class MemberStates:
         self._voter_set = NO_VOTER_SET
 
     def note(self, state: State, now_ns: int) -> None:
-        """Look at every member again, and at the voter set."""
+        """Recompute the state of every member and of the voter set, and record when each has changed."""
         if state.view.voter_set.lists == (state.settings.voters,):
             self._differs_since_ns = None
         elif self._differs_since_ns is None:
@@ -37,14 +37,14 @@ class MemberStates:
         is_between_views = not state.started and state.lease.deadline_ns > now_ns
         for node in sorted(state.settings.everyone):
             was = self._since.get(node, (None, 0))[0]
-            now = _member_state(state, now_ns, node)
+            current = _member_state(state, now_ns, node)
             # A member that stays in the next view does not join anew.
             stays = is_between_views and node in state.view.members and was in _SETTLED
-            if was is not now and not (stays and now in (MemberState.UP, MemberState.JOINING)):
-                self._since[node] = (now, now_ns)
+            if was is not current and not (stays and current in (MemberState.UP, MemberState.JOINING)):
+                self._since[node] = (current, now_ns)
 
     def status(self, state: State, now_ns: int, *, is_asking: bool) -> NodeStatus:
-        """A frozen picture."""
+        """Return an immutable snapshot of this node and of all members as it sees them."""
         self.note(state, now_ns)
         late = frozenset(node for node, since_ns in self._writing_since_ns.items() if now_ns - since_ns >= _WRITE_NS)
         return NodeStatus(
@@ -63,11 +63,12 @@ class MemberStates:
         )
 
     def _peer(self, state: State, now_ns: int, node: NodeId) -> PeerStatus:
+        """Return the status of the member `node`, which may be this node itself."""
         kind, since_ns = self._since[node]
         if node == state.me:
             leased = state.opened and state.lease.deadline_ns > now_ns
-            mine = (state.established, state.held, state.offers(), state.fitness.said)
-            return PeerStatus(node, kind, since_ns, None, state.boot, state.view.ballot, leased, *mine)
+            own_details = (state.established, state.held, state.offers(), state.fitness.said)
+            return PeerStatus(node, kind, since_ns, None, state.boot, state.view.ballot, leased, *own_details)
         peer = state.peers[node]
         last = peer.last
         return PeerStatus(
@@ -86,17 +87,20 @@ class MemberStates:
 
 
 def _losses(state: State, now_ns: int) -> tuple[float, ...]:
+    """Return the heartbeat loss rate of each peer that is heard and sends every heartbeat to this node."""
     heard = (peer for peer in state.peers.values() if _present(state, now_ns, peer))
     return tuple(round(peer.loss, 2) for peer in heard if peer.id not in state.pace.spared)
 
 
 def _writing(state: State, now_ns: int) -> frozenset[NodeId]:
+    """Return the nodes, this one included, that are waiting for their disk to take a voter set."""
     heard = (peer for peer in state.peers.values() if _present(state, now_ns, peer))
     peers = frozenset(peer.id for peer in heard if peer.last is not None and peer.last.writing)
     return peers if state.writing is None else peers | {state.me}
 
 
 def _phase(state: State, now_ns: int) -> Phase:
+    """Return this node's phase: serving, waiting, joining, leaving or closed."""
     if state.halted:
         return Phase.CLOSED
     if state.leaving:
@@ -109,6 +113,7 @@ def _phase(state: State, now_ns: int) -> Phase:
 
 
 def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
+    """Return the state that `status` shows for the member `node`, such as up, joining, draining or failed."""
     peer = state.peers.get(node)
     if peer is not None and not _present(state, now_ns, peer):
         if peer.left:
@@ -130,17 +135,17 @@ def _member_state(state: State, now_ns: int, node: NodeId) -> MemberState:
         return MemberState.UP if serves else MemberState.JOINING
     if node not in state.view.drained:
         return MemberState.UP
-    said = state if peer is None else peer.last
-    drained = said is not None and said.counted and not said.established
+    counts = state if peer is None else peer.last
+    drained = counts is not None and counts.counted and not counts.established
     return MemberState.DRAINED if drained else MemberState.DRAINING
 
 
 def _present(state: State, now_ns: int, peer: Peer) -> bool:
-    """Heard within a promise's length; a shorter silence is not a failure."""
+    """Return whether `peer` has not left, and was heard within a promise's length. A shorter silence is no failure."""
     return not peer.left and now_ns - peer.heard_ns <= state.promise_ns
 
 
 def _is_kept(state: State, now_ns: int, peer: Peer) -> bool:
-    """The farm works, and would have left the peer out by now if a majority did not hear it."""
+    """Return whether the long-silent `peer` is still a member of a working view, so that a majority must hear it."""
     leased = state.opened and state.lease.deadline_ns > now_ns
     return leased and peer.id in state.view.members and now_ns - peer.heard_ns > 3 * state.promise_ns

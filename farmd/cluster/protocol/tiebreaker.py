@@ -81,7 +81,7 @@ class StoreAgreement:
     """The peer was heard to use this store. The caller keeps this over a restart, until the store changes."""
 
     def may_ask(self, in_force: ConfigId, peer_offers: tuple[ConfigId, ...], *, is_moving: bool) -> bool:
-        """Whether this server may ask for the vote.
+        """Return whether this server may ask for the vote, which it may once the peer was heard to use the same store.
 
         `in_force` is the configuration of the engine's view; NO_CONFIG before its first view. `peer_offers` are the
         configurations in the peer's last heartbeat. `is_moving`: this server's farm.toml names another store.
@@ -95,7 +95,10 @@ class StoreAgreement:
 
 
 class Tiebreaker:
-    """One server's side. Every method returns what its shell must do, in order; one request at a time is under way."""
+    """One server's side of the tiebreaker protocol. Every method returns the commands to carry out, in order.
+
+    Only one request to the store is under way at a time.
+    """
 
     def __init__(self, me: NodeId, clock_error: float) -> None:
         self._me = me
@@ -116,7 +119,12 @@ class Tiebreaker:
         """Whether the store answered last time."""
 
     def want(self, now_ns: int, wanted: bool, *, gives_way: bool = False) -> list[VoteCommand]:
-        """The engine lost its peer, or has it back. `gives_way`: the other server should have the vote, if it is there.
+        """Set whether the engine wants the vote, and return the commands that follow.
+
+        With `gives_way`, the other server may claim the vote first. Call this again each second: only such a call ends
+        the time in which this server gives way.
+
+
 
         Call it again each second: only such a call ends the time in which this server gives way.
         """
@@ -131,67 +139,82 @@ class Tiebreaker:
         return self.step(now_ns)
 
     def read(self, now_ns: int, record: VoteRecord) -> list[VoteCommand]:
-        """The store has `record`."""
+        """Handle the `record` that a read of the store has returned, and return the next commands."""
         self._learn(now_ns, record)
         return self._answered(now_ns, 0)
 
     def wrote(self, now_ns: int, done: bool) -> list[VoteCommand]:
-        """The write was done, or the store had something else."""
+        """Handle the result of a write; `done` is False if the store had another record. Returns the next commands.
+
+        A successful claim grants the engine the vote.
+        """
         asked = self._asked
-        out: list[VoteCommand] = []
+        grants: list[VoteCommand] = []
         if not done or not isinstance(asked, WriteVote):
             self._record = None
         else:
             self._learn(now_ns, asked.new)
             if asked.new.holder == self._me:
-                out = list(self._grant(self._asked_ns + GRANT_NS))
-        return [*out, *self._answered(now_ns, RENEW_NS if out else 0)]
+                grants = list(self._grant(self._asked_ns + GRANT_NS))
+        return [*grants, *self._answered(now_ns, RENEW_NS if grants else 0)]
 
     def failed(self, now_ns: int) -> list[VoteCommand]:
-        """The store did not answer. What was asked may have been done, or be done later."""
+        """Handle a request that the store did not answer, and schedule a new read. The request may
+        still take effect.
+        """
         self._record = None
         self._asked, self.answers = None, False
         self._next_ns = now_ns + RETRY_NS
         return []
 
     def next_ns(self) -> int:
-        """When to call `step` at the latest."""
+        """Return the latest time at which `step` must be called; FAR_NS while a request is under way."""
         return FAR_NS if self._asked is not None else self._next_ns
 
     def step(self, now_ns: int) -> list[VoteCommand]:
-        """Time has passed."""
+        """Return the commands that are due: end a grant that is no longer wanted, and read or write the store."""
         if self._asked is not None or now_ns < self._next_ns:
             return []
-        out: list[VoteCommand] = [] if self._wanted else list(self._grant(0))
+        grants: list[VoteCommand] = [] if self._wanted else list(self._grant(0))
         self._asked = self._question(now_ns)
         if self._asked is None:
-            return out
+            return grants
         self._asked_ns = now_ns
-        return [*out, self._asked]
+        return [*grants, self._asked]
 
     def _question(self, now_ns: int) -> ReadVote | WriteVote | None:
+        """Return the next request to the store: a write that claims, renews or frees the record if allowed, else a
+        read.
+        """
         record = self._record
         if record is None:
             return ReadVote()
-        mine = record.holder == self._me
+        is_ours = record.holder == self._me
         if not self._wanted:
-            return WriteVote(record, VoteRecord(NOBODY, record.count + 1)) if mine else ReadVote()
-        if mine or record.holder == NOBODY or now_ns > self._seen_ns + self._silence_ns:
+            return WriteVote(record, VoteRecord(NOBODY, record.count + 1)) if is_ours else ReadVote()
+        if is_ours or record.holder == NOBODY or now_ns > self._seen_ns + self._silence_ns:
             return WriteVote(record, VoteRecord(self._me, record.count + 1))
         return ReadVote()
 
     def _learn(self, now_ns: int, record: VoteRecord) -> None:
+        """Store the `record` that the store has, and remember since when it has been unchanged."""
         if record != self._seen or self._seen_ns == NEVER_NS:
             self._seen, self._seen_ns = record, now_ns
         self._record = record
 
     def _grant(self, until_ns: int) -> Iterator[GrantVote]:
+        """Yield the command that grants the engine the vote until `until_ns` (0: ends it), unless
+        it has that already.
+        """
         if until_ns != self._granted_ns:
             self._granted_ns = until_ns
             yield GrantVote(until_ns)
 
     def _answered(self, now_ns: int, pause_ns: int) -> list[VoteCommand]:
-        """Go on after `pause_ns`; while nobody needs the store, only look now and then."""
+        """Finish the current request, and schedule the next after `pause_ns`. Returns the commands that are due now.
+
+        With a `pause_ns` of 0, an unneeded store is only polled, and another's record is read again after `RETRY_NS`.
+        """
         self._asked, self.answers = None, True
         record = self._record
         if record is not None and not pause_ns:

@@ -13,7 +13,9 @@ from farmd.model.view import NO_BALLOT, Ballot
 
 
 def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:
-    """Rule 2. The first echo under a view is sent at once, because the node may be waiting for it to open.
+    """Promise to support the lease of `peer`, whose `heartbeat` has this voter's ballot (rule 2).
+
+    The first echo under a view is sent at once, because the peer may be waiting for it to open its buckets.
 
     A restarted engine that is not a successor gets no promise until our promises to the earlier engine end. Both
     engines may be running, on two servers of which one is a clone of the other.
@@ -29,7 +31,10 @@ def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: H
 
 
 def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> None:
-    """Agree to ballots above all that was seen, if our disk agrees to the voter set; refuse lower ones from then on."""
+    """Answer a pre-vote: agree if its ballot is the highest seen and the disk accepts its voter set.
+
+    Lower ballots are refused from then on. A new voter set is written first, and the answer waits for a repetition.
+    """
     state.know(message.ballot)
     if not state.voting or state.alone_blocks(now_ns):
         return
@@ -45,7 +50,7 @@ def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> N
 
 
 def reply(state: State, now_ns: int, to: NodeId, ballot: Ballot, *, granted: bool) -> None:
-    """Tell a proposer whether we agree, with our ballots, our remaining promises and the voter set on our disk."""
+    """Send the proposer `to` this voter's answer on `ballot`, with its ballots, promises and stored voter set."""
     # A view that one node made alone binds nobody: the proposer must not fetch it and close everything for it.
     adopted = NO_BALLOT if state.alone else state.view.ballot
     highest = max(state.reserved, state.view.ballot)

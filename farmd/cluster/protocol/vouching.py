@@ -16,7 +16,10 @@ from farmd.model.events import EventType
 
 
 def note_vouching(state: State, now_ns: int, request: Request) -> bool:
-    """Whether `request` newly vouches for a group. Without a lease it cannot: another node may be taking over now."""
+    """Record that farmd vouches for a database's group, if `request` sets this node's weight in it.
+
+    Returns whether that is new. Without a lease it does not count: another node may be taking over now.
+    """
     if not isinstance(request, SetWeight) or request.node != state.me or not request.weight:
         return False
     if request.group is None or request.group not in state.settings.fenced or state.lease.deadline_ns <= now_ns:
@@ -27,7 +30,7 @@ def note_vouching(state: State, now_ns: int, request: Request) -> bool:
 
 
 def note_renewal(state: State) -> None:
-    """The lease is renewed. After a gap farmd has to vouch again, unless the view and all engines are still the same.
+    """Record a renewal of the lease. After a gap, make farmd vouch again unless view and engines are unchanged.
 
     Then a majority has had this view all the time, so no other view has started. That needs no farmd.
     """
@@ -39,7 +42,10 @@ def note_renewal(state: State) -> None:
 
 
 def shares_to_open(state: State) -> tuple[int, ...]:
-    """This node's shares without the databases that nobody vouches for. An event tells farmd of each of those."""
+    """Return this node's bucket shares by group, with none for databases that farmd has not vouched for.
+
+    An event tells farmd of each of those.
+    """
     shares = list(state.shares)
     for group, name in enumerate(state.settings.groups):
         if group in state.settings.fenced and name not in state.vouched and shares[group]:

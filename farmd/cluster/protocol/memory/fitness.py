@@ -24,11 +24,11 @@ FULL_PENALTY = 255
 
 
 class Fitness:
-    """What this node says of itself."""
+    """This node's unavailability and penalty in each group, as its heartbeats report them."""
 
     def __init__(self, timing: Timing) -> None:
         self.there: dict[tuple[int, Unavailability], int] = {}
-        """How many rules of a group are unavailable, and why."""
+        """How many rules are unavailable, by group and cause."""
         self.last_resort: frozenset[int] = frozenset()
         """The groups in which NOT_WELL costs only `LAST_RESORT_PENALTY`."""
         self._until_ns: dict[int, int] = {}
@@ -39,30 +39,30 @@ class Fitness:
         """For heartbeats: the penalty of each group, without zeros at the end."""
 
     def change(self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False) -> None:
-        """`cause` now affects `count` rules of `group`; 0 or False: none.
+        """Record that `cause` now affects `count` rules of `group` (0 or False: none). A recovery starts a hold-down.
 
         `is_commanded`: a person wants it, for example a restart. That makes no later hold-down longer.
         A commanded end of NOT_WELL needs no hold-down at all: a rolling operation has just checked the node.
         """
         before = self._rules(group)
         self.there[group, cause] = count
-        now = self._rules(group)
-        if now > before:
+        after = self._rules(group)
+        if after > before:
             if not before and not is_commanded:
                 self._hold_down.failed(now_ns, group)
             self._until_ns.pop(group, None)
-        elif now < before and is_commanded and cause is Unavailability.NOT_WELL:
+        elif after < before and is_commanded and cause is Unavailability.NOT_WELL:
             self._until_ns.pop(group, None)
-        elif now < before:
+        elif after < before:
             self._until_ns[group] = now_ns + self._hold_down.needed_ns(now_ns, group)
         self.note(now_ns)
 
     def set_last_resort(self, group: int, is_last_resort: bool) -> None:
-        """Say what NOT_WELL costs in `group` from the next `change` on."""
+        """Set whether NOT_WELL costs only `LAST_RESORT_PENALTY` in `group`. Takes effect with the next `change`."""
         self.last_resort = self.last_resort | {group} if is_last_resort else self.last_resort - {group}
 
     def renumber(self, now_ns: int, before: Settings, config: Settings) -> None:
-        """`config` replaces `before`: each group keeps its unavailability and hold-down, matched by name."""
+        """Renumber the groups as `config` replaces `before`. Each keeps its unavailability and hold-down, by name."""
         places = {name: group for group, name in enumerate(config.groups)}
         numbers = {group: places[name] for group, name in enumerate(before.groups) if name in places}
         self.there = {(numbers[group], why): count for (group, why), count in self.there.items() if group in numbers}
@@ -72,20 +72,21 @@ class Fitness:
         self.note(now_ns)
 
     def _rules(self, group: int) -> int:
-        return sum(count for (one, _), count in self.there.items() if one == group)
+        """Return how many rules of `group` are unavailable, summed over all causes."""
+        return sum(count for (affected, _), count in self.there.items() if affected == group)
 
     def note(self, now_ns: int) -> bool:
-        """Let hold-downs end; whether there is something new to say."""
+        """End expired hold-downs, recompute what heartbeats report for each group, and return whether that changed."""
         self._until_ns = {group: until_ns for group, until_ns in self._until_ns.items() if until_ns > now_ns}
         worst = dict.fromkeys(self._until_ns, Unavailability.RECOVERING)
         penalties = dict.fromkeys(self._until_ns, 1)
         for (group, cause), count in self.there.items():
             if count:
                 worst[group] = max(cause, worst.get(group, Unavailability.NONE))
-                more = RULE_PENALTY * count if cause is Unavailability.NO_LISTENER else FULL_PENALTY
+                penalty = RULE_PENALTY * count if cause is Unavailability.NO_LISTENER else FULL_PENALTY
                 if cause is Unavailability.NOT_WELL and group in self.last_resort:
-                    more = LAST_RESORT_PENALTY
-                penalties[group] = min(penalties.get(group, 0) + more, FULL_PENALTY)
+                    penalty = LAST_RESORT_PENALTY
+                penalties[group] = min(penalties.get(group, 0) + penalty, FULL_PENALTY)
         before = self.said, self.penalties
         groups = range(max(worst, default=-1) + 1)
         self.said = bytes(worst.get(group, Unavailability.NONE) for group in groups)
@@ -93,5 +94,5 @@ class Fitness:
         return (self.said, self.penalties) != before
 
     def next_ns(self) -> int:
-        """When a hold-down ends."""
+        """Return when the next hold-down ends; FAR_NS if none is running."""
         return min(self._until_ns.values(), default=FAR_NS)

@@ -14,7 +14,7 @@ _FORGIVEN_AFTER = 10
 
 
 class HoldDown:
-    """Counts failures of each node, or group, by its number, and says how long it is kept out for them."""
+    """Counts the failures of each node or group, by number, and computes how long it is kept out for them."""
 
     def __init__(self, timing: Timing) -> None:
         self._first_ns = timing.hold_down_ns
@@ -22,20 +22,21 @@ class HoldDown:
         self._failures: dict[int, tuple[int, int]] = {}
 
     def renumbered(self, timing: Timing, numbers: Mapping[int, int]) -> Self:
-        """A copy in which `numbers` maps old numbers to new ones. Failures without a new number are forgotten."""
-        made = type(self)(timing)
-        made._failures = {numbers[old]: known for old, known in self._failures.items() if old in numbers}
-        return made
+        """Return a copy under `timing` in which `numbers` maps old numbers to new ones. Others are forgotten."""
+        copy = type(self)(timing)
+        copy._failures = {numbers[old]: failures for old, failures in self._failures.items() if old in numbers}
+        return copy
 
     def failed(self, now_ns: int, node: int) -> None:
-        """`node` fell out of the view."""
+        """Count a failure of `node`, which lengthens its next hold-down."""
         self._failures[node] = (self._count(now_ns, node) + 1, now_ns)
 
     def needed_ns(self, now_ns: int, node: int) -> int:
-        """How long `node` must have been steadily heard to be let in."""
+        """Return how long `node` must be steadily heard before it is let in. The time doubles with each failure."""
         doublings = max(0, self._count(now_ns, node) - 1)
         return min(self._most_ns, self._first_ns << min(doublings, 32))
 
     def _count(self, now_ns: int, node: int) -> int:
+        """Return the number of failures of `node`; 0 once the last is old enough to be forgiven."""
         count, last_ns = self._failures.get(node, (0, now_ns))
         return 0 if now_ns - last_ns > _FORGIVEN_AFTER * self._most_ns else count

@@ -18,7 +18,7 @@ _KEPT_SENDS = 256
 
 
 class Promises:
-    """What this voter stands by: for each incarnation of a node, until when and under which view (rule 2).
+    """The promises that this voter has given: to which engine run of which node, until when, under which ballot.
 
     Promises are kept by incarnation, so that a stray message of an old incarnation can neither shorten nor release the
     promise to a new one. An engine and its successors count as one incarnation (`Heartbeat.line`).
@@ -26,12 +26,14 @@ class Promises:
 
     def __init__(self, length_ns: int = 0) -> None:
         self.length_ns = length_ns
-        """Follows from the lease in the adopted view, by which the nodes that we support count, too."""
+        """How long a promise lasts. It follows from the adopted view's lease, by which the
+        supported nodes count too.
+        """
         self.given: dict[tuple[NodeId, BootId], tuple[int, Ballot]] = {}
-        """Until when, and under which ballot."""
+        """The end and the ballot of each promise, by node and boot id."""
 
     def give(self, arrived_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
-        """Stand by `node` under `ballot` for the promise's length from when its heartbeat has arrived.
+        """Promise to support `node` under `ballot`, for `length_ns` from the arrival of its heartbeat.
 
         A promise never gets shorter, even if `timing` does: a lease may still rest on it.
         """
@@ -39,27 +41,29 @@ class Promises:
         self.given[node, boot] = (max(before_ns, arrived_ns + self.length_ns), ballot)
 
     def forget(self, node: NodeId, boot: BootId) -> None:
-        """That incarnation has closed everything for good."""
+        """Drop the promise to the engine run `boot` of `node`, which has closed its filter for good."""
         self.given.pop((node, boot), None)
 
     def forbids(self, now_ns: int, node: NodeId, line: AbstractSet[BootId]) -> bool:
-        """A promise to another incarnation of `node` has not run out."""
+        """Return whether a promise to an engine of `node` whose boot id is not in `line` is still running."""
         return any(
-            one == node and boot not in line and until > now_ns for (one, boot), (until, _) in self.given.items()
+            promised_node == node and boot not in line and until > now_ns
+            for (promised_node, boot), (until, _) in self.given.items()
         )
 
     def until(self, node: NodeId) -> int:
-        """When the last promise to `node` runs out; NEVER_NS if there is none."""
+        """Return when the last promise to `node` expires; NEVER_NS if there is none."""
         latest = NEVER_NS
-        for (one, _), (until, _) in self.given.items():
-            if one == node and until > latest:
+        for (promised_node, _), (until, _) in self.given.items():
+            if promised_node == node and until > latest:
                 latest = until
         return latest
 
     def blocking(self, now_ns: int, ballot: Ballot, moved: Callable[[NodeId, BootId], bool]) -> int:
-        """Until when promises under older views forbid a lease under `ballot` (rule 6); at most `now_ns` if none does.
+        """Return until when promises under older ballots forbid a lease under `ballot`; NEVER_NS if none does (rule 6).
 
-        `moved(node, boot)`: that incarnation has said that it adopted exactly `ballot`, so it released what it had to.
+        Expired promises are dropped. `moved(node, boot)` tells whether that engine has adopted exactly `ballot`, and so
+        has released its old buckets.
         """
         self.given = {key: given for key, given in self.given.items() if given[0] > now_ns}
         return max(
@@ -68,7 +72,7 @@ class Promises:
         )
 
     def remaining(self, now_ns: int) -> tuple[tuple[NodeId, int], ...]:
-        """For each node that we still stand by, the microseconds left, rounded up."""
+        """Return (node, microseconds left, rounded up) for each node to which a promise is still running."""
         left: dict[NodeId, int] = {}
         for (node, _), (until, _) in self.given.items():
             if until > now_ns:
@@ -85,22 +89,22 @@ class Lease:
         self._sent: dict[int, int] = {}
         self._echoed: dict[NodeId, int] = {}
         self.deadline_ns = 0
-        """0 while there is none."""
+        """The end of the lease (CLOCK_BOOTTIME); 0 while there is no lease."""
         self.proven = False
         """The deadline rests on echoes under the view adopted now."""
 
     def sending(self, seq: int, now_ns: int) -> None:
-        """Heartbeat `seq` is about to be sent; `now_ns` was read before."""
+        """Record the time at which heartbeat `seq` is sent. `now_ns` must have been read before the sending."""
         self._sent[seq] = now_ns
         if len(self._sent) > _KEPT_SENDS:
             del self._sent[next(iter(self._sent))]
 
     def sent_ns(self, seq: int) -> int | None:
-        """When heartbeat `seq` was sent; None if it is not among the last ones."""
+        """Return when heartbeat `seq` was sent; None if it is not among the last `_KEPT_SENDS`."""
         return self._sent.get(seq)
 
     def echoed(self, now_ns: int, voter: NodeId, seq: int, clear: bool) -> bool:
-        """A voter echoed `seq` under our view; True if the deadline moved or became proven.
+        """Count the echo of heartbeat `seq` by `voter`. Returns True if the deadline moved or became proven.
 
         Only a voter whose older promises are over counts (`clear`, rule 6), and the lease runs from when the heartbeat
         was sent, never from now.
@@ -110,6 +114,10 @@ class Lease:
         return self._extend(now_ns, voter, self._sent.get(seq))
 
     def _extend(self, now_ns: int, voter: NodeId, from_ns: int | None) -> bool:
+        """Record that `voter` echoed the heartbeat sent at `from_ns`, and extend the deadline if a quorum has.
+
+        Returns True if the deadline moved or became proven.
+        """
         if from_ns is None or from_ns <= self._echoed.get(voter, NEVER_NS):
             return False
         self._echoed[voter] = from_ns
@@ -126,25 +134,27 @@ class Lease:
         return moved
 
     def new_view(self, voter_set: VoterSet, length_ns: int) -> None:
-        """Another view was adopted: the deadline stands, but only echoes under the new view can extend it (rule 5)."""
+        """Switch to a new view's voters and lease length. The deadline stands, but only new echoes
+        extend it (rule 5).
+        """
         self._voter_set, self._voters, self._length_ns = voter_set, voter_set.voters, length_ns
         self._echoed.clear()
         self.proven = False
 
     def self_made(self, deadline_ns: int) -> None:
-        """Set a deadline that rests on no voter's promise: this node serves alone (`alone`)."""
+        """Extend the lease to `deadline_ns` without any voter's promise, because this node serves alone."""
         self.deadline_ns = max(self.deadline_ns, deadline_ns)
         self.proven = True
 
     def set_back(self, by_ns: int) -> None:
-        """Our clock has missed so much time, and the voters' clocks have not."""
+        """Move the deadline and all recorded times `by_ns` earlier, because this node's clock has missed that time."""
         self._sent = {seq: at_ns - by_ns for seq, at_ns in self._sent.items()}
         self._echoed = {voter: at_ns - by_ns for voter, at_ns in self._echoed.items()}
         if self.deadline_ns:
             self.deadline_ns = max(1, self.deadline_ns - by_ns)
 
     def close(self) -> None:
-        """The lease is over."""
+        """End the lease, and forget all echoes."""
         self._echoed.clear()
         self.deadline_ns = 0
         self.proven = False

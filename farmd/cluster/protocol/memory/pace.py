@@ -13,7 +13,7 @@ from farmd.model.nodes import NodeId
 
 @dataclass(frozen=True, slots=True)
 class NodeRest:
-    """What was found when the node came to rest (`resting`)."""
+    """The heartbeat and peers that a resting node, which has nothing to decide, keeps repeating (`resting`)."""
 
     said: Heartbeat
     heard: tuple[Peer, ...]
@@ -24,7 +24,7 @@ class NodeRest:
 
 @dataclass(slots=True)
 class BeatPace:
-    """See `beating`."""
+    """The state of this node's heartbeat sending: repeats, spared peers, extra heartbeats. See `beating`."""
 
     said: Heartbeat | None = None
     """The last heartbeat that was sent in full at its regular time."""

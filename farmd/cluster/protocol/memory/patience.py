@@ -20,12 +20,12 @@ _SWITCH_NS = 3_000_000_000
 
 @dataclass(slots=True)
 class SwitchPatience:
-    """From when on one voter may give members up."""
+    """Decides from when a voter may drop members from the view, so that a switch's reboot costs no node its place."""
 
     silent_ns: int = NEVER_NS
-    """... that are silent."""
+    """From when members that are silent may be dropped."""
     unfit_ns: int = FAR_NS
-    """... that say that clients cannot reach them."""
+    """From when members that report that clients cannot reach them may be dropped."""
     _outage_ns: int | None = FAR_NS
     """Since when this voter hears no majority, or all members are unfit. None: no outage. FAR_NS: since its start."""
     _first_ns: int = NEVER_NS
@@ -49,7 +49,9 @@ class SwitchPatience:
         notice_ns: int,
         promise_ns: int,
     ) -> None:
-        """Call it before each decision about the members.
+        """Track network outages, and update from when silent or unfit members may be dropped from the view.
+
+        Call this before each decision about the members.
 
         `unfit` are those of `members` that say so. `mutual_ns` has, for each other member, when it last showed that it
         hears us. A node notices within `notice_ns` that its carrier is back.
@@ -77,5 +79,5 @@ class SwitchPatience:
             self.silent_ns = now_ns + min(max(promise_ns, now_ns - self._begun_ns), self._left_ns)
 
     def believes_unfit(self, now_ns: int) -> bool:
-        """Whether members that report being unfit are left out now."""
+        """Return whether members that report being unreachable for clients may be dropped from the view by now."""
         return now_ns >= max(self.unfit_ns, self.silent_ns)

@@ -16,7 +16,7 @@ _LOSS_SAMPLES = 32
 
 
 def boot_tag(boot: BootId) -> int:
-    """The part of a boot id that heartbeats carry: an echo of an older incarnation must not count for a newer one."""
+    """Return the low 32 bits of a boot id. Echoes carry them, so that one for an older engine run does not count."""
     return boot & 0xFFFFFFFF
 
 
@@ -31,7 +31,7 @@ class Peer:
     heard_seqs: tuple[int, ...] = ()
     """As in `Repeat`; none if the newest heartbeat came in full."""
     mine: Heard | None = None
-    """What it says about this incarnation of ours; None if it does not hear that one."""
+    """The peer's entry about this engine run in its last heartbeat; None if it does not hear this run."""
     mine_place: int = 0
     mine_seq: int = 0
     """Our heartbeat that it names."""
@@ -69,35 +69,38 @@ class Peer:
 
     @property
     def ballot(self) -> Ballot:
-        """The view it has adopted, as far as we know."""
+        """The ballot of the view that the peer has adopted, by its last heartbeat; NO_BALLOT if it was never heard."""
         return self.last.ballot if self.last else NO_BALLOT
 
     @property
     def boot(self) -> BootId | None:
-        """Its incarnation, as far as we know."""
+        """The boot id of the peer's engine, by its last heartbeat; None if it was never heard."""
         return self.last.boot if self.last else None
 
     @property
     def line(self) -> BootId | None:
-        """The boot id of the first engine in its line of successors: see `Heartbeat.line`."""
+        """The boot id of the first engine in the peer's line of successors (`Heartbeat.line`); None if never heard."""
         return self.last.line or self.last.boot if self.last else None
 
     @property
     def left(self) -> bool:
-        """It said goodbye and has not come back since."""
+        """Whether the peer has left the cluster with a `Goodbye`, and has not come back since."""
         return self.gone_boot is not None and (self.last is None or self.last.boot == self.gone_boot)
 
     @property
     def proposes(self) -> bool:
-        """It says that it may propose."""
+        """Whether the peer's last heartbeat says that it may propose views."""
         return self.last is not None and self.last.proposes
 
     def refuses(self, voter_set: VoterSet) -> bool:
-        """The peer cannot adopt a view with `voter_set`: that does not cover its disk's set, and its view is older."""
+        """Return whether the peer cannot adopt a view with `voter_set`.
+
+        That is so if the set does not cover the one on the peer's disk, and the peer's view is older than the set.
+        """
         return self.disk is not None and self.ballot < voter_set.since and not voter_set.covers(self.disk)
 
     def accept(self, arrived_ns: int, message: Repeat, me: NodeId, boot: BootId) -> bool:
-        """Take in a heartbeat; False if it is older than what we have, or comes from an incarnation that has left.
+        """Record a heartbeat of this peer. Returns False if it is outdated, or comes from an engine that has left.
 
         `me` and `boot` are this node's.
         """
@@ -120,11 +123,14 @@ class Peer:
         return True
 
     def note_gap(self, is_gap: bool) -> None:
-        """Its newest heartbeat has come after a lost one, or not."""
+        """Update the peer's moving loss rate. `is_gap`: a heartbeat was lost just before the newest one."""
         self.loss += (is_gap - self.loss) / _LOSS_SAMPLES
 
     def in_contact(self, arrived_ns: int, gap_ns: int) -> None:
-        """Its heartbeat says it hears us; a silence longer than `gap_ns` before it starts the steady time again."""
+        """Record that a heartbeat of the peer says that it hears this node.
+
+        A silence longer than `gap_ns` before it restarts the time of steady contact.
+        """
         if arrived_ns - self.mutual_ns > gap_ns:
             self.steady_ns = arrived_ns
             self.back_ns = NEVER_NS if self.mutual_ns == NEVER_NS else arrived_ns
@@ -132,7 +138,10 @@ class Peer:
             self.mutual_ns = arrived_ns
 
     def hear_of(self, arrived_ns: int, seq: int) -> None:
-        """A voter has named its heartbeat `seq`, which was not sent to us. That says the same as its last one."""
+        """Count the peer as heard at `arrived_ns`, because a voter has named its heartbeat `seq`.
+
+        That heartbeat was not sent to this node, and says the same as the peer's last one.
+        """
         self.told_seq = seq
         if arrived_ns > self.heard_ns:
             self.heard_ns = arrived_ns
@@ -140,12 +149,17 @@ class Peer:
                 self.mutual_ns = arrived_ns
 
     def says_of(self, node: NodeId, boot: BootId) -> tuple[int, Heard] | None:
-        """Where `last` names that incarnation of `node`, and how; None if it does not hear that one."""
+        """Return the position and entry with which the peer's last heartbeat names the engine run `boot` of `node`.
+
+        Returns None if the peer does not hear that run.
+        """
         heard, tag = () if self.last is None else self.last.heard, boot_tag(boot)
-        return next(((place, one) for place, one in enumerate(heard) if one.node == node and one.boot_tag == tag), None)
+        return next(
+            ((place, entry) for place, entry in enumerate(heard) if entry.node == node and entry.boot_tag == tag), None
+        )
 
     def is_astray(self, now_ns: int, gap_ns: int, since_ns: int, *, misses_ours: bool = False) -> bool:
-        """Whether our datagrams may go astray.
+        """Return whether this node's datagrams may be missing the peer, so that broadcast frames are needed.
 
         They may if the peer is `deaf`, has not said for `gap_ns` that it hears us, or misses our latest heartbeats.
         A host that claims the peer's address, or sends from its MAC address, gets the frames that are meant for the
@@ -158,14 +172,14 @@ class Peer:
         return now_ns - self.astray_ns < _DETOUR_NS
 
     def forgive(self, now_ns: int, for_ns: int) -> None:
-        """We did not run for a while: that this peer was not heard meanwhile says nothing about it (rule 8)."""
+        """Move the times at which the peer was heard `for_ns` later, because this node stalled that long (rule 8)."""
         if self.heard_ns != NEVER_NS:
             self.heard_ns = min(now_ns, self.heard_ns + for_ns)
         if self.mutual_ns != NEVER_NS:
             self.mutual_ns = min(now_ns, self.mutual_ns + for_ns)
 
     def heard(self, ballot: Ballot) -> Heard | None:
-        """Our entry about it for a heartbeat of ours under `ballot`."""
+        """Return the entry about this peer for this node's heartbeat under `ballot`; None if it was never heard."""
         if self.last is None:
             return None
         supported = self.supported_ballot == ballot and ballot != NO_BALLOT

@@ -26,14 +26,14 @@ from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, Voter
 
 
 class Peers(dict[NodeId, Peer]):
-    """By number. Looking up an unknown node gives a peer that was never heard."""
+    """The peers by node number. Looking up an unknown node gives a peer that was never heard."""
 
     def __missing__(self, node: NodeId) -> Peer:
         return Peer(node)
 
 
 class ConfigStatus(NamedTuple):
-    """What the shell of a node must know of configurations and voters."""
+    """The state of configurations and voters that the engine around the core must know."""
 
     config_ids: AbstractSet[ConfigId]
     """The configurations that this node could use."""
@@ -80,7 +80,7 @@ class State:
     promise_ns: int = field(init=False)
     heartbeat_ns: int = field(init=False)
     line: BootId = field(init=False)
-    """See `Heartbeat`."""
+    """The boot id of the first engine in this line of successors. See `Heartbeat.line`."""
     seq: int = 0
     pace: BeatPace = field(default_factory=BeatPace)
     out: list[Command] = field(default_factory=list)
@@ -122,11 +122,11 @@ class State:
     vouched: frozenset[str] = frozenset()
     """Groups of databases that may be opened, by name (`vouching`)."""
     opened: bool = False
-    """Our share of the adopted view is open."""
+    """Whether this node's share of the adopted view is open in the filter."""
     lost: bool = False
     """The lease ran out while serving, and an event has said so."""
     holding: bool = False
-    """It may have connections of buckets that moved away."""
+    """Whether this node may have connections in buckets that moved away."""
     fresh: bool = False
     """Another live node may have connections of buckets that are ours now."""
     draining_since_ns: int = NEVER_NS
@@ -204,31 +204,36 @@ class State:
 
     @property
     def silent_until_ns(self) -> int:
-        """The end of the restart wait (rule 7)."""
+        """The time until which this voter must stay silent after a start, as earlier promises may
+        still run (rule 7).
+        """
         return max(self.born_ns + self.settings.restart_ns, self.promised_until_ns + RESTART_MARGIN_NS)
 
     @property
     def serves(self) -> bool:
-        """It is a member of the adopted view."""
+        """Whether this node is a member of the adopted view."""
         return self.me in self.view.members
 
     @property
     def is_draining(self) -> bool:
-        """It is drained, and may still have connections of buckets that it gave away."""
+        """Whether this node is drained, and may still have connections in buckets that it gave away."""
         return self.holding and self.me in self.view.drained
 
     @property
     def is_node(self) -> bool:
-        """It may serve at all."""
+        """Whether this node may serve clients at all, as opposed to a witness."""
         return self.settings.role is Role.NODE
 
     @property
     def decides_alone(self) -> bool:
-        """The voter set on disk makes this node a majority: the others were taken out, or a person gave them up."""
+        """Whether this node is a quorum by itself, because the others were removed or an administrator gave them up."""
         return self.disk is not None and self.disk.quorum({self.me})
 
     def beside(self, now_ns: int) -> frozenset[NodeId]:
-        """Peers that serve outside of our view: a person told this node to decide alone, although they were healthy."""
+        """Return the peers that serve outside this node's view; empty unless this node is a quorum by itself.
+
+        That happens when an administrator told this node to decide alone although they were healthy.
+        """
         if not self.decides_alone:
             return frozenset()
         return frozenset(
@@ -238,7 +243,10 @@ class State:
         )
 
     def is_invited(self, now_ns: int) -> bool:
-        """We serve, and so does a peer that a person told to decide alone. It will invite us into its next view."""
+        """Return whether this node has a lease while a live peer serves under a newer view, outside this node's view.
+
+        An administrator has told that peer to decide alone, and it will invite this node into its next view.
+        """
         return self.lease.deadline_ns > now_ns and any(
             peer.last is not None
             and peer.last.leased
@@ -249,7 +257,7 @@ class State:
         )
 
     def keep_time(self) -> None:
-        """Go by the times of the configuration here, but count leases and promises as the adopted view says.
+        """Recompute the heartbeat, contact, promise and lease times, from the settings and the adopted view's lease.
 
         A voter that lacks the view's configuration must still echo often enough for that lease.
         """
@@ -260,15 +268,15 @@ class State:
         self.lease.new_view(self.view.voter_set, timing.lease_ns)
 
     def alive(self, now_ns: int, node: NodeId) -> bool:
-        """`node` hears us and we hear it."""
+        """Return whether this node and `node` have recently heard each other. True for this node itself."""
         return node == self.me or now_ns - self.peers[node].mutual_ns <= self.contact_ns
 
     def hears(self, now_ns: int, node: NodeId) -> bool:
-        """We hear `node`, whether it hears us or not."""
+        """Return whether this node has recently heard `node`, whether or not `node` hears it."""
         return node == self.me or now_ns - self.peers[node].heard_ns <= self.contact_ns
 
     def hears_majority(self, now_ns: int) -> bool:
-        """This voter hears a majority both ways (rule 4)."""
+        """Return whether this node is an active voter in two-way contact with a quorum (rule 4)."""
         if not self.voting or self.halted or self.alone_blocks(now_ns):
             return False
         if not self._can_plan(now_ns):
@@ -280,11 +288,14 @@ class State:
         )
 
     def alone_blocks(self, now_ns: int) -> bool:
-        """This node serves alone, and can change no view by a majority until its peer is back."""
+        """Return whether this node serves alone, and can change no view by a majority until its peer is back."""
         return self.alone and not self.decides_alone and not any(self.alive(now_ns, node) for node in self.peers)
 
     def waits_outside(self, now_ns: int) -> bool:
-        """Other nodes serve and lead the farm without this node. It must not propose itself in before its hold-down."""
+        """Return whether other nodes serve and lead the cluster without this node.
+
+        This node must then not propose itself in before its hold-down is over.
+        """
         if not self.is_node or self.leaving or self.lease.deadline_ns > now_ns or self.outvotes(now_ns):
             return False
         return any(
@@ -297,11 +308,11 @@ class State:
         )
 
     def proposes(self, now_ns: int) -> bool:
-        """This voter may change the view."""
+        """Return whether this voter may propose a new view: it hears a majority, and is not waiting to be let in."""
         return self.hears_majority(now_ns) and not self.waits_outside(now_ns)
 
     def unfit_nodes(self) -> frozenset[NodeId]:
-        """Nodes that say that clients cannot reach them."""
+        """Return the nodes, this one included, which report that clients cannot reach them."""
         peers = (node for node, peer in self.peers.items() if peer.last is not None and peer.last.unfit)
         return frozenset((*peers, self.me) if self.unfit else peers)
 
@@ -315,52 +326,62 @@ class State:
 
     @property
     def voter_set(self) -> VoterSet:
-        """The voter set needed for a change. The disk's is ahead of the view's if a proposal failed after we wrote."""
+        """The voter set whose quorum a change needs. The disk's is ahead of the view's if a proposal failed."""
         voter_set = self.disk or self.view.voter_set
         return voter_set.founded() if voter_set.since == NO_BALLOT == self.proven else voter_set
 
     @property
     def voters(self) -> frozenset[NodeId]:
-        """All nodes that vote by the view or by the disk, or soon will."""
+        """All nodes that vote by the view, the disk or the configuration."""
         return self.view.voter_set.voters.union(self.settings.voters, *(self.disk.lists if self.disk else ()))
 
     @property
     def present_voter_set(self) -> VoterSet:
-        """The voter set needed for a change that must not wait for disks: that of the adopted view."""
+        """The voter set whose quorum is needed for a change that must not wait for disks: normally
+        the adopted view's.
+        """
         if self.decides_alone:
             return self.voter_set
         return self.view.voter_set if self.view.voter_set.since > NO_BALLOT < self.view.ballot else self.voter_set
 
     def quickest_voter_set(self, now_ns: int) -> VoterSet:
-        """`present_voter_set`, unless too few voters can agree to it. A voter that restarted knows only its disk's."""
+        """Return `present_voter_set` if a quorum of live voters can agree to it, else `voter_set`.
+
+        A voter that has restarted knows only the set on its disk.
+        """
         present = self.present_voter_set
         able = {node for node in present.voters if self.alive(now_ns, node) and not self.peers[node].refuses(present)}
         return present if present.quorum(able) else self.voter_set
 
     def has_voter_set(self, voter_set: VoterSet) -> bool:
-        """Whether a view with `voter_set` can be adopted without a write: it is the disk's or the adopted view's."""
+        """Return whether a view with `voter_set` can be adopted without a write: it is the disk's or the adopted
+        view's.
+        """
         if self.disk is None:  # A node that has served alone has a view, but nothing on its disk.
             return False
         return voter_set == self.disk or (self.view.ballot > NO_BALLOT and voter_set == self.view.voter_set)
 
     def agrees(self, voter_set: VoterSet, *, started: bool) -> bool:
-        """Whether a view with `voter_set` may be adopted. An empty disk takes only a started view or a farm's first."""
+        """Return whether this node's disk allows it to adopt a view with `voter_set`.
+
+        An empty disk accepts only a view that has `started`, or a cluster's first view.
+        """
         founds = voter_set.since == NO_BALLOT
         if self.disk is None:
             return started or founds
         return self.has_voter_set(voter_set) or (voter_set.covers(self.disk) and not founds)
 
     def prove(self) -> None:
-        """A node has a lease under our view, so a majority of each list has adopted its voter set."""
+        """Mark the view's voter set as in force: some node has a lease under it, so a quorum has adopted it."""
         self.proven = self.view.voter_set.since
 
     def learn(self, settings: Settings) -> None:
-        """Note a configuration that this node could use, and listen to the nodes that it names."""
+        """Add `settings` to the configurations that this node could use, and its nodes to the peers."""
         self.configs[settings.config_id] = settings
         self.add_peers(settings.everyone)
 
     def add_peers(self, nodes: frozenset[NodeId]) -> None:
-        """Hear these from now on."""
+        """Add the `nodes` that are not yet known to the peers, so that their messages are accepted."""
         for node in sorted(nodes - self.peers.keys() - {self.me}):
             self.peers[node] = Peer(node)
 
@@ -370,22 +391,25 @@ class State:
         return self.view.config_id in self.configs
 
     def offers(self) -> tuple[ConfigId, ...]:
-        """The configurations that this node could use: its present farm.toml, then the one in force if that differs."""
-        known = dict.fromkeys((self.newest, self.view.config_id))
-        return tuple(config_id for config_id in known if config_id in self.configs)
+        """Return the ids of the usable configurations: this node's farm.toml, then the one in force if that differs."""
+        candidates = dict.fromkeys((self.newest, self.view.config_id))
+        return tuple(config_id for config_id in candidates if config_id in self.configs)
 
     def _offered(self, node: NodeId) -> tuple[ConfigId, ...]:
+        """Return the ids of the configurations that `node` could use, its farm.toml first; empty if
+        it was never heard.
+        """
         if node == self.me:
             return self.offers()
         last = self.peers[node].last
         return last.config_ids if last is not None else ()
 
     def has(self, node: NodeId, config_id: ConfigId) -> bool:
-        """`node` could use this configuration, as far as we know."""
+        """Return whether `node` could use the configuration `config_id`, by its last heartbeat."""
         return config_id in self._offered(node)
 
     def ready(self, config_id: ConfigId) -> bool:
-        """Whether `config_id` can come into force: every member that it names has it as its present farm.toml.
+        """Return whether `config_id` can come into force: every member that it names has it as its current farm.toml.
 
         A configuration that names less than half of the serving members cannot. It may be an old file that came back
         with its server, or lack the other nodes by mistake. A node that is removed on purpose is drained first.
@@ -397,7 +421,7 @@ class State:
         return bool(named) and is_half and all(self._offered(node)[:1] == (config_id,) for node in named)
 
     def outvotes(self, now_ns: int) -> bool:
-        """Whether our farm.toml should come into force though it names no member of the view: most voters have it.
+        """Return whether this node's farm.toml should come into force although it names no member: a quorum has it.
 
         The members are servers that were removed and run on. They never get that file, and they let in no node that
         lacks theirs.
@@ -410,7 +434,10 @@ class State:
         return not nodes & self.view.members and bool(nodes & alike) and self.voter_set.quorum(alike)
 
     def _can_plan(self, now_ns: int) -> bool:
-        """We have the configuration in force or a ready successor. Otherwise a live peer that has it should lead."""
+        """Return whether this node has a configuration with which to plan the next view.
+
+        It needs the one in force or a ready successor, unless no live peer has the one in force either.
+        """
         config_id = self.view.config_id
         if not self.configs:
             return False
@@ -419,27 +446,29 @@ class State:
         return not any(self.alive(now_ns, node) and self.has(node, config_id) for node in self.peers)
 
     def remember(self, voter_set: VoterSet) -> None:
-        """Have `voter_set` written, unless another is being written."""
+        """Queue the command to write `voter_set` to the disk, unless another set is being written."""
         if self.writing is None:
             self.add_peers(voter_set.voters)
             self.writing = voter_set
             self.out.append(Remember(voter_set))
 
     def config_status(self) -> ConfigStatus:
-        """For the shell."""
+        """Return the usable configurations, the filter's tables, the voters and an unwritten voter
+        set, for the engine.
+        """
         tables = NO_CONFIG if self.tables is None else self.tables.config_id
         return ConfigStatus(self.configs.keys(), tables, self.voter_set.voters, self.writing)
 
     def know(self, ballot: Ballot) -> None:
-        """Remember the highest ballot counter seen anywhere, so that the next one is above it."""
+        """Record the counter of a `ballot` that was seen, so that this node's next ballot is above it."""
         self.top_counter = max(self.top_counter, ballot.counter)
 
     def emit(self, kind: EventType, text: str, **data: object) -> None:
-        """Log an event."""
+        """Queue an event for the log, with the sentence `text` and the values `data`."""
         self.out.append(Happened(Event(kind, text, data)))
 
     def name(self, node: NodeId) -> str:
-        """What people call `node`."""
+        """Return the name of `node` for use in messages."""
         return self.settings.name(node)
 
     def check_invariants(self) -> None:

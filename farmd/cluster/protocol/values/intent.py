@@ -15,7 +15,7 @@ UnavailableNodes = tuple[frozenset[NodeId], ...]
 
 @dataclass(frozen=True, slots=True)
 class ViewIntent:
-    """What the next view should say besides its members."""
+    """The content of the next view besides its members: drains, weights, departures and answered requests."""
 
     drained: frozenset[NodeId]
     weights: tuple[bytes, ...]
@@ -28,11 +28,11 @@ class ViewIntent:
     """`answered` has a request that the adopted view has not carried out."""
 
     def differ(self, view: View) -> bool:
-        """Whether these wishes need a view other than `view`."""
-        said = (self.drained, self.weights, self.unavailable) == (view.drained, view.weights, view.unavailable)
-        return not said or self.departures != view.departures or self.is_asked
+        """Return whether this intent differs from `view`, so that a new view is needed."""
+        is_same = (self.drained, self.weights, self.unavailable) == (view.drained, view.weights, view.unavailable)
+        return not is_same or self.departures != view.departures or self.is_asked
 
     def among(self, nodes: frozenset[NodeId]) -> ViewIntent:
-        """These wishes with only the drains and departures of `nodes`."""
+        """Return a copy of this intent with only the drains and departures of `nodes`."""
         departures = Departures(self.departures.waiting & nodes, self.departures.drained & nodes)
         return replace(self, drained=self.drained & nodes, departures=departures)

@@ -248,7 +248,7 @@ ClusterMessage = (
 
 
 def heartbeat_in(message: ClusterMessage) -> Heartbeat | None:
-    """The heartbeat that `message` is or repeats."""
+    """Return the heartbeat that `message` is or repeats; None for any other message."""
     return message.of if type(message) is Repeat else message if type(message) is Heartbeat else None
 
 
@@ -278,11 +278,12 @@ _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
 @lru_cache(maxsize=4)
 def _heartbeat(message: Heartbeat) -> bytes:
+    """Serialize a heartbeat, without the byte that names the kind of message."""
     flags = sum(1 << bit for bit, name in enumerate(_FLAGS) if getattr(message, name))
     head = _HEARTBEAT.pack(
         message.boot, message.seq, flags, message.established, message.held, len(message.heard)
     )  # fmt: skip
-    heard = (_HEARD.pack(*one) for one in message.heard)
+    heard = (_HEARD.pack(*entry) for entry in message.heard)
     config_ids = (NUMBER.pack(config_id) for config_id in message.config_ids)
     tail = (BYTE.pack(len(message.config_ids)), *config_ids, BYTE.pack(len(message.unavailable)), message.unavailable)
     penalties = (BYTE.pack(len(message.penalties)), message.penalties, NUMBER.pack(message.line))
@@ -294,16 +295,19 @@ def _heartbeat(message: Heartbeat) -> bytes:
 
 @lru_cache(maxsize=256)
 def _read_ballot(packed: bytes) -> Ballot:
+    """Parse the bytes of a ballot. Cached, because most heartbeats repeat them."""
     return Reader(packed).ballot()
 
 
 @lru_cache(maxsize=256)
 def _read_flags(flags: int) -> dict[str, Any]:
+    """Convert a heartbeat's flag bits to the boolean fields of `Heartbeat`, by name."""
     return {name: bool(flags >> bit & 1) for bit, name in enumerate(_FLAGS)}
 
 
 @lru_cache(maxsize=256)
 def _read_abilities(packed: bytes) -> dict[str, Any]:
+    """Parse the tail of a heartbeat to the fields `config_ids`, `unavailable`, `penalties` and `line`."""
     reader = Reader(packed)
     config_ids = tuple(map(ConfigId, reader.many(2, reader.number)))
     unavailable = reader.block(reader.take(BYTE)[0])
@@ -316,6 +320,7 @@ def _read_abilities(packed: bytes) -> dict[str, Any]:
 
 @lru_cache(maxsize=4 * MAX_NODES)
 def _read_heartbeat(packed: bytes) -> Heartbeat:
+    """Parse the bytes of a heartbeat. Cached, so that a repeated heartbeat gives the same object. Raises WireError."""
     reader = Reader(packed)
     boot, seq, flags, established, held, count = reader.take(_HEARTBEAT)
     if count >= MAX_NODES:
@@ -326,11 +331,12 @@ def _read_heartbeat(packed: bytes) -> Heartbeat:
     if max(nodes, default=0) >= MAX_NODES or flags_of.strip(_BOOLS):
         raise WireError("a heartbeat that hears unknown nodes")
     heard = tuple(map(Heard._make, _HEARD.iter_unpack(entries)))
-    same: dict[str, Any] = _read_flags(flags) | _read_abilities(reader.rest())
-    return Heartbeat(BootId(boot), seq, ballot, established=established, held=held, heard=heard, **same)
+    cached_fields: dict[str, Any] = _read_flags(flags) | _read_abilities(reader.rest())
+    return Heartbeat(BootId(boot), seq, ballot, established=established, held=held, heard=heard, **cached_fields)
 
 
 def _read_repeat(data: bytes) -> Repeat:
+    """Parse a whole `Repeat` message: the new sequence numbers, then the repeated heartbeat. Raises WireError."""
     try:
         head = _REPEAT_HEADS[data[1]]
         numbers = head.unpack_from(data)
@@ -343,6 +349,7 @@ def _read_repeat(data: bytes) -> Repeat:
 
 
 def _prevote_reply(message: PreVoteReply) -> bytes:
+    """Serialize a `PreVoteReply`, without the byte that names the kind of message."""
     remaining = (_REMAINING.pack(node, microseconds) for node, microseconds in message.remaining)
     ballots = (pack_ballot(ballot) for ballot in (message.ballot, message.adopted, message.highest))
     disk = b"\0" if message.voter_set is None else b"\1" + pack_voter_set(message.voter_set)
@@ -350,6 +357,7 @@ def _prevote_reply(message: PreVoteReply) -> bytes:
 
 
 def _read_prevote_reply(reader: Reader) -> PreVoteReply:
+    """Read the body of a `PreVoteReply` message."""
     granted = reader.flag()
     ballot, adopted, highest = reader.ballot(), reader.ballot(), reader.ballot()
     remaining = reader.many(MAX_NODES, lambda: reader.take(_REMAINING))
@@ -359,14 +367,18 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
 
 @lru_cache(maxsize=2)  # It goes to each node by itself.
 def _propose(message: Propose) -> bytes:
+    """Serialize a `Propose` with its view, without the byte that names the kind of message."""
     view = message.view
     # The list of answered requests also names each node that waits to leave: with boot id 0, and number 1 if drained.
     departures = (RequestId(node, _UNKNOWN, node in view.departures.drained) for node in view.departures.waiting)
-    answered = [_REQUEST_ID.pack(one.node, one.boot, one.number) for one in (*message.answered, *sorted(departures))]
+    answered = [
+        _REQUEST_ID.pack(request_id.node, request_id.boot, request_id.number)
+        for request_id in (*message.answered, *sorted(departures))
+    ]
     head = _VIEW.pack(message.started, mask_of(view.members), mask_of(view.drained), len(answered))
     idle = view.unavailable or (frozenset(),) * len(view.weights)
-    each = zip(view.weights, view.owners, idle, strict=True)
-    groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in each)
+    by_group = zip(view.weights, view.owners, idle, strict=True)
+    groups = b"".join(weights + owners + NUMBER.pack(mask_of(nodes)) for weights, owners, nodes in by_group)
     rules = b"".join(map(NUMBER.pack, (view.config_id, mask_of(view.lacking), view.lease_ns))) + pack_voter_set(
         view.voter_set
     )
@@ -374,12 +386,13 @@ def _propose(message: Propose) -> bytes:
 
 
 def _read_propose(reader: Reader) -> Propose:
+    """Read the body of a `Propose` message with its view. Raises WireError if the view is inconsistent."""
     ballot = reader.ballot()
     started, members, drained, count = reader.take(_VIEW)
     if count > _MAX_REQUESTS:
         raise WireError(f"{count} requests in one view")
     requests = [_request_id(reader) for _ in range(count)]
-    is_drained = {one.node: one.number for one in requests if one.boot == _UNKNOWN}
+    is_drained = {request_id.node: request_id.number for request_id in requests if request_id.boot == _UNKNOWN}
     departures = Departures(frozenset(is_drained), frozenset(filter(is_drained.get, is_drained)))
     config_id = ConfigId(reader.number())
     lacking = reader.number()
@@ -395,22 +408,28 @@ def _read_propose(reader: Reader) -> Propose:
     view = replace(view, unavailable=unavailable if any(unavailable) else (), departures=departures)
     if any(set(group) - view.members - {NOBODY} for group in owners):
         raise WireError("buckets owned by nodes that are not members")
-    return Propose(view, flag_of(started), tuple(one for one in requests if one.boot != _UNKNOWN))
+    return Propose(view, flag_of(started), tuple(request_id for request_id in requests if request_id.boot != _UNKNOWN))
 
 
 def _read_macs(reader: Reader) -> Macs:
+    """Read the rest of the message as a `Macs` list of MAC addresses. Raises WireError for a wrong length."""
     packed = reader.rest()
     if len(packed) % _MAC_BYTES or len(packed) > _MAX_MACS * _MAC_BYTES:
         raise WireError(f"{len(packed)} bytes are not MAC addresses")
-    return Macs(tuple(packed[at : at + _MAC_BYTES] for at in range(0, len(packed), _MAC_BYTES)))
+    return Macs(tuple(packed[start : start + _MAC_BYTES] for start in range(0, len(packed), _MAC_BYTES)))
 
 
 def _request_id(reader: Reader) -> RequestId:
+    """Read a request's id: its node, boot id and number."""
     node, boot, number = reader.take(_REQUEST_ID)
     return RequestId(node_of(node), BootId(boot), number)
 
 
 def _ask(message: Ask) -> bytes:
+    """Serialize an `Ask`, without the byte that names the kind of message.
+
+    A `Depart` is written as a drain or ready with weight 1.
+    """
     request, asked = message.request, message.id
     node = 0 if isinstance(request, Leave) else request.node
     weight, group = (request.weight, request.group) if isinstance(request, SetWeight) else (0, None)
@@ -422,6 +441,7 @@ def _ask(message: Ask) -> bytes:
 
 
 def _read_ask(reader: Reader) -> Ask:
+    """Read the body of an `Ask` message. Raises WireError for an unknown request or values out of range."""
     asked = _request_id(reader)
     kind, node, weight, group, after = reader.take(_REQUEST)
     if kind >= len(_REQUEST_KINDS) or weight > MAX_WEIGHT or (group >= MAX_GROUPS and group != _NO_GROUP):
@@ -437,17 +457,19 @@ def _read_ask(reader: Reader) -> Ask:
 
 
 def _connection(connection: ClientConnection) -> bytes:
+    """Serialize a connection's client and VIP addresses and ports, for a `HalfOpen` message."""
     client, vip = mapped(connection.client), mapped(connection.vip)
     return _CONNECTION.pack(client, connection.client_port, vip, connection.vip_port)
 
 
 def _read_connection(reader: Reader) -> ClientConnection:
+    """Read one connection of a `HalfOpen` message: the client's and the VIP's address and port."""
     client, client_port, vip, vip_port = _CONNECTION.unpack(reader.block(_CONNECTION.size))
     return ClientConnection(unmapped(client), client_port, unmapped(vip), vip_port)
 
 
 def encode(message: ClusterMessage) -> bytes:
-    """`message` as bytes. Invariant: `decode(encode(m)) == m`."""
+    """Serialize `message` for the wire. Invariant: `decode(encode(m)) == m`."""
     match message:
         case Repeat():
             count = len(message.heard_seqs)
@@ -498,7 +520,7 @@ _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {
 
 
 def decode(data: bytes) -> ClusterMessage:
-    """The message in `data`; WireError if it is none."""
+    """Parse the bytes `data` as a message between nodes. Raises WireError if they are none."""
     if data and data[0] == _REPEAT:
         return _read_repeat(data)
     reader = Reader(data)

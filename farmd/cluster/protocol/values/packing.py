@@ -22,29 +22,32 @@ Holders = tuple[tuple[bytes, ...], ...]
 
 
 def inflate(data: bytes, record: int, most: int = MAX_GROUPS) -> list[bytes]:
-    """Unpack 1..`most` records of `record` bytes. Bytes behind the deflated part are left to later releases."""
-    engine = zlib.decompressobj()
+    """Decompress `data` into 1 to `most` records of `record` bytes each. Raises WireError otherwise.
+
+    Bytes behind the compressed part are ignored; later releases may use them.
+    """
+    decompressor = zlib.decompressobj()
     try:
-        plain = engine.decompress(data, record * most + 1)
+        plain = decompressor.decompress(data, record * most + 1)
     except zlib.error as error:
         raise WireError(f"cannot be unpacked: {error}") from error
-    if not engine.eof or not plain or len(plain) % record or len(plain) > record * most:
+    if not decompressor.eof or not plain or len(plain) % record or len(plain) > record * most:
         raise WireError(f"{len(plain)} bytes are not a whole number of groups")
-    return [plain[at : at + record] for at in range(0, len(plain), record)]
+    return [plain[start : start + record] for start in range(0, len(plain), record)]
 
 
 def pack_bitmaps(bitmaps: Sequence[int]) -> bytes:
-    """Bitmaps of all groups."""
+    """Serialize and compress the bucket `bitmaps`, one for each group."""
     return zlib.compress(b"".join(bitmap.to_bytes(BITMAP_BYTES, "little") for bitmap in bitmaps), 1)
 
 
 def unpack_bitmaps(data: bytes) -> tuple[int, ...]:
-    """The inverse of `pack_bitmaps`."""
+    """Decompress `data` to one bucket bitmap for each group. The inverse of `pack_bitmaps`."""
     return tuple(int.from_bytes(bitmap, "little") for bitmap in inflate(data, BITMAP_BYTES))
 
 
 def pack_holders(contested: Sequence[int], holders: Holders) -> bytes:
-    """The bitmaps of all groups, and their layers.
+    """Serialize and compress the `contested` bitmaps and the layers of `holders` for a START message.
 
     Layers that do not fit into `_LARGEST` are left out, last holders first: without a START nobody would serve.
     """
@@ -59,7 +62,7 @@ def pack_holders(contested: Sequence[int], holders: Holders) -> bytes:
 
 
 def unpack_holders(data: bytes) -> tuple[tuple[int, ...], Holders]:
-    """The inverse of `pack_holders`."""
+    """Parse a START's contested bitmaps and layers of holders. The inverse of `pack_holders`. Raises WireError."""
     groups = data[0] if data else 0
     depths = data[1 : 1 + groups]
     if not 0 < groups <= MAX_GROUPS or len(depths) != groups or max(depths) > MAX_HOLDERS:
@@ -71,7 +74,7 @@ def unpack_holders(data: bytes) -> tuple[tuple[int, ...], Holders]:
     if any(set(layer) - _HOLDERS for layer in maps[bitmap_maps:]):
         raise WireError("buckets held by nodes that cannot be")
     bitmaps, layers = b"".join(maps[:bitmap_maps]), iter(maps[bitmap_maps:])
-    cut = (bitmaps[at : at + BITMAP_BYTES] for at in range(0, groups * BITMAP_BYTES, BITMAP_BYTES))
+    cut = (bitmaps[start : start + BITMAP_BYTES] for start in range(0, groups * BITMAP_BYTES, BITMAP_BYTES))
     contested = tuple(int.from_bytes(bitmap, "little") for bitmap in cut)
     return contested, tuple(tuple(next(layers) for _ in range(depth)) for depth in depths)
 
@@ -80,5 +83,5 @@ _HOLDERS = frozenset((*range(MAX_NODES), NOBODY))
 
 
 def _bitmaps_maps(groups: int) -> int:
-    """How many owner maps' worth of bytes the bitmaps of so many groups fill."""
+    """Return how many blocks of an owner map's size the bitmaps of that many `groups` fill, rounded up."""
     return -(-groups * BITMAP_BYTES // BUCKETS)

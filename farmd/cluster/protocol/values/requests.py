@@ -61,7 +61,7 @@ class RequestId:
 
 
 def carried_out(view: View, node: NodeId, request: Request) -> bool:
-    """`view` already says what `request` of `node` wants."""
+    """Return whether `view` already fulfils the `request` that `node` has made."""
     match request:
         case Drain(target):
             return target in view.drained

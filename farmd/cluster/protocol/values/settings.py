@@ -77,22 +77,22 @@ class Settings:
 
     @property
     def everyone(self) -> frozenset[NodeId]:
-        """Serving members and witnesses."""
+        """All nodes of the cluster: those that may serve, and the witnesses."""
         return self.nodes | self.witnesses
 
     @property
     def fenced(self) -> frozenset[int]:
-        """Groups of databases: when another node takes them, this one must not answer their clients any more."""
+        """The groups of databases. When another node takes one, this node must no longer answer its clients."""
         return frozenset(self.replicas)
 
     @property
     def may_be_alone(self) -> bool:
-        """Without a majority the gateway or the tiebreaker may let this node serve alone."""
+        """Whether the gateway or the tiebreaker may let this node serve alone when it has no majority."""
         return self.profile is Profile.AVAILABLE or self.tiebreaker
 
     @property
     def contact_ns(self) -> int:
-        """A peer that was not heard for this long is no longer listed as heard: about three heartbeats."""
+        """The silence after which a peer no longer counts as heard: about three heartbeats."""
         return self.timing.lease_ns * 3 // 5
 
     @property
@@ -112,13 +112,15 @@ class Settings:
 
     @property
     def retry_ns(self) -> int:
-        """Unanswered election messages are sent again after this long."""
+        """The time after which an unanswered election message is sent again."""
         return self.timing.heartbeat_ns // 8
 
     def name(self, node: NodeId) -> str:
-        """What people call `node`."""
+        """Return the configured name of `node`, or "node N" if it has none."""
         return self.names.get(node, f"node {node}")
 
     def in_group(self, group: int | None) -> str:
-        """Words for the end of a sentence about one of several groups; none if it is about all of them."""
+        """Return the phrase " in group NAME" for a message; empty if `group` is None or the cluster
+        has only one group.
+        """
         return "" if group is None or len(self.groups) < 2 else f" in group {self.groups[group]}"
