@@ -64,12 +64,12 @@ class Reader:
         counter, proposer, boot = self.take(BALLOT)
         return Ballot(counter, node_of(proposer), BootId(boot))
 
-    def many(self, most: int, one: Callable[[], T]) -> tuple[T, ...]:
-        """Read a count of one byte, which may not exceed `most`, and then that many items with `one`."""
+    def many(self, most: int, read_item: Callable[[], T]) -> tuple[T, ...]:
+        """Read a count of one byte, which may not exceed `most`, and then that many items with `read_item`."""
         count = self.take(BYTE)[0]
         if count > most:
             raise WireError(f"{count} entries where at most {most} make sense")
-        return tuple(one() for _ in range(count))
+        return tuple(read_item() for _ in range(count))
 
     def number(self) -> int:
         """Read an unsigned 64-bit number."""
