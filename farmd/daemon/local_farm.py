@@ -48,6 +48,7 @@ from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
 from farmd.daemon.network.kept import KeptConnections
+from farmd.daemon.network.limit_refusals import LimitRefusals
 from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
@@ -130,6 +131,7 @@ class LocalFarm:
             self._census.count_streams = kept.count_streams
             daemon.add(traffic := TrafficMonitor(config, balancing, clients, proxies))
             ledger = traffic.ledger
+            daemon.add(LimitRefusals(config, filter_.limits, emit))
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
@@ -143,6 +145,8 @@ class LocalFarm:
         self._modules.routes = module_routes.paths(self._modules, config, nodes)
         daemon.add(self._modules)
         if config.me.role is Role.NODE:
+            proxied = ProxiedTurn(config, proxies, nodes)
+            self._census.count_proxied = proxied.count_for_drain
             daemon.add(
                 RollingNode(
                     config,
@@ -153,7 +157,7 @@ class LocalFarm:
                     balancing,
                     clients,
                     kept,
-                    ProxiedTurn(config, proxies, nodes),
+                    proxied,
                     nodes,
                     emit,
                 )

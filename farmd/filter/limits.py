@@ -46,6 +46,11 @@ class KernelLimits:
             for generation in generations:
                 ffi.memmove(kernel.by_rule[generation], by_rule, ffi.sizeof(by_rule))
 
+    def count_excess(self, limited: LimitedRules) -> int:
+        """Return how many attempts have gone beyond these limits. This is much cheaper than `read`."""
+        with self._memory() as kernel:
+            return sum(kernel.excess[rule].connections + kernel.excess[rule].rate for rule in limited.rules)
+
     def read(self, wanted: Sequence[LimitedRules]) -> list[LimitData]:
         """Return how often each limit was hit, and by whom."""
         found = []

@@ -20,7 +20,7 @@ from farmd.config.module.values import CertificateSource
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_LACKS_CERTIFICATE
 from farmd.proxy import template
 from farmd.proxy.routing import ProxyRouting
-from farmd.proxy.template import CHALLENGES, CONFIG_FILE, FIRST_CHOICES, ProxySite
+from farmd.proxy.template import BLOCKS, CHALLENGES, CONFIG_FILE, FIRST_CHOICES, ProxySite
 
 HAPROXY = "/usr/sbin/haproxy"
 _CHECK_S = 20.0
@@ -105,6 +105,7 @@ def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouti
         if link.name not in files.links:
             link.unlink()
     text = template.render(site, routing, [name for name in files.links if name.endswith(".pem")], files.digest)
+    (folder / BLOCKS).touch()  # `BlockMap` fills it.
     texts = {
         FIRST_CHOICES: _map_text(template.first_choices(routing)),
         CHALLENGES: _map_text(files.challenges),

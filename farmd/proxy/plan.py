@@ -24,6 +24,7 @@ from farmd.host.net.listeners import Listener, listeners
 from farmd.model.answers import PlanData
 from farmd.model.module_options import ReadyOptions
 from farmd.model.rules import Address, Affinity, Protocol
+from farmd.model.traffic import WITH_SESSIONS
 from farmd.proxy import files
 from farmd.proxy.routing import route
 from farmd.proxy.template import ProxySite
@@ -52,13 +53,29 @@ def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
     notes = [
         f"the proxies send requests to port {port} of the nodes in plain HTTP, so that hop is not encrypted. "
         "That port is not served at the VIP",
-        "a visitor's requests may reach any node. If sessions live on one node, add `cookie` to the [proxy] table",
+        _affinity_note(config, application),
     ]
     if not set(numbers).intersection(HTTPS_PORTS):
         notes.append("for HTTPS, run `farmctl cluster certbot -d NAME`, and then this command again")
     elif certificates:
         notes.append(f"HTTPS uses certbot's certificates for {some_of(certificates)}, and loads renewed ones by itself")
     return PlanData(text="\n".join(lines) + "\n", notes=notes)
+
+
+def _affinity_note(config: FarmConfig, application: str) -> str:
+    """Tell whether the proxy will keep each visitor on one node."""
+    affinities = {rule.affinity for module in config.modules if module.name == application for rule in module.rules}
+    affinities |= {
+        module.request_affinity for module in config.modules if module.proxy and module.proxy.module == application
+    }
+    if affinities.isdisjoint(WITH_SESSIONS):
+        return (
+            "a visitor's requests may reach any node. If sessions live on one node, add `cookie` to the [proxy] table"
+        )
+    return (
+        f"each address stays on one node, as the affinity of {application} asks. Without sessions on the nodes, "
+        f'give its rules affinity = "{Affinity.CLIENT_IP_PORT}": then each request goes to a node that has time for it'
+    )
 
 
 def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:

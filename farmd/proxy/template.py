@@ -15,13 +15,16 @@ from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
 from farmd.config.module.proxying import ALIVE_PATH
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
+from farmd.model.rules import Address, Affinity
 from farmd.proxy.redirects import redirect_rules
 from farmd.proxy.routing import DRAWS, ProxyRouting
 
 CONFIG_FILE = "haproxy.cfg"
 FIRST_CHOICES = "first-choices.map"
 CHALLENGES = "challenges.map"
+BLOCKS = "blocks.map"
+BLOCKED = "blocked"
+"""The value in `BLOCKS` of a network that is refused."""
 SOCKET = "admin.sock"
 REQUESTS = "application"
 STREAMS = "streams"
@@ -64,7 +67,7 @@ defaults
     timeout tunnel 1h
     # At a reload, an idle connection gets one more answer. Its next request could cross the goodbye.
     option idle-close-on-response
-    balance leastconn
+    balance {balance}
     retries 1
     option redispatch 1
     retry-on conn-failure empty-response junk-response response-timeout 500 502 503 504
@@ -97,11 +100,11 @@ frontend site
     acl is_challenge path_beg {acme}
     http-request set-var(txn.proof) path,field(4,/),map({challenges}) if is_challenge
     http-request return content-type text/plain lf-string %[var(txn.proof)] if {{ var(txn.proof) -m found }}
-{forwarded}
+{forwarded}{refuse_blocked}
     http-request set-header X-Forwarded-For %[src]
     http-request set-header X-Real-IP %[src]
 {redirects}
-    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){unless_cookie}{set_cookie}
+    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){if_drawn}{set_cookie}
     default_backend {requests}
 {frontend_lines}
     use_backend {streams} if {{ req.hdr(upgrade) -m found }} || {{ req.hdr(accept) -m beg text/event-stream }}
@@ -113,6 +116,12 @@ _SET_COOKIE = """
     acl has_cookie srv_name,strcmp(txn.cookie) eq 0
     http-response add-header Set-Cookie "{name}=%[srv_name]; path=/; HttpOnly; SameSite=Lax{secure}" if !has_cookie
     http-response add-header Cache-Control private if !has_cookie"""
+_REFUSE_BLOCKED = f"""
+    acl is_blocked src,map_ip({BLOCKS}) -m str {BLOCKED}
+    http-request set-log-level silent if is_blocked
+    http-request deny if is_blocked"""
+_ADDRESS_MASKS = {Affinity.CLIENT_IP: "32,128", Affinity.CLIENT_NETWORK: "24,64"}
+"""By affinity, how many bits of an IPv4 and of an IPv6 address choose the node."""
 _SECTION = re.compile(r"^[ \t]*(backend|listen|frontend|global|defaults|userlist|resolvers|cache|http-errors)\b", re.M)
 _FORGEABLE = ("Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-Proto")
 
@@ -127,6 +136,7 @@ class ProxySite:
     me: NodeId
     addresses: Mapping[NodeId, Address]
     folder: Path
+    affinity: Affinity = Affinity.CLIENT_IP_PORT
 
     @classmethod
     def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
@@ -134,7 +144,13 @@ class ProxySite:
         assert module.proxy is not None
         binds = sorted({(config.reached(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
-        return cls(module.name, module.proxy, binds, config.me.id, addresses, config.run_dir / "proxy" / module.name)
+        folder = config.run_dir / "proxy" / module.name
+        return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, module.request_affinity)
+
+    @property
+    def keeps_addresses(self) -> bool:
+        """Whether a hash of the client's address chooses the node, and not the nodes' load."""
+        return self.affinity in _ADDRESS_MASKS
 
     @property
     def has_tls(self) -> bool:
@@ -178,7 +194,9 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         set_cookie=_SET_COOKIE.format(name=settings.cookie, secure="; Secure" * site.has_tls)
         if settings.cookie
         else "",
-        unless_cookie=f" unless {{ req.cook({settings.cookie}) -m found }}" if settings.cookie else "",
+        balance=_balance(site),
+        if_drawn=_draw_condition(site),
+        refuse_blocked=_REFUSE_BLOCKED if settings.trusted_proxies else "",
         requests=REQUESTS,
         streams=STREAMS,
         own=server_name(site.me),
@@ -198,6 +216,20 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         frontend_lines=settings.lines[:frontend_end],
         sections=settings.lines[frontend_end:],
     )
+
+
+def _balance(site: ProxySite) -> str:
+    """Return how a node is chosen. A consistent hash is the same in all proxies, and moves few clients at a change."""
+    if site.keeps_addresses:
+        return f"hash src,ipmask({_ADDRESS_MASKS[site.affinity]})\n    hash-type consistent"
+    return "leastconn"
+
+
+def _draw_condition(site: ProxySite) -> str:
+    """Return the condition under which a request gets a first choice from `FIRST_CHOICES`."""
+    if site.keeps_addresses:
+        return " if FALSE"  # The rule stays, because farmd reads its map.
+    return f" unless {{ req.cook({site.settings.cookie}) -m found }}" if site.settings.cookie else ""
 
 
 def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:

@@ -17,6 +17,7 @@ from scapy.layers.inet6 import IPv6, IPv6ExtHdrDestOpt
 from scapy.layers.l2 import Ether
 
 from farmd.config.farm.values import AttachMode
+from farmd.daemon.network import limit_refusals
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import Program
 from farmd.filter.lists import KernelBlocks
@@ -170,6 +171,25 @@ def test_a_dry_run_only_counts_and_a_proxy_is_exempt(rig):
 
     rig.configure()
     assert MadeUp(rig).opens()
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+async def test_status_names_the_clients_that_limits_have_refused_lately(rig, dry_run, monkeypatch):
+    limit(rig, connections=1, dry_run=dry_run)
+    config = replace(rig.config, client_limits=(("web", ConnectionLimits(connections=1, dry_run=dry_run)),))
+    controller = limit_refusals.LimitRefusals(config, rig.filter.limits, lambda *_: None)
+    assert [MadeUp(rig, "192.0.2.7").opens() for _ in range(2)] == [True, dry_run]
+    assert (await controller.step()).findings == [], "nobody knows how old that refusal is"
+
+    assert [MadeUp(rig).opens() for _ in range(4)] == [True, dry_run, dry_run, dry_run]
+    for _ in range(2):
+        told = [
+            (finding.values["attempts"], finding.values["clients"]) for finding in (await controller.step()).findings
+        ]
+        assert told == ([] if dry_run else [("3 attempts", [CLIENT4])])
+
+    monkeypatch.setattr(limit_refusals, "RECENT_S", 0.0)
+    assert (await controller.step()).findings == []
 
 
 def test_a_connection_from_before_the_limit_counts_once_it_gets_data(rig):

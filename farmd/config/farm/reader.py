@@ -65,11 +65,13 @@ def parse(
     if modules:
         from farmd.config.module.folder import Merge, circles
         from farmd.config.module.pair import pair_problems, with_nodes
+        from farmd.config.module.proxy_keys import with_inherited_keys
         from farmd.config.module.proxying import behind_proxies, proxy_problems
 
         if problems := (*circles(modules), *proxy_problems(modules)):
             raise ConfigError(problems)
-        modules = behind_proxies(with_nodes(file, modules))
+        has_filter = file.farm.delivery is not Delivery.EXTERNAL
+        modules = with_inherited_keys(modules, behind_proxies(with_nodes(file, modules)), has_filter=has_filter)
         merge = Merge(file, modules)
         found = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
         if problems := (*merge.problems(found), *pair_problems(file, modules)):

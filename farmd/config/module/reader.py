@@ -143,6 +143,7 @@ def _module(file: ModuleFile, folder: FilePath) -> ModuleConfig:
         move_connections=file.move_connections,
         client_limits=file.client_limits.value() if file.client_limits else None,
         proxy=file.proxy.value() if file.proxy else None,
+        stated_keys=frozenset(file.model_fields_set),
     )
 
 

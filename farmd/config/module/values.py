@@ -443,6 +443,10 @@ class ModuleConfig:
     proxy: ProxySettings | None = None
     proxied_ports: tuple[int, ...] = ()
     """Those to which other modules' proxies send requests. Only known in a cluster: see `proxying`."""
+    request_affinity: Affinity = Affinity.CLIENT_IP_PORT
+    """Of a proxy: which requests it sends to the same node. Only known in a cluster: see `proxy_keys`."""
+    stated_keys: frozenset[str] = field(default=frozenset(), compare=False)
+    """The keys and tables that stand in its module.toml, also those with their default value."""
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:

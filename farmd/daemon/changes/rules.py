@@ -14,6 +14,7 @@ from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint,
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES
 from farmd.config.module.pair import check_contents, renamed_pairs, standby_move, standby_moves
+from farmd.config.module.proxy_keys import idle_keys
 from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
 from farmd.daemon.changes.mirror_ends import mirrors_of
@@ -80,6 +81,14 @@ def _keeps_groups_served(change: Proposal) -> None:
 def _takes_no_foreign_vip(change: Proposal) -> None:
     for fault in taken_vips(change.after, change.before):
         raise fault
+
+
+def _adds_no_idle_key(change: Proposal) -> None:
+    """Refuse a key that would have no effect behind a proxy. One that is in force already is only reported."""
+    known = list(idle_keys(change.before.modules))
+    for finding in idle_keys(change.after.modules):
+        if finding not in known:
+            raise finding.as_error()
 
 
 def _makes_no_busy_node_a_witness(change: Proposal) -> None:
@@ -225,6 +234,7 @@ RULES = (
     ChangeRule(lambda it: check_node_table(it.after, it.before), {Via.RELOAD}),
     ChangeRule(lambda it: check_numbers(it.before, it.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_keeps_groups_served, {*_BY_REVISION, Via.RELOAD}),
+    ChangeRule(_adds_no_idle_key, {Via.APPLY, Via.COMMAND, Via.RELOAD}),
     ChangeRule(lambda it: check_roles(it.before, it.after), _BY_REVISION),
     ChangeRule(_makes_no_busy_node_a_witness, {Via.RELOAD}),
     ChangeRule(_drops_no_member, {Via.START}),

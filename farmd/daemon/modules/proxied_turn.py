@@ -1,13 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a rolling operation needs to know of an application that gets its requests from the proxies of all nodes."""
+"""Tells rolling operations and drains how an application fares that gets its requests from all nodes' proxies."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
+from math import inf
+from time import monotonic
 
 from farmd.balancing.canary import judge_canary
 from farmd.balancing.tallies import Symptom, Votes
 from farmd.base.errors import FarmError
+from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.policy.snapshot import Snapshot
@@ -29,6 +32,22 @@ class ProxiedTurn:
         self._config = config
         self._nodes = nodes
         self.measure = proxies.measure
+        self._drain_ends_s = inf
+
+    async def count_for_drain(self, report: EngineReport) -> int:
+        """Return for how many requests of the proxies this node's drain has to wait. The filter sees none of them."""
+        view, me = report.view, self._config.me.id
+        if view is None or me not in view.drained:
+            self._drain_ends_s = inf
+            return 0
+        self._drain_ends_s = min(self._drain_ends_s, monotonic() + self._config.drain_deadline_s)
+        groups = [group for group in self._config.proxied if not view.weight(group, me)]
+        if not groups or monotonic() >= self._drain_ends_s:
+            return 0
+        count = await self.waiting(Snapshot(self._config, report), groups)
+        if not count:  # No proxy sends more, so a peer whose farmd restarts later is no reason to wait again.
+            self._drain_ends_s = -inf
+        return count
 
     async def waiting(self, now: Snapshot, groups: Collection[int]) -> int:
         """Return how many requests this node still has. A proxy that may send more counts as one."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from operator import and_
@@ -267,6 +267,8 @@ class SocketCensus(Controller):
         self._counting = asyncio.Lock()
         self.count_streams: Callable[[], int] = lambda: 0
         """Returns the number of connections for which a drain does not wait. It may block."""
+        self.count_proxied: Callable[[EngineReport], Awaitable[int]] | None = None
+        """Returns the number of the proxies' requests for which a drain waits, beside the connections."""
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
         """Without the lease, other nodes may take this node's clients and reset their connections."""
@@ -353,7 +355,8 @@ class SocketCensus(Controller):
 
     async def _count(self, report: EngineReport) -> None:
         census = await self.take(report)
-        self._has_connections = census.established > 0
+        proxied = await self.count_proxied(report) if self.count_proxied else 0
+        self._has_connections = census.established + proxied > 0
         if census.unclaimed and self._old.is_drain_over(report):
             with suppress(FarmError, OSError):  # The next census tries again.
                 await self._end_overdue(report)  # First: `farmctl drain` looks for the event when the count is 0.
@@ -362,7 +365,7 @@ class SocketCensus(Controller):
         if census.established or census.is_complete:  # Report zero connections only when that is certain.
             # After the census, so that a stream that ends meanwhile hides no other connection.
             streams = await asyncio.to_thread(self.count_streams) if self._is_drained(report) else 0
-            await self._engine.call(SetConnections(max(0, census.established - streams), census.held, ballot))
+            await self._engine.call(SetConnections(max(0, census.established - streams) + proxied, census.held, ballot))
         empty = census.forgettable
         for _ in range(_RECOUNTS):
             if any(empty):

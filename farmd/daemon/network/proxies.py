@@ -15,6 +15,7 @@ from typing import Any
 from farmd.base.errors import FarmError, reason
 from farmd.base.waiting import to_next
 from farmd.config.farm.values import FarmConfig
+from farmd.config.module.proxy_keys import idle_keys
 from farmd.config.module.proxying import UNIT_PREFIX
 from farmd.config.module.values import ModuleConfig
 from farmd.daemon.policy.health import is_in_force
@@ -149,7 +150,8 @@ class ModuleProxy:
     def _route(self) -> None:
         before = self._routing
         ejected = dict.fromkeys([*self.hangs.since_s, *self.outliers.ejected(monotonic())])
-        self._routing = route(self._weights, ejected, self.site.me, has_canary=self.trial is not None)
+        draws_canary = self.trial is not None and not self.site.keeps_addresses  # The hash follows the weights.
+        self._routing = route(self._weights, ejected, self.site.me, has_canary=draws_canary)
         for node in ejected.keys() & before.weights.keys() - self._routing.weights.keys():
             application = self.site.settings.module
             why = "it answers nothing" if node in self.hangs.since_s else "it fails requests that other nodes answer"
@@ -200,6 +202,7 @@ class NodeProxies(Controller):
         self._lock = asyncio.Lock()
         self._view_due_s = -inf
         self._proxies: dict[str, ModuleProxy] = {}
+        self._idle_keys = list(idle_keys(config.modules))
         groups = {group.name for group in config.groups}
         for module in config.modules if config.me.role is Role.NODE else ():
             if module.proxy and is_in_force(config, module) and module.proxy.module in groups:
@@ -221,7 +224,7 @@ class NodeProxies(Controller):
             are_busy = [await proxy.step() for proxy in self._proxies.values()]
         outdated = {name: proxy.outdated for name, proxy in self._proxies.items() if proxy.outdated}
         findings = [PROXY_OUTDATED(module=name, cause=cause) for name, cause in outdated.items()]
-        return StepResult(findings, self._data(), to_next(_BUSY_S if any(are_busy) else 1.0))
+        return StepResult([*findings, *self._idle_keys], self._data(), to_next(_BUSY_S if any(are_busy) else 1.0))
 
     def after_run(self) -> None:
         """End the probes."""

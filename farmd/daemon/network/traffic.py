@@ -120,6 +120,9 @@ class TrafficMonitor(Controller):
         for rule, limits in self._config.client_limits:
             if rule in rules:
                 exempt.update(map(pack_network, limits.exempt))
+        for module in self._config.modules:
+            if module.name == service and module.proxy:
+                exempt.update(map(pack_network, module.proxy.trusted_proxies))
         return OverloadWatch(exempt, all(affinity in WITH_SESSIONS for affinity in rules.values()))
 
     def _clients(self, service: str) -> dict[str, list[int]]:

@@ -19,7 +19,7 @@ from farmd.config.module.reader import parse_module
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.lab.pool import read_head
 from farmd.model.events import EventType
-from farmd.model.rules import Group, Rule
+from farmd.model.rules import Affinity, Group, Rule
 from farmd.model.view import weights_table
 from farmd.proxy import files
 from tests.unit import farms
@@ -32,7 +32,7 @@ PORT, TLS_PORT, APPLICATION_PORT = 18080, 8443, 18000
 NODES = ("node1", "node2", "node3")
 
 
-def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES):
+def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES, affinity=Affinity.CLIENT_IP_PORT):
     """A cluster whose group 0 is the application's."""
     rules = "".join(f"[[rule]]\nport = {port}\n" for port in ports)
     text = f'[proxy]\nto = "shop:{APPLICATION_PORT}"\n{settings}\n[[vip]]\naddress = "192.0.2.100"\n{rules}'
@@ -45,7 +45,7 @@ def proxy_config(folder, settings="", ports=(PORT,), nodes=NODES):
         config,
         me=members[0],
         members=tuple(member for member in members if member.name in nodes),
-        modules=tuple(behind_proxies([proxy, shop])),
+        modules=tuple(behind_proxies([replace(proxy, request_affinity=affinity), shop])),
         vips=proxy.vips,
         groups=(Group(0, "shop"), Group(1, "proxy")),
         rules=tuple(Rule(1, "web", rule.vip, rule.protocol, rule.ports[0], rule.affinity, 1) for rule in proxy.rules),

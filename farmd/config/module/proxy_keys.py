@@ -1,0 +1,85 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Gives the keys of a module their effect behind a proxy, and finds those that cannot have it. Pure.
+
+A proxy takes the place of the application's rules, so each key that acts through a rule needs a decision here.
+`tests/unit/proxy/test_keys.py` lists that decision for every key of the schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from farmd.config.module.values import Balance, ModuleConfig, MoveConnections
+from farmd.findings.catalogue.proxy_keys import (
+    FIXED_BALANCE_IDLE,
+    KEPT_CONNECTIONS_IDLE,
+    LIMITS_OVERRULED,
+    LIMITS_WITHOUT_FILTER,
+    VIP_WITHOUT_PROXY,
+)
+from farmd.findings.finding import Finding
+from farmd.model.refusals import ConnectionLimits
+from farmd.model.rules import Affinity
+from farmd.model.traffic import WITH_SESSIONS
+
+
+def with_inherited_keys(
+    stored: Sequence[ModuleConfig], in_force: Sequence[ModuleConfig], *, has_filter: bool
+) -> list[ModuleConfig]:
+    """Return the modules `in_force`, each proxy with the limits and the affinity of its application.
+
+    `stored` are the same modules before `behind_proxies` has removed the rules that the proxies replace.
+    """
+    stored_rules = {module.name: module.rules for module in stored}
+    by_name = {module.name: module for module in in_force}
+    modules = []
+    for module in in_force:
+        if module.proxy is None:
+            modules.append(module)
+            continue
+        application = by_name[module.proxy.module]
+        affinities = {rule.affinity for rule in stored_rules[application.name] if rule not in application.rules}
+        # The wider one keeps both promises.
+        affinity = next((kind for kind in reversed(WITH_SESSIONS) if kind in affinities), Affinity.CLIENT_IP_PORT)
+        limits = module.client_limits or (application.client_limits if has_filter else None)
+        modules.append(
+            replace(
+                module,
+                client_limits=_sparing_trusted_proxies(limits, module),
+                request_affinity=Affinity.CLIENT_IP_PORT if module.proxy.cookie else affinity,
+            )
+        )
+    return modules
+
+
+def _sparing_trusted_proxies(limits: ConnectionLimits | None, proxy: ModuleConfig) -> ConnectionLimits | None:
+    """Exempt a CDN from the limits, because the filter would count all its visitors as one client."""
+    if limits is None or proxy.proxy is None:
+        return limits
+    return replace(limits, exempt=tuple(dict.fromkeys((*limits.exempt, *proxy.proxy.trusted_proxies))))
+
+
+def idle_keys(in_force: Sequence[ModuleConfig]) -> Iterator[Finding]:
+    """Yield a finding for each key of an application that has lost its effect behind a proxy."""
+    for application in in_force:
+        proxies = [module for module in in_force if module.proxy and module.proxy.module == application.name]
+        if not proxies:
+            continue
+        names = {"module": application.name, "proxy": proxies[0].name}
+        served_vips = {rule.vip for module in (application, *proxies) for rule in module.rules}
+        for vip in application.vips:
+            if vip not in served_vips:
+                yield VIP_WITHOUT_PROXY(**names, key="vip", address=vip)
+        if application.rules:  # The other keys still act on those ports.
+            continue
+        if application.move_connections is MoveConnections.NONE:
+            yield KEPT_CONNECTIONS_IDLE(**names, key="move_connections")
+        if application.balance is Balance.FIXED and "balance" in application.stated_keys:
+            yield FIXED_BALANCE_IDLE(**names, key="balance")
+        in_use = [
+            _sparing_trusted_proxies(application.client_limits, proxy) == proxy.client_limits for proxy in proxies
+        ]
+        if application.client_limits and not any(in_use):
+            kind = LIMITS_OVERRULED if proxies[0].client_limits else LIMITS_WITHOUT_FILTER
+            yield kind(**names, key="client_limits")
