@@ -87,7 +87,7 @@ COMMANDS = {
     "sync publish": Listed("sync", "/var/www -m 'new prices'"),
     "sync discard": Listed("sync", "--node node2"),
     "apply": Listed("cluster.configuration", "./cluster --dry-run"),
-    "history": Listed("cluster.history", "7"),
+    "history": Listed("cluster.history", "release"),
     "rollback": Listed("cluster.history", "7"),
     "patch": Listed("cluster.patch", "--reboot -- apt-get -y upgrade"),
     "upgrade": Listed("cluster.upgrade", "./farmd_0.9.0_amd64.deb"),

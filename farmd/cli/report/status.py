@@ -47,8 +47,8 @@ def status(
     """Show what is wrong, or all about a module or node.
 
     The cluster is healthy when clients are served, and the next failure would be survived. So every node is up or
-    drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as two
-    nodes without a tiebreaker, shows its services as at-risk, but leaves the cluster healthy.
+    drained, every mirror is in sync, and no node has a problem marked `!!`. A risk that you have chosen, such as a
+    database without a tiebreaker, shows its service as at-risk, but leaves the cluster healthy.
 
     Beneath each cause stand its consequences and the remedy. `farmctl help CODE` explains the code in brackets.
 
