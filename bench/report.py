@@ -14,6 +14,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
 
+from farmd import __version__
 from farmd.base import programs
 
 RESULTS = Path(__file__).parent / "results"
@@ -58,6 +59,7 @@ def host_facts() -> dict[str, Any]:
         "cpus": os.cpu_count(),
         "load": [round(one, 2) for one in os.getloadavg()],
         "python": platform.python_version(),
+        "version": __version__,
         "commit": _commit(),
     }
 

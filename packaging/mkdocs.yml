@@ -9,7 +9,7 @@ theme: {name: mkdocs, highlightjs: false}
 markdown_extensions: [tables, pymdownx.superfences, {pymdownx.highlight: {use_pygments: false}}]
 nav:
   - Home: README.md
-  - Start: [start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
+  - Start: [faq.md, start/choosing.md, start/requirements.md, start/lab.md, start/install.md, start/website.md, limits.md, figures.md]
   - Services:
       - how-to/sync-files.md
       - how-to/deploy.md
@@ -62,6 +62,6 @@ nav:
       - how-to/ansible.md
   - Runbooks: runbooks/README.md
   - Explanation:
-      [explain/overview.md, explain/balancing.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
+      [explain/overview.md, explain/balancing.md, explain/connections.md, explain/quorum.md, explain/replication.md, explain/failures.md, explain/security.md]
   - Reference: reference/README.md
   - Glossary: glossary.md
