@@ -22,7 +22,8 @@ FOLDER = Path(__file__).with_name("recorded")
 FORMAT_2 = "80bd2e1d"
 FORMAT_3 = "f4aa1ade"
 FORMAT_4 = "8c51dd8b"
-RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4)
+FORMAT_5 = "43bfc5d9"
+RECORDED = (FORMAT_2, FORMAT_3, FORMAT_4, FORMAT_5)
 """What these have stored opens for ever. Format 1 has other files: see `test_first_release`."""
 UPGRADABLE = RECORDED[-2:]
 """The releases whose clusters are upgraded while they serve."""

@@ -159,9 +159,10 @@ def test_the_versions_of_a_shared_path_are_there(tmp_path, last):
 
 
 @pytest.mark.parametrize("node", ["node1", "node2"])
-def test_the_packed_versions_of_a_shared_path_are_there(tmp_path, node):
-    """`tests/acceptance` rolls back to a version of that release."""
-    state = recordings.unpack(recordings.FORMAT_4, tmp_path) / node / "var/lib/farmd"
+@pytest.mark.parametrize("release", [recordings.FORMAT_4, recordings.FORMAT_5])
+def test_the_packed_versions_of_a_shared_path_are_there(tmp_path, release, node):
+    """`tests/acceptance` rolls back to a version of the latest release."""
+    state = recordings.unpack(release, tmp_path) / node / "var/lib/farmd"
     folder = next(state.glob("sync/**/ledger.json")).parent
     record = VersionLedger(folder)["/srv/site"]
     store = PathStore(folder, "/srv/site", json.loads((state / "sync/settings.json").read_text())["seed"])

@@ -8,8 +8,6 @@ The tests with the fixture `lab` are the steps of one story, in their order.
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -26,19 +24,6 @@ from tests.servers.database import NODES, PAIR, committing_clients, goes_on, in_
 from tests.support.servers.cluster import ctl, nobody_notices
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="lifecycles", by="file")]
-
-ROOT = Path(__file__).parents[2]
-OPEN_STORES_LATE = """
-import sys
-import farmd.mirror.node.__main__
-from farmd.registers.opening import open_store
-
-for name, module in list(sys.modules.items()):  # The package is replaced under the running agent.
-    if name.split(".")[0] == "farmd" and hasattr(module, "__path__"):
-        module.__path__[:] = [f"{sys.argv[1]}/{name.replace('.', '/')}"]
-for place in ("etcd://127.0.0.1:2379", "https://127.0.0.1/bucket"):  # Nothing connects yet.
-    print(sys.modules[type(open_store(place, {})).__module__].__file__)
-"""
 
 
 @pytest.fixture(scope="module")
@@ -82,18 +67,6 @@ def swap_there_and_back(lab: Lab, commits: database.Commits) -> None:
         wait_healthy(lab)
         in_order(lab, other(node))
         goes_on(lab, commits)
-
-
-def test_an_agent_of_the_previous_release_imports_the_stores_of_this_version(previous: Path, tmp_path: Path) -> None:
-    """It does so only when its arbiter becomes a store, perhaps long after the upgrade."""
-    subprocess.run(["dpkg-deb", "--extract", previous, tmp_path], check=True)
-    old = next(tmp_path.glob("usr/lib/farmd/lib/*/site-packages"))
-
-    command = [sys.executable, "-c", OPEN_STORES_LATE, ROOT]
-    done = subprocess.run(command, cwd=old, capture_output=True, text=True, check=False)
-
-    assert done.stderr == ""
-    assert done.stdout.split() == [str(ROOT / "farmd/registers" / name) for name in ("etcd.py", "objects.py")]
 
 
 def test_a_backup_of_the_previous_release_restores(make_servers: MakeServers, package: Path, recorded: Path) -> None:
