@@ -31,7 +31,7 @@ from farmd.lab.pool import ASSETS, PoolFault
 from farmd.lab.site import HTTPS_PORT, UNIT, ReferenceSite
 from farmd.lab.visits import PlannedVisit
 from farmd.model.rules import Address
-from tests.support.proxied_site import PACKAGES, put_proxy_before, wait_proxied
+from tests.support.proxied_site import PACKAGES, give_up_sessions, put_proxy_before, wait_proxied
 from tests.support.reference_site import site_servers
 
 FARMD = "farmd"
@@ -62,6 +62,7 @@ def compare() -> dict[str, Any]:
         with _haproxy_with_keepalived(site) as master:
             cable[HAPROXY] = _measure(site, _plan("browsers"), VIP, PORT_BY_CONNECTION, partial(_cut, site, master))
         site.form()
+        give_up_sessions(site)
         put_proxy_before(site)
         configure = partial(haproxy_cfg, certificate=site.lab.plan.directory / "haproxy.pem", more=_AS_FARMD)
         with haproxy.running(site.farm, configure, "https", HTTPS_PORT) as address:

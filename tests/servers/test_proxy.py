@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""HAProxy on every node before the reference site, with the defaults. The tests share one site, and leave it healthy.
+"""HAProxy on every node before the reference site, without sessions. The tests share one site, and leave it healthy.
 
 This is Debian 13 with HAProxy 3.0. The unit tests and `make acceptance` have Debian 12 with 2.6.
 """
@@ -27,6 +27,7 @@ from tests.support.proxied_site import (
     PROXY_TOML,
     client_connections,
     give_certificate,
+    give_up_sessions,
     put_proxy_before,
     wait_proxied,
 )
@@ -43,6 +44,7 @@ def farm():
     with site_servers(PACKAGES, debian=13) as site:
         site.run_on_all("sync --file-system /")
         site.form()
+        give_up_sessions(site)
         give_certificate(site)
         site.before = site.run("node1", f"cat {SITE_CONFIG}")
         site.run_on_all(f"sed -i '/listen {HTTPS_PORT} /a listen {PLAIN_PORT};' {SITE_CONFIG}; systemctl reload nginx")

@@ -2,7 +2,7 @@
 """Puts HAProxy on every node before the reference site, by the guide's steps."""
 
 from farmd.lab.plan import SITE_NAME, VIP
-from farmd.lab.site import HTTPS_PORT, SITE_CERTIFICATE, SITE_CONFIG, ReferenceSite
+from farmd.lab.site import ADD_MODULE, HTTPS_PORT, SITE_CERTIFICATE, SITE_CONFIG, ReferenceSite
 from tests.servers.documents import recipe
 
 GUIDE = "how-to/proxy.md"
@@ -19,6 +19,12 @@ def give_certificate(site: ReferenceSite) -> None:
         f"mkdir -p {LINEAGE}; cd {LINEAGE}; openssl x509 -in {SITE_CERTIFICATE} -out fullchain.pem; "
         f"openssl pkey -in {SITE_CERTIFICATE} -out privkey.pem"
     )
+
+
+def give_up_sessions(site: ReferenceSite) -> None:
+    """Say that the site keeps no sessions on its nodes, so that a proxy chooses a node for each request."""
+    site.type_in("node1", f"{ADD_MODULE} --affinity client-ip-port")
+    site.wait_healthy()
 
 
 def put_proxy_before(site: ReferenceSite) -> None:
