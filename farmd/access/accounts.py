@@ -31,23 +31,23 @@ class Account:
     name: str
     role: AccessRole
     secret: str = field(repr=False)
-    """The hash of its password or token: see `secrets`."""
+    """The hash of the account's password or token: see `secrets`."""
     revision: int
     """Counts its changes; a removal counts for more than all others together."""
 
     @property
     def is_there(self) -> bool:
-        """Whether it was not removed."""
+        """Whether the account exists, that is, has not been removed."""
         return self.role is not AccessRole.NOBODY
 
     @property
     def removals(self) -> int:
-        """How often an account of this name was removed."""
+        """How often an account of this name has been removed."""
         return self.revision // _REMOVAL
 
     @property
     def is_program(self) -> bool:
-        """Whether it has a token instead of a password."""
+        """Whether the account belongs to a program, which has a token instead of a password."""
         return self.secret.startswith(TOKEN)
 
 
@@ -55,7 +55,10 @@ Accounts = Mapping[str, Account]
 
 
 def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
-    """With a new or a changed account; None keeps what it has. Raises BadRequest, NotFound, Refused."""
+    """Return a copy of `accounts` in which the account `name` is added or changed.
+
+    A `role` or `secret` of None keeps the old value. Raises BadRequest, NotFound, Refused.
+    """
     if not _NAME.fullmatch(name):
         raise NOT_A_USER_NAME.error(text=repr(name))
     old = accounts.get(name)
@@ -65,13 +68,13 @@ def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str 
         old = Account(name, role, secret, 0 if old is None else old.revision)
     new = replace(old, role=role or old.role, secret=secret or old.secret, revision=old.revision + 1)
     if new.is_program != old.is_program:
-        kind, what = ("program", "token") if old.is_program else ("person", "password")
-        raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=what)
+        kind, secret_kind = ("program", "token") if old.is_program else ("person", "password")
+        raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=secret_kind)
     return _kept_admin(accounts, dict(accounts) | {name: new})
 
 
 def removed(accounts: Accounts, name: str) -> dict[str, Account]:
-    """Without this account. Raises NotFound, Refused."""
+    """Return a copy of `accounts` in which the account `name` is marked as removed. Raises NotFound, Refused."""
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NO_SUCH_USER.error(name=name)
@@ -80,37 +83,39 @@ def removed(accounts: Accounts, name: str) -> dict[str, Account]:
 
 
 def merged(ours: Accounts, theirs: Accounts) -> dict[str, Account]:
-    """Both lists merged: of each account, the version with the higher revision. Ties break alike on all nodes."""
+    """Merge two lists of accounts, keeping each account's higher revision. Ties break alike on all nodes."""
 
     def newest(name: str) -> Account:
-        found = [accounts[name] for accounts in (ours, theirs) if name in accounts]
-        return max(found, key=lambda one: (one.revision, one.role, one.secret))
+        """Return the version of the account `name` that wins the merge."""
+        versions = [accounts[name] for accounts in (ours, theirs) if name in accounts]
+        return max(versions, key=lambda account: (account.revision, account.role, account.secret))
 
     return {name: newest(name) for name in sorted({*ours, *theirs})}
 
 
 def render(accounts: Accounts) -> str:
-    """As it is stored and sent; `parse` reads it."""
+    """Serialize the accounts as JSON, for the disk and for other nodes. The inverse of `parse`."""
     return json.dumps([asdict(accounts[name]) for name in sorted(accounts)], indent=1) + "\n"
 
 
 def parse(text: str) -> dict[str, Account]:
-    """Raises BadRequest if it is not a list of accounts."""
+    """Parse the JSON that `render` wrote to accounts by name. Raises BadRequest if it is no list of accounts."""
     try:
-        found = [Account(**one | {"role": AccessRole(one["role"])}) for one in json.loads(text)]
-        for one in found:
-            if not _NAME.fullmatch(one.name) or not isinstance(one.secret, str) or type(one.revision) is not int:
-                raise ValueError(f"{one.name!r} is not an account")
+        accounts = [Account(**record | {"role": AccessRole(record["role"])}) for record in json.loads(text)]
+        for entry in accounts:
+            if not _NAME.fullmatch(entry.name) or not isinstance(entry.secret, str) or type(entry.revision) is not int:
+                raise ValueError(f"{entry.name!r} is not an account")
     except (ValueError, TypeError, KeyError, RecursionError) as error:
         raise USERS_UNREADABLE.error(cause=error) from error
-    return {one.name: one for one in found}
+    return {account.name: account for account in accounts}
 
 
 def _kept_admin(before: Accounts, after: dict[str, Account]) -> dict[str, Account]:
-    """Refused if the last administrator would go."""
+    """Return the accounts `after`, or raise Refused if they lack an administrator and `before` had one."""
 
     def has_admin(accounts: Accounts) -> bool:
-        return any(one.role is AccessRole.ADMIN for one in accounts.values())
+        """Return whether any of `accounts` has the role of an administrator."""
+        return any(account.role is AccessRole.ADMIN for account in accounts.values())
 
     if has_admin(before) and not has_admin(after):
         raise LAST_ADMIN.error()

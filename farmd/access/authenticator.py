@@ -29,14 +29,19 @@ class Authenticator:
     """Identifies callers. A server in no cluster has no key, so it accepts no pass from the network."""
 
     def __init__(self, ring: KeyRing | None = None, may_administer: Callable[[str], bool] = lambda _: True) -> None:
+        """Set up the checks with the cluster's key `ring`. `may_administer` says if an address may
+        send admin commands.
+        """
         self._ring = ring
         self.accounts: Accounts = {}
-        """As `farmd.daemon.admin.users` keeps them."""
+        """The current accounts, which `farmd.daemon.admin.users` keeps up to date."""
         self.may_administer = may_administer
         """Whether commands of administrators are taken from this address of the network now."""
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:
-        """The caller who sent this header, and the digest of the only request that it may make ("": any request).
+        """Identify the caller from the Authorization header. Also return the digest of the one request it may make.
+
+        An empty digest allows any request.
 
         A caller on the local socket needs no header; `local` is its user name. Raises NotPermitted if the header is
         invalid.
@@ -54,14 +59,19 @@ class Authenticator:
         return passes.read(self._ring, text, time.time())
 
     def log_in(self, name: str, password: str) -> str | None:
-        """A new session, None if the password is wrong. Takes a while."""
+        """Check the `password` of `name`, and return a new session's text; None if it is wrong.
+        Slow, by the hashing.
+        """
         account = self.accounts.get(name)
         if not secrets.is_password(password, None if account is None else account.secret or None):
             return None
         return self.let_in(name)[1]
 
     def let_in(self, name: str) -> tuple[Account, str]:
-        """The account and a new session of a person whose identity is proven. NotPermitted without such an account."""
+        """Start a session for the person `name`, whose identity is already proven, and return account and session text.
+
+        Raises NotPermitted if there is no such person's account.
+        """
         account = self.accounts.get(name)
         if self._ring is None or account is None or not account.is_there or account.is_program:
             raise NO_ACCOUNT_FOR_LOGIN.error(name=name)
@@ -69,34 +79,40 @@ class Authenticator:
         return account, self._text(account, LoginSession(name, now_s, now_s))
 
     def session(self, text: str) -> tuple[Account, LoginSession]:
-        """Whose session it is. NotPermitted if it has ended."""
+        """Return the account and the session that the session `text` stands for. NotPermitted if it has ended."""
         if self._ring is None:
             raise SESSION_WITHOUT_CLUSTER.error()
         return passes.read_session(self._ring, self.accounts, text.removeprefix(_SESSION), time.time())
 
     def renewed(self, text: str) -> str:
-        """The session's text with the time of now as its last use."""
+        """Return the session `text` sealed anew, with the current time as its last use.
+        NotPermitted if it has ended.
+        """
         account, session = self.session(text)
         return self._text(account, replace(session, seen_s=int(time.time())))
 
     def ticket(self, text: str, address: str) -> str:
-        """A ticket with which the session `text` can be continued at another server, from the same `address`."""
+        """Return a ticket with which the session `text` can be continued at another node, from the same `address`."""
         account, session = self.session(text)
         assert self._ring is not None
         return passes.session_text(self._ring, account, replace(session, seen_s=int(time.time())), address)
 
     def admitted(self, ticket: str, address: str) -> tuple[Account, str]:
-        """The account and session of a ticket. NotPermitted if the ticket is invalid, or from another address."""
+        """Exchange a `ticket` for its account and a session text. NotPermitted if invalid, or from
+        another `address`.
+        """
         if self._ring is None or not address:
             raise TICKET_UNCHECKABLE.error()
         account, session = passes.read_session(self._ring, self.accounts, ticket, time.time(), address)
         return account, self._text(account, session)
 
     def _text(self, account: Account, session: LoginSession) -> str:
+        """Return the sealed text of `session`, with the prefix that marks it as a session."""
         assert self._ring is not None
         return _SESSION + passes.session_text(self._ring, account, session)
 
     def _program(self, text: str) -> Caller:
+        """Return the caller for a program's API token `text`, written NAME.TOKEN. NotPermitted if it is invalid."""
         name, _, token = text.rpartition(".")
         account = self.accounts.get(name)
         if account is None or not account.is_there or not secrets.is_token(token, account.secret):
@@ -105,10 +121,10 @@ class Authenticator:
 
 
 def header(text: str) -> dict[str, str]:
-    """The header that shows a pass."""
+    """Return the Authorization header that presents the pass, session or token `text`."""
     return {"Authorization": f"{_SCHEME}{text}"}
 
 
 def token_text(name: str, token: str) -> str:
-    """What a program shows."""
+    """Return the bearer text that the program `name` presents with its API `token`."""
     return f"{_TOKEN}{name}.{token}"

@@ -62,7 +62,7 @@ class Person:
 
 
 def read_provider(folder: Path) -> OpenIdProvider | None:
-    """As this server has it in `folder`; None if it has none. Raises ConfigError.
+    """Read the OpenID provider's settings from openid.toml in `folder`; None without that file. Raises ConfigError.
 
     Anybody may see the error, so it shows no value of the file.
     """
@@ -71,40 +71,47 @@ def read_provider(folder: Path) -> OpenIdProvider | None:
         return None
     text = read_text(file)
     values = tables(text, file)
-    known = [one.name for one in fields(OpenIdProvider)]
-    found = [
-        ValidationError((name,), f'"{name}" is an unknown setting, or is not a string', f"It has {', '.join(known)}.")
+    known_keys = [setting.name for setting in fields(OpenIdProvider)]
+    problems = [
+        ValidationError(
+            (name,), f'"{name}" is an unknown setting, or is not a string', f"It has {', '.join(known_keys)}."
+        )
         for name, value in values.items()
-        if name not in known or not isinstance(value, str)
+        if name not in known_keys or not isinstance(value, str)
     ]
-    if not found and not ({"issuer", "client", "secret"} <= values.keys() and values["issuer"].startswith("https://")):
-        found = [ValidationError((), "it must set issuer (https://...), client and secret", "Write them there.")]
-    if found:
-        raise config_error(found, text, file)
+    if not problems and not (
+        {"issuer", "client", "secret"} <= values.keys() and values["issuer"].startswith("https://")
+    ):
+        problems = [ValidationError((), "it must set issuer (https://...), client and secret", "Write them there.")]
+    if problems:
+        raise config_error(problems, text, file)
     return OpenIdProvider(**values)
 
 
 def challenge(verifier: str) -> str:
-    """What the provider may see of the browser's secret; also our `state` and `nonce`."""
+    """Return the PKCE challenge (S256) for the browser's secret `verifier`. It also serves as `state` and `nonce`."""
     return base64.urlsafe_b64encode(hashlib.sha256(verifier.encode()).digest()).decode().rstrip("=")
 
 
 async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) -> str:
-    """Where the browser goes to. Raises PeerError if the provider does not answer as one."""
+    """Return the provider's URL to which the browser is sent to sign in. Raises PeerError if discovery fails."""
     mark = challenge(verifier)
     query = {"response_type": "code", "scope": "openid profile email", "client_id": provider.client}
     query |= {"redirect_uri": redirect, "state": mark, "nonce": mark}
     query |= {"code_challenge": mark, "code_challenge_method": "S256"}
-    place = await _place(provider, "authorization_endpoint")
-    return f"{place}{'&' if '?' in place else '?'}{urlencode(query)}"
+    endpoint = await _place(provider, "authorization_endpoint")
+    return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query)}"
 
 
 async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: str) -> Person:
-    """The person whom the provider has sent back with `code`. Raises NotPermitted, PeerError."""
+    """Exchange the authorization `code` at the provider, and return the person who signed in.
+
+    Raises NotPermitted, PeerError.
+    """
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect, "code_verifier": verifier}
-    known = f"{quote(provider.client, safe='')}:{quote(provider.secret, safe='')}"
+    credentials = f"{quote(provider.client, safe='')}:{quote(provider.secret, safe='')}"
     headers = {
-        "Authorization": f"Basic {base64.b64encode(known.encode()).decode()}",
+        "Authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}",
         "Content-Type": "application/x-www-form-urlencoded",
     }
     answer = await _ask("POST", await _place(provider, "token_endpoint"), headers, urlencode(form).encode())
@@ -116,7 +123,10 @@ async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: s
 
 
 def claims_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) -> Mapping[str, Any]:
-    """What an ID token says. Raises NotPermitted if it is not for us, now."""
+    """Return the claims of the ID `token`, after checking its issuer, audience, `nonce` and expiry.
+
+    Raises NotPermitted if one of them is wrong. The signature is not checked.
+    """
     try:
         part = token.split(".")[1]
         claims: dict[str, Any] = json.loads(base64.urlsafe_b64decode(part + "=" * (-len(part) % 4)))
@@ -135,7 +145,7 @@ def claims_in(provider: OpenIdProvider, token: str, nonce: str, now_s: float) ->
 
 
 def name_in(provider: OpenIdProvider, claims: Mapping[str, Any]) -> str:
-    """The name that the person's account would have. Raises NotPermitted if the provider gives none that counts."""
+    """Return the account name in `claims`, in lower case. NotPermitted if it is missing or an unverified email."""
     if claims.get(provider.claim) in (None, ""):
         raise NAME_CLAIM_MISSING.error(claim=provider.claim, file=FILE)
     name = str(claims[provider.claim]).lower()
@@ -145,12 +155,16 @@ def name_in(provider: OpenIdProvider, claims: Mapping[str, Any]) -> str:
 
 
 def _has_name(provider: OpenIdProvider, claims: Mapping[str, Any]) -> bool:
+    """Return whether `claims` has a usable account name. An email address must be verified."""
     is_verified = claims.get("email_verified", claims.get("xms_edov")) is True  # Entra ID has only the second.
     return claims.get(provider.claim) not in (None, "") and (provider.claim != "email" or is_verified)
 
 
 async def _user_info(provider: OpenIdProvider, access_token: str, subject: str) -> Mapping[str, Any]:
-    """Where this flow puts names and addresses (Core, 5.4). Empty if the provider has no such endpoint."""
+    """Fetch the claims of `subject` from the provider's UserInfo endpoint; empty if it has none.
+
+    The code flow puts names and addresses there (OpenID Connect Core, 5.4).
+    """
     if not access_token or "userinfo_endpoint" not in await _description(provider):
         return {}
     headers = {"Authorization": f"Bearer {access_token}", "Accept": "application/json"}
@@ -161,28 +175,34 @@ async def _user_info(provider: OpenIdProvider, access_token: str, subject: str) 
 
 
 async def _description(provider: OpenIdProvider) -> Mapping[str, Any]:
+    """Fetch the provider's discovery document, `.well-known/openid-configuration`."""
     return await _ask("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
 
 
 async def _place(provider: OpenIdProvider, name: str) -> str:
-    found = await _description(provider)
-    place = str(found.get(name, ""))
-    if found.get("issuer") != provider.issuer or not place.startswith("https://"):
+    """Return the HTTPS URL of the endpoint `name` from the provider's discovery document.
+
+    Raises an error if the document names another issuer, or has no such URL.
+    """
+    discovery = await _description(provider)
+    url = str(discovery.get(name, ""))
+    if discovery.get("issuer") != provider.issuer or not url.startswith("https://"):
         raise PROVIDER_OF_OTHER_ISSUER.error(issuer=provider.issuer, file=FILE)
-    return place
+    return url
 
 
 async def _ask(method: str, url: str, headers: Mapping[str, str], body: bytes = b"") -> Mapping[str, Any]:
+    """Make an HTTPS request to the provider, and return its JSON object. Raises an error unless it answers 200."""
     parts = urlsplit(url)
     host, target = parts.hostname or "", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
     try:
         async with asyncio.timeout(_WITHIN_S):
             connection = await asyncio.open_connection(host, parts.port or 443, ssl=tls.public())
             answer = await exchange(connection, method, target, {"Host": parts.netloc, **headers}, body)
-        found = json.loads(answer.body)
+        document = json.loads(answer.body)
     except (OSError, ValueError) as error:  # TimeoutError is an OSError.
         raise PROVIDER_UNREACHABLE.error(host=host, cause=reason(error, "no answer")) from error
-    if answer.status != 200 or not isinstance(found, dict):
-        said = found.get("error_description") or found.get("error") if isinstance(found, dict) else ""
-        raise PROVIDER_REFUSES.error(host=host, status=answer.status, said=str(said or ""), file=FILE)
-    return found
+    if answer.status != 200 or not isinstance(document, dict):
+        explanation = document.get("error_description") or document.get("error") if isinstance(document, dict) else ""
+        raise PROVIDER_REFUSES.error(host=host, status=answer.status, said=str(explanation or ""), file=FILE)
+    return document

@@ -35,14 +35,21 @@ Ownerships = frozenset[Ownership]
 
 
 def account_of(person: Person, known: Ownerships, accounts: Accounts, now_s: int) -> tuple[str, Ownerships]:
-    """The name of the person's account, and `known` with what is new. NotPermitted if it is another person's."""
+    """Return the name of the account that `person` owns, and the ownerships `known` with a first login added.
+
+    Raises NotPermitted if the account of that name belongs to another person.
+    """
     owners: dict[str, str] = {}
-    for one in sorted(known):
-        account = _of_person(accounts, one.name)
-        if account and (one.removals, one.issuer, one.client) == (account.removals, person.issuer, person.client):
-            owners.setdefault(one.name, one.subject)
-    if own := next((name for name, subject in owners.items() if subject == person.subject), ""):
-        return own, known
+    for ownership in sorted(known):
+        account = _of_person(accounts, ownership.name)
+        if account and (ownership.removals, ownership.issuer, ownership.client) == (
+            account.removals,
+            person.issuer,
+            person.client,
+        ):
+            owners.setdefault(ownership.name, ownership.subject)
+    if owned_name := next((name for name, subject in owners.items() if subject == person.subject), ""):
+        return owned_name, known
     if person.name in owners:
         raise ACCOUNT_OF_ANOTHER.error(name=person.name)
     if account := _of_person(accounts, person.name):
@@ -51,17 +58,18 @@ def account_of(person: Person, known: Ownerships, accounts: Accounts, now_s: int
 
 
 def _of_person(accounts: Accounts, name: str) -> Account | None:
+    """Return the account `name` if it exists and belongs to a person, not a program; otherwise None."""
     account = accounts.get(name)
     return account if account is not None and account.is_there and not account.is_program else None
 
 
 def render(known: Ownerships) -> str:
-    """As it is stored and sent; `parse` reads it."""
-    return json.dumps([asdict(one) for one in sorted(known)], indent=1) + "\n"
+    """Serialize the account ownerships as JSON, for the disk and for other nodes. The inverse of `parse`."""
+    return json.dumps([asdict(ownership) for ownership in sorted(known)], indent=1) + "\n"
 
 
 def parse(text: str) -> Ownerships:
-    """Raises ValueError if `render` has not written it."""
+    """Parse the account ownerships from the JSON that `render` wrote. Raises ValueError for anything else."""
     try:
         return from_json(Ownerships, json.loads(text), is_strict=True)
     except (TypeError, KeyError, RecursionError) as error:

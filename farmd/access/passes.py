@@ -57,17 +57,23 @@ class LoginSession:
 
 
 def digest(method: str, target: str, body: bytes) -> str:
-    """Of a request; `target` is its path with the query, as it is sent."""
+    """Return the SHA-256 digest of an HTTP request. `target` is its path with the query, as it is sent."""
     return hashlib.sha256(f"{method} {target}\n".encode() + body).hexdigest()
 
 
 def issue(ring: KeyRing, caller: Caller, now_s: float, request: str) -> str:
-    """A pass between nodes for `caller` and the request with this digest; `now_s` by this node's wall clock."""
+    """Return a sealed pass with which another node accepts `caller` for the one request with the digest `request`.
+
+    `now_s` is this node's wall clock.
+    """
     return _sealed(ring.keys[ring.active], "pass", [caller.name, caller.role, int(now_s), request])
 
 
 def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
-    """Whose pass it is, and the digest of its request. NotPermitted if it is none of this cluster's, or too old."""
+    """Verify a pass from another node, and return its caller and the digest of its request.
+
+    Raises NotPermitted if no key of this cluster has sealed it, or it has expired.
+    """
     opened = _opened(ring, "pass", text)
     if opened is None:
         raise PASS_OF_OTHER_KEY.error()
@@ -78,7 +84,7 @@ def read(ring: KeyRing, text: str, now_s: float) -> tuple[Caller, str]:
 
 
 def session_text(ring: KeyRing, account: Account, session: LoginSession, address: str = "") -> str:
-    """The sealed text of a session; with an `address`, that of a ticket for this address."""
+    """Return the sealed text of `session`; with an `address`, the text of a ticket for that address."""
     claims = [session.name, session.began_s, session.seen_s]
     key_id = ring.active if session.key_id is None else session.key_id
     return _sealed(ring.keys[key_id], _kind(account, address), claims)
@@ -87,7 +93,10 @@ def session_text(ring: KeyRing, account: Account, session: LoginSession, address
 def read_session(
     ring: KeyRing, accounts: Accounts, text: str, now_s: float, address: str = ""
 ) -> tuple[Account, LoginSession]:
-    """Whose session or ticket it is. NotPermitted if it has ended."""
+    """Verify a session's `text`, or with `address` a ticket's, and return its account and session.
+
+    Raises NotPermitted if it is invalid or has ended.
+    """
     account = accounts.get(_name(text))
     opened = None if account is None else _opened(ring, _kind(account, address), text)
     if account is None or opened is None or not account.is_there:
@@ -105,16 +114,18 @@ def read_session(
 
 
 def _kind(account: Account, address: str) -> str:
+    """Return the context that a session's seal covers: the password's hash, and for a ticket the `address`."""
     return f"ticket {address} {account.secret}" if address else f"session {account.secret}"
 
 
 def _sealed(key: bytes, kind: str, claims: list[Any]) -> str:
+    """Return the text `CLAIMS.SEAL` for `claims`, sealed with `key` for the purpose `kind`."""
     data = json.dumps(claims).encode()
     return f"{base64.urlsafe_b64encode(data).decode()}.{base64.urlsafe_b64encode(_seal(key, kind, data)).decode()}"
 
 
 def _opened(ring: KeyRing, kind: str, text: str) -> tuple[int, list[Any]] | None:
-    """The key's id and the claims, if one of our keys has sealed them for this kind."""
+    """Return the key id and the claims of `text` if a key of `ring` has sealed them for `kind`; otherwise None."""
     first, _, second = text.partition(".")
     try:
         data, seal = base64.urlsafe_b64decode(first), base64.urlsafe_b64decode(second)
@@ -127,7 +138,7 @@ def _opened(ring: KeyRing, kind: str, text: str) -> tuple[int, list[Any]] | None
 
 
 def _name(text: str) -> str:
-    """The account that the claims name. The seal is not checked."""
+    """Return the account name in the claims of `text`, without checking the seal; empty if it is malformed."""
     try:
         return str(json.loads(base64.urlsafe_b64decode(text.partition(".")[0]))[0])
     except (ValueError, LookupError, TypeError, RecursionError):
@@ -135,4 +146,5 @@ def _name(text: str) -> str:
 
 
 def _seal(key: bytes, kind: str, data: bytes) -> bytes:
+    """Return the HMAC-SHA256 of `data` under `key`, bound to the purpose `kind`."""
     return hmac.digest(key, f"farmd {kind}\n".encode() + data, "sha256")

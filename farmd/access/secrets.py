@@ -19,40 +19,43 @@ _NOBODYS = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAA
 
 
 def of_password(password: str) -> str:
-    """What to keep of a password. BadRequest if it is too short."""
+    """Return the salted Argon2id hash of `password`, to be stored. Raises BadRequest if it is too short."""
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
     if len(password) < MIN_LENGTH:
         raise PASSWORD_TOO_SHORT.error(least=MIN_LENGTH)
-    kept = Argon2id(salt=os.urandom(16), length=32, iterations=_ROUNDS, lanes=1, memory_cost=_MEMORY_KIB)
-    return kept.derive_phc_encoded(password.encode())
+    hasher = Argon2id(salt=os.urandom(16), length=32, iterations=_ROUNDS, lanes=1, memory_cost=_MEMORY_KIB)
+    return hasher.derive_phc_encoded(password.encode())
 
 
 def is_password(password: str, kept: str | None) -> bool:
-    """Whether the password is right. It takes as long for an unknown account, so timing does not reveal names."""
+    """Return whether `password` matches the stored hash `kept`, which is None for an unknown account.
+
+    The check takes as long for an unknown account, so timing does not reveal names.
+    """
     from cryptography.exceptions import InvalidKey
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-    known = kept is not None and not kept.startswith(TOKEN)
+    has_password = kept is not None and not kept.startswith(TOKEN)
     try:
-        Argon2id.verify_phc_encoded(password.encode(), kept if known and kept else _NOBODYS)
+        Argon2id.verify_phc_encoded(password.encode(), kept if has_password and kept else _NOBODYS)
     except InvalidKey:
         return False
-    return known
+    return has_password
 
 
 def new_password() -> str:
-    """Four groups that can be typed."""
+    """Generate a random password: four groups of four characters that are hard to mistake."""
     letters = "abcdefghjkmnpqrstuvwxyz23456789"
     return "-".join("".join(secrets.choice(letters) for _ in range(4)) for _ in range(4))
 
 
 def new_token() -> tuple[str, str]:
-    """A secret for a program, and what to keep of it."""
-    made = secrets.token_urlsafe(_TOKEN_BYTES)
-    return made, TOKEN + hashlib.sha256(made.encode()).hexdigest()
+    """Generate an API token for a program, and return it together with the hash to store."""
+    token = secrets.token_urlsafe(_TOKEN_BYTES)
+    return token, TOKEN + hashlib.sha256(token.encode()).hexdigest()
 
 
 def is_token(token: str, kept: str) -> bool:
-    """Whether the token is right."""
+    """Return whether the API `token` matches the stored hash `kept`."""
     return hmac.compare_digest(TOKEN + hashlib.sha256(token.encode()).hexdigest(), kept)

@@ -29,53 +29,60 @@ class TrialClients:
         self.statuses = StatusCounts()
 
     def add(self, symptoms: Mapping[Symptom, Outcomes]) -> None:
-        """Take in one sample. A quick answer makes up for a cold cache, but a good page not for a broken one."""
+        """Add one sample of the clients' outcomes. A later quick answer clears a client's slowness, but not its error.
+
+        Slowness may be due to a cold cache.
+        """
         for symptom, outcomes in symptoms.items():
             forgiven = 0 if symptom in ERRORS else outcomes.good
             self._bad[symptom] = self._bad[symptom] & ~forgiven | outcomes.bad
             self._seen[symptom] |= outcomes.good | outcomes.bad
 
     def votes(self) -> list[Votes]:
-        """Return the votes by `Symptom`."""
+        """Return, for each `Symptom`, how many clients have had it and how many were seen."""
         return [Votes(bad.bit_count(), seen.bit_count()) for bad, seen in zip(self._bad, self._seen, strict=True)]
 
 
 def judge_canary(
     own: Mapping[str, list[Votes]], peers: Sequence[Mapping[str, list[Votes]]], voter: str = "client"
 ) -> CanaryData:
-    """Compare the canary's votes with those of all peers together. Both are by group. `voter` is for the words."""
-    found = CanaryData(clients=0, is_conclusive=False, failure="", slowness="")
+    """Judge a canary node by comparing its clients' outcomes `own` with those of all `peers` together.
+
+    Both are by group. `voter` is the noun, such as "client", for the result's sentences.
+    """
+    verdict = CanaryData(clients=0, is_conclusive=False, failure="", slowness="")
     own_errors, other_errors = Votes(), Votes()
     for group, votes in own.items():
         theirs = pooled(peer[group] for peer in peers if group in peer)
-        found["clients"] += _clients(votes)
-        found["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(theirs) >= FEW_CLIENTS
+        verdict["clients"] += _clients(votes)
+        verdict["is_conclusive"] |= _clients(votes) >= RELAPSE.clients and _clients(theirs) >= FEW_CLIENTS
         if unlikely := [symptom for symptom in ERRORS if is_no_chance(votes[symptom], theirs[symptom])]:
-            found["failure"] = _comparison(unlikely[0], votes[unlikely[0]], theirs[unlikely[0]], voter)
+            verdict["failure"] = _comparison(unlikely[0], votes[unlikely[0]], theirs[unlikely[0]], voter)
         # Hangs; and errors for most of a few clients, which need less proof.
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], RELAPSE, only_failures=True):
-            found["failure"] = _text(evidence, theirs, voter)
+            verdict["failure"] = _text(evidence, theirs, voter)
         elif evidence := find_evidence(timeless(votes), [timeless(theirs)], PROOF):
-            found["slowness"] = _text(evidence, theirs, voter)
+            verdict["slowness"] = _text(evidence, theirs, voter)
         shown = _shown_errors(votes, theirs)
         own_errors, other_errors = _sum(own_errors, votes[shown]), _sum(other_errors, theirs[shown])
-    found["own_failed"], found["own_judged"] = own_errors
-    found["others_failed"], found["others_judged"] = other_errors
-    found["summary"] = _summary(own_errors, other_errors, voter, is_conclusive=found["is_conclusive"])
-    return found
+    verdict["own_failed"], verdict["own_judged"] = own_errors
+    verdict["others_failed"], verdict["others_judged"] = other_errors
+    verdict["summary"] = _summary(own_errors, other_errors, voter, is_conclusive=verdict["is_conclusive"])
+    return verdict
 
 
 def without_statuses(trials: Mapping[str, TrialClients]) -> list[str]:
-    """Return the groups that have answered clients, and whose error pages would have passed for good ones."""
+    """Return the groups that have answered clients without visible HTTP statuses, so that errors would go unseen."""
     return [group for group, trial in trials.items() if trial.statuses.answers and not trial.statuses.are_seen]
 
 
 def _clients(votes: Sequence[Votes]) -> int:
+    """Return the number of clients seen: the largest total among the `votes` of all symptoms."""
     return max(of_symptom.total for of_symptom in votes)
 
 
 def is_no_chance(own: Votes, others: Votes) -> bool:
-    """Return whether a draw from all votes would hardly ever give one side so many of the bad ones."""
+    """Return whether `own` has significantly more bad votes than `others`, by Fisher's exact test."""
     if own.fraction <= others.fraction:
         return False
     both = _sum(own, others)
@@ -89,19 +96,25 @@ def is_no_chance(own: Votes, others: Votes) -> bool:
 
 
 def _log_choices(total: int, chosen: int) -> float:
+    """Return the natural logarithm of the binomial coefficient: `total` choose `chosen`."""
     return lgamma(total + 1) - lgamma(chosen + 1) - lgamma(total - chosen + 1)
 
 
 def _sum(first: Votes, second: Votes) -> Votes:
+    """Add up two counts of votes."""
     return Votes(first.bad + second.bad, first.total + second.total)
 
 
 def _shown_errors(own: Sequence[Votes], others: Sequence[Votes]) -> Symptom:
-    """Choose the kernel's count or the log's. Both see the errors of plain HTTP, so they do not add up."""
+    """Return the error symptom to report: the kernel's or the access log's, whichever has more failed clients.
+
+    Both see the errors of plain HTTP, so they do not add up.
+    """
     return max(ERRORS, key=lambda symptom: (own[symptom].bad, others[symptom].bad, own[symptom].total))
 
 
 def _summary(own: Votes, others: Votes, voter: str, *, is_conclusive: bool) -> str:
+    """Return the sentence that compares the canary's errors with the others', with a caveat if it proves nothing."""
     numbers = _comparison(Symptom.ERROR, own, others, voter)
     if not is_conclusive:
         return f"{numbers}: too little traffic to judge the release"
@@ -109,14 +122,17 @@ def _summary(own: Votes, others: Votes, voter: str, *, is_conclusive: bool) -> s
 
 
 def _text(evidence: Evidence, others: Sequence[Votes], voter: str) -> str:
+    """Return the sentence that compares the canary's `evidence` with the `others`' votes on the same symptom."""
     symptom = evidence.criterion.symptom
     return _comparison(symptom, evidence.votes, others[symptom], voter)
 
 
 def _comparison(symptom: Symptom, own: Votes, others: Votes, voter: str) -> str:
-    here = f"{own.bad} of its {own.total} {voter}{'' if own.total == 1 else 's'}{_percent(own)}"
-    return f"{here} {symptom.text}, against {others.bad} of {others.total}{_percent(others)} on the other nodes"
+    """Return a phrase such as "3 of its 40 clients got errors, against 0 of 90 on the other nodes"."""
+    own_part = f"{own.bad} of its {own.total} {voter}{'' if own.total == 1 else 's'}{_percent(own)}"
+    return f"{own_part} {symptom.text}, against {others.bad} of {others.total}{_percent(others)} on the other nodes"
 
 
 def _percent(votes: Votes) -> str:
+    """Format the share of bad `votes` as " (12 %)"; empty below 0.1 %."""
     return f" ({100 * votes.fraction:.{0 if votes.fraction >= 0.1 else 1}f} %)" if votes.fraction >= 0.001 else ""

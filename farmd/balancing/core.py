@@ -38,8 +38,8 @@ STEPS = (0, 2, 8, 16, 32, 64, 100)
 FULL = STEPS[-1]
 CALM_S = 0.95
 """The time between reports while no node is alert. Just under a second, so that every tenth sample makes one."""
-_JUDGED = frozenset(one.symptom for one in CRITERIA)
-_ALERT_FRACTION = min(one.least_fraction for one in CRITERIA) / 2
+_JUDGED = frozenset(criterion.symptom for criterion in CRITERIA)
+_ALERT_FRACTION = min(criterion.least_fraction for criterion in CRITERIA) / 2
 """A busy node always has a few late clients."""
 _STEP_S = 2.0
 _STEP_WITH_SESSIONS_S = 10.0
@@ -57,7 +57,7 @@ _LONGEST_STEP_S = 120.0
 _RELIEF_S = 8.0
 """The time that overloaded peers get to empty their queues, before the node takes still more."""
 _FORGET_S = 600.0
-_OVERLOAD = tuple(one.symptom for one in CRITERIA if one.is_failure)
+_OVERLOAD = tuple(criterion.symptom for criterion in CRITERIA if criterion.is_failure)
 _STRAIN = (*_OVERLOAD, Symptom.LATE_256_MS)
 """Such a short queue may pass. So it counts as an overload only if the peers have had one before."""
 _OVERLOAD_FRACTION = 0.4
@@ -77,7 +77,7 @@ class FailureWatch(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ShareState:
-    """What a node takes, why, and what it has learned."""
+    """The percentage of its weight that a node takes in a group, the reason, and the history behind it."""
 
     percent: int = FULL
     evidence: Evidence | None = None
@@ -103,11 +103,11 @@ class ShareState:
     """It has given good answers since the evidence."""
     watch: FailureWatch | None = None
     blames_clients: bool = False
-    """See `NodeReport`."""
+    """Whether failing requests that this node gave away have failed on its peers too. See `NodeReport`."""
 
     @property
     def symptom(self) -> Symptom | None:
-        """That of the evidence."""
+        """The symptom for which the node takes less than its weight; None if there is no evidence against it."""
         return self.evidence.criterion.symptom if self.evidence else None
 
     @property
@@ -117,7 +117,9 @@ class ShareState:
 
 
 def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
-    """Return the state at the time of `own`.
+    """Decide how much of its weight this node takes, from its report `own` and the peers' reports.
+
+    Returns the new state.
 
     `peers` are the other nodes that serve the group, or that take no clients by their own decision.
     """
@@ -125,9 +127,9 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     state = _forget(state, own, peers)
     if (watch := state.watch) and _failures(peers, watch.symptom) >= watch.peers_failures:
         return ShareState(moved_s=now_s, is_rising=True, blames_clients=True)
-    full = [one for one in peers if one.percent == FULL]
+    full = [peer for peer in peers if peer.percent == FULL]
     # Nodes that shed in the same moment may exceed the half. The one with the higher number gives way.
-    if state.percent < (least := _least_percent(own, peers, [one for one in peers if one.node < own.node])):
+    if state.percent < (least := _least_percent(own, peers, [peer for peer in peers if peer.node < own.node])):
         return replace(_move(state, now_s, least), floor=least, floor_s=now_s)
     has_relieved = state.floor > 0 and state.is_rising and now_s - state.moved_s < _RELIEF_S
     if state.percent < FULL and not has_relieved and _suffer(state, full, _STRAIN if state.overloads else _OVERLOAD):
@@ -137,7 +139,7 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
         is_due = now_s - state.moved_s >= _doubled(_OUT_S, state.ejections - 1, _LONGEST_OUT_S)
         return replace(_move(state, now_s, STEPS[1]), failed_s=now_s) if is_due else state
 
-    has_sessions = any(one.has_sessions for one in (own, *peers))
+    has_sessions = any(node.has_sessions for node in (own, *peers))
     state = _clear(state, own)
     suspicion = _suspect(state, own, peers, has_sessions=has_sessions)
     state, evidence = _confirm(state, own, suspicion, full, has_sessions=has_sessions)
@@ -150,12 +152,13 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
         return state
     if suspicion is not None:
         return replace(state, doubted_s=now_s)
-    if find_evidence(own.tallies, [one.tallies for one in full], DOUBT, only_failures=state.percent == FULL):
+    if find_evidence(own.tallies, [peer.tallies for peer in full], DOUBT, only_failures=state.percent == FULL):
         return replace(state, doubted_s=now_s)
     return _rise(state, now_s, _STEP_WITH_SESSIONS_S if has_sessions else _STEP_S)
 
 
 def _forget(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
+    """Return `state` without what has expired: a failure watch, blame on clients, an old floor, or all history."""
     now_s = own.at_s
     if state.watch and now_s > state.watch.until_s:
         state = replace(state, watch=None)
@@ -169,11 +172,15 @@ def _forget(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> 
 
 
 def _failures(nodes: Sequence[NodeReport], symptom: Symptom) -> int:
+    """Return the sum of the recent failed requests with `symptom` on all `nodes`."""
     return sum(node.failures[COUNTED.index(symptom)] for node in nodes)
 
 
 def _clear(state: ShareState, own: NodeReport) -> ShareState:
-    """End a failure once most clients get good answers. Without clients nothing is known."""
+    """Return `state` with its failure marked as over, once most clients get good answers again.
+
+    Without clients nothing is known, and the state stays.
+    """
     if not state.is_failing or state.symptom is None or own.at_s - state.failed_s < _TRIAL_S:
         return state
     votes = own.tallies[state.symptom][Window.SECONDS]
@@ -183,7 +190,7 @@ def _clear(state: ShareState, own: NodeReport) -> ShareState:
 
 
 def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool) -> Evidence | None:
-    """Return what speaks against the node at this moment."""
+    """Return the evidence that this node now serves its clients worse than its peers; None if there is none."""
     full = [peer.tallies for peer in peers if peer.percent == FULL]
     certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
     evidence = find_evidence(own.tallies, full, certainty, only_failures=has_sessions)
@@ -197,6 +204,7 @@ def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *,
 
 
 def _find_streak(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | None:
+    """Return evidence for a streak of failed requests on this node, if all peers have at most a quarter as many."""
     for symptom, votes in own.streaks.items():
         if 4 * _failures(peers, symptom) <= _failures([own], symptom):
             return streak_evidence(symptom, votes)
@@ -204,7 +212,10 @@ def _find_streak(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | Non
 
 
 def _find_unmoved(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | None:
-    """Return a streak of `own`, unless the peers serve enough other clients to show that the site works."""
+    """Return evidence for a failure streak that moving clients cannot end; None if there is none.
+
+    A streak counts as such unless the peers serve enough other clients to show that the site works.
+    """
     for symptom, votes in own.streaks.items():
         clients = [peer.tallies[symptom][Window.SECONDS] for peer in peers]
         if sum(total - bad for bad, total in clients) < PROOF.clients:
@@ -215,7 +226,10 @@ def _find_unmoved(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | No
 def _confirm(
     state: ShareState, own: NodeReport, evidence: Evidence | None, peers: Sequence[NodeReport], *, has_sessions: bool
 ) -> tuple[ShareState, Evidence | None]:
-    """Return evidence once it has lasted, and the peers have reported since it began: their fault may be the same."""
+    """Return the updated state, and `evidence` if it is confirmed, else None.
+
+    Evidence is confirmed once it has lasted, and most peers have reported since it began: they may have the same fault.
+    """
     if evidence is None:
         return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
     criterion = evidence.criterion
@@ -232,13 +246,17 @@ def _confirm(
 
 
 def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[NodeReport], least: int) -> ShareState:
+    """Return the state after `evidence` against this node: a lower share, but not below `least` percent.
+
+    The share stays while the last move has not settled.
+    """
     # A node that is out needs its hold-down to return, which is too long for peers whose queues grow.
     is_needed = any(_suffer(state, [peer], _STRAIN) for peer in peers)
     may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5 and not is_needed
     percent = max(min(evidence.criterion.percent, _below(state.percent)), least, 0 if may_eject else STEPS[1])
     is_settled = state.is_rising or now_s - state.moved_s >= _SETTLE_S or state.percent > evidence.criterion.percent
     if state.evidence is None:
-        before = tuple(max(one.tallies[symptom][Window.SECONDS].fraction for one in peers) for symptom in _STRAIN)
+        before = tuple(max(peer.tallies[symptom][Window.SECONDS].fraction for peer in peers) for symptom in _STRAIN)
         state = replace(state, before=before)
     if evidence.criterion.is_failure:
         state = replace(state, evidence=evidence, failed_s=now_s, is_cleared=False)
@@ -255,6 +273,10 @@ def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[N
 
 
 def _rise(state: ShareState, now_s: float, step_s: float) -> ShareState:
+    """Return the state with the share one step higher, if `step_s` has passed without a move or a doubt.
+
+    The step at which the node has relapsed takes longer.
+    """
     percent = _above(state.percent)
     if state.percent < percent == state.relapsed_at:
         step_s = _doubled(step_s, 2 * state.relapses, _LONGEST_STEP_S)
@@ -267,16 +289,23 @@ def _rise(state: ShareState, now_s: float, step_s: float) -> ShareState:
 
 
 def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Sequence[NodeReport]) -> int:
-    """Return the lowest step that leaves the group half of its weight, beside what `shedding` have shed."""
-    half = FULL * sum(one.ceiling for one in (own, *peers)) // 2 if peers else 0
-    room = max(0, half - sum(one.ceiling * (FULL - one.percent) for one in shedding))
+    """Return the lowest percentage that this node may take so that the group keeps half of its weight.
+
+    The weight that the nodes in `shedding` have given up counts against that half.
+    """
+    half = FULL * sum(node.ceiling for node in (own, *peers)) // 2 if peers else 0
+    room = max(0, half - sum(node.ceiling * (FULL - node.percent) for node in shedding))
     return next(step for step in STEPS if own.ceiling * (FULL - step) <= room)
 
 
 def _suffer(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[Symptom]) -> bool:
-    """Return whether the peers have got one of `symptoms`, a prefix of `_STRAIN`, since this node began to shed."""
+    """Return whether at least half of `peers` have developed one of `symptoms` since this node began to shed.
+
+    `symptoms` is a prefix of `_STRAIN`.
+    """
 
     def suffers(peer: NodeReport) -> bool:
+        """Return whether clearly more clients of `peer` have one of the symptoms than before the shedding."""
         return any(
             votes.bad >= PROOF.clients and votes.fraction >= before + _OVERLOAD_FRACTION
             for symptom, before in zip(symptoms, state.before, strict=False)
@@ -288,23 +317,27 @@ def _suffer(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[S
 
 
 def _latest(windows: Sequence[Votes]) -> Votes:
-    """Return the last second's votes, or more if these are few."""
+    """Return the votes of the last second, or of the last eight seconds if that has too few."""
     return windows[Window.SECOND if windows[Window.SECOND].total >= 2 * PROOF.clients else Window.SECONDS]
 
 
 def _move(state: ShareState, now_s: float, percent: int) -> ShareState:
+    """Return `state` with the share changed to `percent` at `now_s`."""
     return replace(state, percent=percent, moved_s=now_s, is_rising=percent >= state.percent, suspect_since_s=None)
 
 
 def _above(percent: int) -> int:
+    """Return the next higher step of `STEPS` after `percent`; 100 stays 100."""
     return STEPS[min(STEPS.index(percent) + 1, len(STEPS) - 1)]
 
 
 def _below(percent: int) -> int:
+    """Return the next lower step of `STEPS` before `percent`; 0 stays 0."""
     return STEPS[max(STEPS.index(percent) - 1, 0)]
 
 
 def _doubled(seconds: float, times: int, longest_s: float) -> float:
+    """Return `seconds` doubled `times` times, but at most `longest_s`: an exponential back-off."""
     return min(seconds * (1 << min(times, 16)), longest_s)
 
 
@@ -312,6 +345,7 @@ class GroupBalancer:
     """Keeps one group's tallies and state between the steps."""
 
     def __init__(self, node: int) -> None:
+        """Start with the full share for the node with the number `node`."""
         self.state = ShareState()
         self.unmoved: Evidence | None = None
         """A streak that a move cannot end, because the requests fail on the other nodes, too."""
@@ -324,42 +358,54 @@ class GroupBalancer:
 
     @property
     def is_in_doubt(self) -> bool:
-        """Whether anything speaks against this node. Then it reports and decides even without clients."""
+        """Whether this node shows symptoms or has evidence against it. It then reports and decides even without
+        clients.
+        """
         return self._has_symptoms or self.state.evidence is not None or self.state.suspect_since_s is not None
 
     @property
     def is_alert(self) -> bool:
-        """Whether to decide now, and ask the peers for reports. Otherwise a report every `CALM_S` is enough."""
+        """Whether this node should decide now and ask its peers for reports, instead of reporting every `CALM_S`."""
         # Back at its whole share, only new clients can clear a node, and they may not come for days.
         awaits_clients = self.state.percent == FULL and self.state.suspect_since_s is None and not self._has_clients
         return self.is_in_doubt and not awaits_clients
 
     def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes], requests: Mapping[Symptom, Votes]) -> None:
-        """Take in a sample: its clients, and its requests for the symptoms of `COUNTED`."""
+        """Record one sample: the clients' outcomes by symptom, and the `requests` for the symptoms of `COUNTED`."""
         self._recent.add(now_s, symptoms)
         for symptom, streak in self._streaks.items():
             streak.add(now_s, requests.get(symptom, Votes()))
         if any(symptoms[symptom].bad for symptom in ERRORS if symptom in symptoms):
             self._erred_s = now_s
         self._has_clients = any(outcomes.good or outcomes.bad for outcomes in symptoms.values())
-        judged = (one for symptom, one in symptoms.items() if one.bad and symptom in _JUDGED)
-        self._has_symptoms = any(one.bad.bit_count() > _ALERT_FRACTION * one.good.bit_count() for one in judged)
+        judged = (outcomes for symptom, outcomes in symptoms.items() if outcomes.bad and symptom in _JUDGED)
+        self._has_symptoms = any(
+            outcomes.bad.bit_count() > _ALERT_FRACTION * outcomes.good.bit_count() for outcomes in judged
+        )
 
     def report(self, now_s: float, own: int, ceiling: int, *, has_sessions: bool) -> NodeReport:
-        """Return the report for the peers. `own` is the bitmap of this node's buckets."""
+        """Return this node's report on the group, for its own decision and for the peers.
+
+        `own` is the bitmap of this node's buckets, and `ceiling` its configured weight.
+        """
         tallies = self._recent.tallies(own)
         state = self.state
         failures = tuple(streak.failures for streak in self._streaks.values())
-        told = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
+        shared_fields = (state.percent, has_sessions, tallies, state.symptom, failures, state.blames_clients)
         errors_s = (min(self._streaks[symptom].began_s for symptom in ERRORS), self._erred_s)
-        return NodeReport(self._node, now_s, ceiling, *told, self._streaks_of_few(tallies) if own else {}, errors_s)
+        return NodeReport(
+            self._node, now_s, ceiling, *shared_fields, self._streaks_of_few(tallies) if own else {}, errors_s
+        )
 
     def tallies(self, own: int) -> Tallies:
         """Return how the recent clients in the buckets `own` have fared."""
         return self._recent.tallies(own)
 
     def decide(self, own: NodeReport, peers: Sequence[NodeReport]) -> None:
-        """Move on to `next_share`."""
+        """Update this node's share by `next_share`, from its report `own` and the `peers`' reports.
+
+        After a drop of the share, the counts of clients start anew.
+        """
         self.state = next_share(self.state, own, peers)
         self.unmoved = _find_unmoved(own, peers) if self.state.suspect_since_s is None else None
         if self.state.percent < own.percent or not own.percent:  # Those clients came under another load.
@@ -368,11 +414,14 @@ class GroupBalancer:
                 streak.end()
 
     def _streaks_of_few(self, tallies: Tallies) -> dict[Symptom, Votes]:
-        """Return the streaks, unless the clients tell more: many have failed, or many more are served."""
-        found = {}
+        """Return the streaks of failed requests by symptom, where too few clients were seen to judge by clients.
+
+        A streak is left out if many clients have failed, or many more are served.
+        """
+        streaks = {}
         for symptom, streak in self._streaks.items():
             clients = tallies[symptom][Window.SECONDS]
             most_are_served = clients.total - clients.bad >= max(PROOF.clients, 2 * clients.bad)
             if streak.votes is not None and clients.bad < PROOF.clients and not most_are_served:
-                found[symptom] = streak.votes
-        return found
+                streaks[symptom] = streak.votes
+        return streaks

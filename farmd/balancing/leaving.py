@@ -37,14 +37,17 @@ class LeaveReason(StrEnum):
 
 
 def leave_reason(failure: Symptom | None, since_late_answer_s: float) -> LeaveReason:
-    """Return the reason for a node that has this failure. While late answers come, its queue moves."""
+    """Return why a node's clients should leave, given its `failure` symptom (None: the move is planned).
+
+    A node whose late answers still come does not count as hanging.
+    """
     if failure is None:
         return LeaveReason.PLANNED
     return LeaveReason.HANGS if failure in HANGS and since_late_answer_s * 1000 > _HANG_MS else LeaveReason.FAILS
 
 
 def may_reset(reason: LeaveReason, socket: SocketActivity, wait: ClientWait) -> bool:
-    """Return whether to reset a connection now."""
+    """Return whether a keep-alive connection may be reset now, on a node that its clients leave for `reason`."""
     is_idle = _is_between_requests(socket, wait)
     match reason:
         case LeaveReason.PLANNED:
@@ -66,7 +69,9 @@ class Trickle:
     sent_bytes: int
 
     def may_reset(self, socket: SocketActivity, wait: ClientWait, now_s: float) -> bool:
-        """Return whether it has carried next to nothing for a while, and no request of it has waited."""
+        """Return whether the connection has carried almost nothing for `_TRICKLE_S`, and no request
+        of it has waited.
+        """
         if wait is not ClientWait.NONE or socket.sent_bytes - self.sent_bytes > _TRICKLE_BYTES:
             self.since_s, self.sent_bytes = now_s, socket.sent_bytes
         return now_s - self.since_s >= _TRICKLE_S and is_at_rest(socket, wait)
@@ -79,6 +84,7 @@ def is_at_rest(socket: SocketActivity, wait: ClientWait) -> bool:
 
 
 def _is_between_requests(socket: SocketActivity, wait: ClientWait) -> bool:
+    """Return whether the connection is idle between requests: its last request has been read and answered."""
     if wait in (ClientWait.MAYBE, ClientWait.SURE) or socket.unread_bytes or not socket.is_accepted:
         return False
     if wait is ClientWait.UNKNOWN:

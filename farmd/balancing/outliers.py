@@ -79,7 +79,7 @@ class Evidence:
 
     @property
     def text(self) -> str:
-        """For people."""
+        """A sentence for messages that says how many clients or requests had the symptom."""
         if self.criterion.counts_requests:
             return f"{self.votes.bad} of its last {self.votes.total} requests {self.criterion.symptom.text}"
         others = f"against {100 * self.peers_fraction:.0f} % on the other nodes"
@@ -89,8 +89,8 @@ class Evidence:
 def find_evidence(
     own: Tallies, peers: Sequence[Tallies], certainty: Certainty, *, only_failures: bool = False
 ) -> Evidence | None:
-    """Return the gravest way in which `own` is worse than more than half of `peers`."""
-    for criterion in (one for one in CRITERIA if one.is_failure or not only_failures):
+    """Return the gravest way in which `own` is worse than more than half of `peers`; None if there is none."""
+    for criterion in (candidate for candidate in CRITERIA if candidate.is_failure or not only_failures):
         windows = own[criterion.symptom]
         for window in criterion.windows:
             votes = windows[window]
@@ -105,7 +105,7 @@ def find_evidence(
 
 
 def find_relapse(own: Tallies, peers: Sequence[Tallies], before: Criterion) -> Evidence | None:
-    """Return how a node fails again in the way that it has failed `before`. One client is enough.
+    """Return evidence if a node fails again by the criterion `before`; otherwise None. One client is enough.
 
     The peers need no clients for that, but it does not count if half of them fail in this way, too.
     """
@@ -120,12 +120,15 @@ def find_relapse(own: Tallies, peers: Sequence[Tallies], before: Criterion) -> E
 
 
 def streak_evidence(symptom: Symptom, requests: Votes) -> Evidence:
-    """Return the evidence that most requests of a node fail."""
+    """Return evidence that most `requests` of a node fail with `symptom`. No peers are compared."""
     return Evidence(Criterion(symptom, symptom, (), 0.0, 2, is_failure=True, counts_requests=True), requests, 0.0)
 
 
 def failure_in(own: Tallies) -> Symptom | None:
-    """Return the way in which a node has failed most of its latest clients, however few. No peers are compared."""
+    """Return the symptom with which a node has failed at least half of its latest clients, however few; else None.
+
+    No peers are compared.
+    """
     for symptom in (*ERRORS, *HANGS):
         if own[symptom][Window.SECONDS].fraction >= 0.5:
             return symptom
@@ -133,20 +136,25 @@ def failure_in(own: Tallies) -> Symptom | None:
 
 
 def _is_over(windows: Sequence[Votes], window: Window) -> bool:
-    """Return whether the latest clients have fared much better than those of the whole window."""
+    """Return whether the latest clients have fared much better than those of the whole `window`."""
     fraction = windows[window].fraction
-    return any(one.total * fraction >= FEW_CLIENTS / 2 and one.fraction < fraction / 2 for one in windows[1:window])
+    return any(
+        votes.total * fraction >= FEW_CLIENTS / 2 and votes.fraction < fraction / 2 for votes in windows[1:window]
+    )
 
 
 def _is_worse(own: Votes, peer: Tallies, symptom: Symptom, window: Window, certainty: Certainty) -> bool:
-    """Compare with the peer's worst window: a common fault does not begin or end on all nodes in the same moment."""
+    """Return whether the votes `own` are significantly worse than those of `peer` for `symptom`, by a G-test.
+
+    The peer's worst window counts: a common fault does not begin or end on all nodes in the same moment.
+    """
     if symptom is Symptom.UNREAD and peer[Symptom.LATE_1024_MS][Window.SECONDS].fraction >= 0.5:
         return False
     windows = peer[symptom][: max(window, Window.SECONDS) + 1]
     recent = [votes for votes in windows if votes.total >= FEW_CLIENTS]
     if not recent:  # Empty queues are sure without any clients to count.
         return symptom is Symptom.UNREAD and not windows[-1].bad
-    fraction = max(one.fraction for one in recent)
+    fraction = max(window_votes.fraction for window_votes in recent)
     if own.fraction < min(4 * fraction, fraction + 0.5):
         return False
     total = recent[-1].total

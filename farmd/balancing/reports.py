@@ -20,7 +20,7 @@ _GROUP = struct.Struct(f">BBB??b{len(COUNTED)}H{2 * len(Symptom) * len(Window)}H
 
 @dataclass(frozen=True, slots=True)
 class NodeReport:
-    """One node in one group."""
+    """One node's report on how its clients in one group fare, and on how much of its weight it takes."""
 
     node: int
     at_s: float
@@ -45,7 +45,7 @@ class NodeReport:
 
 
 def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> bytes:
-    """Return this node's reports, given by group, as bytes."""
+    """Serialize this node's `reports`, given by group, for its peers. The inverse of `unpack_reports`."""
     packed = _HEAD.pack(_FORMAT, config_id)
     for group, report in reports.items():
         numbers = [min(count, _MOST_FAILURES) for count in report.failures]
@@ -57,14 +57,14 @@ def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> byte
 
 
 def unpack_reports(config_id: ConfigId, node: int, at_s: float, packed: bytes) -> dict[int, NodeReport]:
-    """Return a peer's reports by group; none if they are of another format or configuration."""
+    """Parse the reports of the peer `node` by group; empty if they are of another format or configuration."""
     if not packed.startswith(_HEAD.pack(_FORMAT, config_id)) or (len(packed) - _HEAD.size) % _GROUP.size:
         return {}
     reports = {}
     for group, ceiling, percent, has_sessions, blames, number, *numbers in _GROUP.iter_unpack(packed[_HEAD.size :]):
         failures = tuple(numbers[: len(COUNTED)])
         votes = tuple(map(Votes, numbers[len(COUNTED) :: 2], numbers[len(COUNTED) + 1 :: 2]))
-        tallies = tuple(votes[at : at + len(Window)] for at in range(0, len(votes), len(Window)))
+        tallies = tuple(votes[start : start + len(Window)] for start in range(0, len(votes), len(Window)))
         symptom = Symptom(number) if 0 <= number < len(Symptom) else None
         reports[group] = NodeReport(node, at_s, ceiling, percent, has_sessions, tallies, symptom, failures, blames)
     return reports

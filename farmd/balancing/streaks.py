@@ -37,12 +37,12 @@ class FailureStreak:
 
     @property
     def failures(self) -> int:
-        """The failed requests of the last half minute, whether in a streak or not."""
+        """The number of failed requests in the last half minute, whether in a streak or not."""
         return sum(count for _, count in self._recent)
 
     @property
     def votes(self) -> Votes | None:
-        """The requests of the streak, once it is too long for chance."""
+        """The failed and total requests of the streak once it is too long to be chance; otherwise None."""
         is_long = self._votes.bad >= LEAST_FAILURES and self._failed_s - self._began_s >= _LEAST_S
         return self._votes if is_long and self.failures >= LEAST_FAILURES else None
 

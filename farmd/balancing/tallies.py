@@ -35,12 +35,12 @@ class Symptom(IntEnum):
 
     @property
     def deadline_ms(self) -> int:
-        """The time in the name of a LATE symptom."""
+        """The wait in milliseconds that the name of this LATE symptom gives."""
         return 32 << self
 
     @property
     def text(self) -> str:
-        """What follows "its clients"."""
+        """The phrase that describes the symptom after "its clients", such as "got errors"."""
         if self is Symptom.UNREAD:
             return "were not accepted, or their data not read"
         if self >= Symptom.UNANSWERED:
@@ -70,14 +70,14 @@ _SLOTS = {Window.INSTANT: (0.15, 0.0), Window.SECOND: (0.95, 0.15), Window.SECON
 
 
 class Votes(NamedTuple):
-    """So many clients had a symptom, of so many."""
+    """How many clients had a symptom (`bad`), out of how many (`total`)."""
 
     bad: int = 0
     total: int = 0
 
     @property
     def fraction(self) -> float:
-        """0 without clients."""
+        """The share of the clients that had the symptom; 0 without clients."""
         return self.bad / self.total if self.total else 0.0
 
 
@@ -96,22 +96,27 @@ def pooled(nodes: Iterable[Sequence[Votes]]) -> list[Votes]:
 
 
 def timeless(votes: Sequence[Votes]) -> Tallies:
-    """Return tallies that have the same votes in every window."""
-    return tuple((one,) * len(Window) for one in votes)
+    """Return tallies in which every time window has the same `votes`, given by symptom."""
+    return tuple((symptom_votes,) * len(Window) for symptom_votes in votes)
 
 
 def symptoms_of(
     sample: GroupSample | None, logged: Outcomes, unread: Outcomes | None = None
 ) -> dict[Symptom, Outcomes]:
-    """Return what the filter, the access logs and the sockets show, without symptoms that no client was tested for."""
-    found = {Symptom.LOGGED_ERROR: logged, Symptom.UNREAD: unread or Outcomes()}
+    """Return the clients' outcomes by symptom, from the filter's `sample`, the access logs and the sockets.
+
+    Symptoms that no client was tested for are left out.
+    """
+    by_symptom = {Symptom.LOGGED_ERROR: logged, Symptom.UNREAD: unread or Outcomes()}
     if sample is not None:
-        found |= {one: sample.by_deadline[one.deadline_ms] for one in Symptom if one <= Symptom.LATE_2048_MS}
+        by_symptom |= {late: sample.by_deadline[late.deadline_ms] for late in Symptom if late <= Symptom.LATE_2048_MS}
         answered = sample.by_result.good | sample.by_result.bad
-        found[Symptom.UNANSWERED] = Outcomes(answered, found[Symptom.LATE_64_MS].bad & ~answered)
-        found[Symptom.ERROR] = sample.by_result
-        found[Symptom.UNREAD] = Outcomes(found[Symptom.UNREAD].good | answered, found[Symptom.UNREAD].bad)
-    return {symptom: one for symptom, one in found.items() if one.good or one.bad}
+        by_symptom[Symptom.UNANSWERED] = Outcomes(answered, by_symptom[Symptom.LATE_64_MS].bad & ~answered)
+        by_symptom[Symptom.ERROR] = sample.by_result
+        by_symptom[Symptom.UNREAD] = Outcomes(
+            by_symptom[Symptom.UNREAD].good | answered, by_symptom[Symptom.UNREAD].bad
+        )
+    return {symptom: outcomes for symptom, outcomes in by_symptom.items() if outcomes.good or outcomes.bad}
 
 
 class RecentClients:
@@ -125,7 +130,7 @@ class RecentClients:
         """When each slot began, and the buckets that were seen in it, by symptom."""
 
     def add(self, now_s: float, symptoms: Mapping[Symptom, Outcomes]) -> None:
-        """Take in one sample."""
+        """Record one sample of the clients' outcomes by symptom, and forget those that are too old."""
         for window, slots in self._slots.items():
             length_s, slot_s = _SLOTS[window]
             while slots and now_s - slots[0][0] > length_s:
@@ -139,7 +144,7 @@ class RecentClients:
                 slots[-1][1][symptom] |= outcomes.good | outcomes.bad
 
     def tallies(self, own: int) -> Tallies:
-        """Count failures in all buckets, and slowness only in the buckets `own`.
+        """Return the votes by symptom and window. Failures count in all buckets, slowness only in the buckets `own`.
 
         The queue that stays behind in the others would make a small share look slow. Without any buckets nothing
         counts: the node is out already, for a reason that has its own end.
@@ -149,7 +154,10 @@ class RecentClients:
         return tuple(tuple(self._count(symptom, window, own) for window in self._slots) for symptom in Symptom)
 
     def _with_their_pages(self, now_s: float, symptom: Symptom, bad: int) -> int:
-        """Return the buckets `bad`, and those that have just had the same kind of error."""
+        """Return the bitmap `bad`, plus the buckets that had the same kind of error within `_PAGE_S`.
+
+        A good answer so soon after an error belongs to the page that has failed.
+        """
         if (errors := self._errors.get(symptom)) is None:
             return bad
         while errors and now_s - errors[0][0] > _PAGE_S:
@@ -161,6 +169,7 @@ class RecentClients:
         return bad
 
     def _count(self, symptom: Symptom, window: Window, own: int) -> Votes:
+        """Return how many buckets were seen in `window`, and how many of them last had `symptom`."""
         seen = 0
         for _, slot in self._slots[window]:
             seen |= slot[symptom]

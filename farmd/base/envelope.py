@@ -22,7 +22,7 @@ def envelope(kind: str, data: Any, *, node: str = "", warnings: Sequence[str] = 
 
 
 def error_data(error: FarmError) -> ErrorData:
-    """The data of kind Error."""
+    """Convert `error` to the JSON data of an answer of the kind Error."""
     data: ErrorData = {"code": error.code, "subject": error.subject, "cause": error.cause, "next_step": error.next_step}
     if error.accept:
         data["accept"] = error.accept

@@ -37,6 +37,7 @@ class FarmError(Exception):
     """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
 
     def __init__(self, subject: str, cause: str, next_step: str) -> None:
+        """Make an error about `subject`, with its `cause` and the `next_step` that the reader should take."""
         super().__init__(f"{subject}: {cause}. {next_step}")
         self.subject = subject
         self.cause = cause
@@ -63,7 +64,7 @@ class Refused(FarmError):
     code = "refused"
 
     def __init__(self, subject: str, cause: str, next_step: str, accept: str = "") -> None:
-        """`accept`: the loss that would have to be accepted; `next_step` then says when, and gets farmctl's option."""
+        """Make a refusal. `accept` names the loss that would override it, and adds `--accept` to `next_step`."""
         super().__init__(subject, cause, next_step + option_to(accept))
         self.accept = accept
 
@@ -106,6 +107,7 @@ class RemoteError(FarmError):
     """Another process has reported an error with a code that has no class here."""
 
     def __init__(self, code: str, subject: str, cause: str, next_step: str) -> None:
+        """Make the error that another process has reported with `code`."""
         super().__init__(subject, cause, next_step)
         self.code = code
 
@@ -125,12 +127,12 @@ class Problem:
 
     @property
     def place(self) -> str:
-        """The file, with line and column where they are known."""
+        """The problem's location as `file:line:column`, or only the file if the whole file is meant."""
         return f"{self.file}:{self.line}:{self.column}" if self.line else self.file
 
 
 def file_of(place: str) -> str:
-    """The file of a `Problem.place`, which is the subject of a ConfigError, also from another process."""
+    """Return the file name of a `Problem.place`, such as the subject of a ConfigError, without line and column."""
     return re.sub(r":\d+:\d+$", "", place)
 
 
@@ -148,7 +150,7 @@ class ConfigError(FarmError):
 
     @classmethod
     def of_file(cls, path: os.PathLike[str], cause: str, next_step: str) -> ConfigError:
-        """What is wrong with a file as a whole."""
+        """Return a ConfigError with one problem that concerns the file `path` as a whole."""
         return cls((Problem(str(path), 0, 0, cause, next_step),))
 
     def __str__(self) -> str:
@@ -156,7 +158,9 @@ class ConfigError(FarmError):
 
 
 def reason(error: object, without_words: str = "") -> str:
-    """Why something failed, in the system's words if it has any. `without_words`: the text for an error without one.
+    """Return the text that explains `error`: the system's own words if it has any.
+
+    An error without any text gives `without_words`, or else its class name.
 
     asyncio's "Connect call failed" only lists addresses, so the words for its error number are used instead.
     """
@@ -166,14 +170,14 @@ def reason(error: object, without_words: str = "") -> str:
 
 
 def reason_and_file(error: object) -> str:
-    """As `reason`, for a message that does not name the file itself: `/srv/db: Permission denied`."""
+    """Return the text that explains `error`, after its file name if it has one: `/srv/db: Permission denied`."""
     file = getattr(error, "filename", None)
     return f"{os.fsdecode(file)}: {reason(error)}" if isinstance(file, str | bytes | os.PathLike) else reason(error)
 
 
 @contextmanager
 def writing(what: object, next_step: str) -> Iterator[None]:
-    """An OSError in this block becomes a FarmError: `what` cannot be written.
+    """Turn an OSError in the `with` block into a FarmError which says that `what` cannot be written.
 
     It has the code and the values of `FILE_UNWRITABLE`. The catalogue imports this file, so the code is repeated here.
     """
@@ -186,7 +190,7 @@ def writing(what: object, next_step: str) -> Iterator[None]:
 
 
 def option_to(accept: str) -> str:
-    """How the next step of a refusal ends if a person can accept this loss."""
+    """Return the ending `: --accept LOSS` for a refusal's next step; empty if there is no loss to `accept`."""
     return f": --accept {accept}" if accept else ""
 
 
@@ -197,14 +201,14 @@ _KINDS: dict[str, type[FarmError]] = {
 
 
 def error_of(code: str, subject: str, cause: str, next_step: str, accept: str = "") -> FarmError:
-    """Rebuild the error that another process has sent as texts."""
+    """Rebuild an error of the class that `code` names, from the texts that another process has sent."""
     error = _KINDS[code](subject, cause, next_step) if code in _KINDS else RemoteError(code, subject, cause, next_step)
     error.accept = accept
     return error
 
 
 def error_from(data: Mapping[str, Any]) -> FarmError:
-    """Rebuild an error, with its finding, from the data of kind Error."""
+    """Rebuild an error, with its finding, from the JSON `data` of an answer of the kind Error."""
     error = error_of(data["code"], data["subject"], data["cause"], data["next_step"], data.get("accept", ""))
     error.finding, error.values = data.get("finding", ""), data.get("values", {})
     return error

@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 def in_child(call: Callable[[], T]) -> T:
-    """Return what `call` returns in a forked child. If that fails in any way, call it here, where it can raise.
+    """Run `call` in a forked child, and return its result. If that fails, run it in this process, where it can raise.
 
     `call` must change nothing, and this process must have no other thread yet.
     """

@@ -8,8 +8,11 @@ from contextlib import suppress
 
 
 def stamp() -> tuple[int, int]:
-    """Changes with each installation, also of the same version: every installer makes new files."""
+    """Return the inode and mtime of this file, as a fingerprint that changes whenever farmd is installed anew.
+
+    That holds for the same version too: every installer makes new files. Returns (0, 0) if the file is gone.
+    """
     with suppress(OSError):
-        about = os.stat(__file__)
-        return about.st_ino, about.st_mtime_ns
+        file_stat = os.stat(__file__)
+        return file_stat.st_ino, file_stat.st_mtime_ns
     return 0, 0

@@ -13,7 +13,7 @@ _NO_THREAD = "can't start new thread"
 
 
 def is_lack(error: BaseException | None) -> bool:
-    """Whether `error`, or an error that led to it, is a lack."""
+    """Return whether `error`, or an error that led to it, is a shortage of descriptors, memory or threads."""
     if isinstance(error, OSError) and error.errno in _LACKS:
         return True
     if isinstance(error, RuntimeError) and str(error) == _NO_THREAD:
@@ -23,7 +23,7 @@ def is_lack(error: BaseException | None) -> bool:
 
 @contextmanager
 def may_be_gone() -> Iterator[None]:
-    """As `suppress(OSError)`, for reading something that may not be there. A lack is raised."""
+    """Suppress OSError while reading something that may be missing, but not a shortage of descriptors or memory."""
     try:
         yield
     except OSError as error:

@@ -21,7 +21,10 @@ buffer = ctypes.create_string_buffer
 
 
 def call(name: str, *arguments: Any) -> int:
-    """What the function `name` returns; bytes, numbers, buffers and None are passed as they are. Raises OSError."""
+    """Call the C library's function `name`, and return its result. Raises OSError if that is negative.
+
+    Bytes, numbers, buffers and None are passed as they are.
+    """
     result: int = getattr(_library, name)(*arguments)
     if result < 0:
         code = ctypes.get_errno()
@@ -30,7 +33,7 @@ def call(name: str, *arguments: Any) -> int:
 
 
 def file_system_magic(place: Path | int) -> int:
-    """The kind of file system that a path or a descriptor is on, as in <linux/magic.h>. Raises OSError."""
+    """Return the type of the file system that a path or descriptor is on, as in <linux/magic.h>. Raises OSError."""
     answer = buffer(256)
     if isinstance(place, int):
         call("fstatfs", place, answer)
@@ -41,7 +44,7 @@ def file_system_magic(place: Path | int) -> int:
 
 @contextmanager
 def only_capabilities(numbers: Iterable[int]) -> Iterator[None]:
-    """Switch off this thread's other capabilities until the block ends. Raises OSError."""
+    """Switch off all of this thread's effective capabilities but `numbers` until the block ends. Raises OSError."""
     mask = sum(1 << number for number in numbers)
     header = buffer(struct.pack("=Ii", _CAPABILITY_VERSION_3, 0))
     before = buffer(_CAPABILITY_SETS.size)

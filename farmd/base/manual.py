@@ -15,31 +15,31 @@ MERGED = {
 
 
 def manual() -> Path:
-    """The folder of the manual's Markdown pages: inside an installed farmd, or `docs` of a clone."""
+    """Return the folder of the manual's Markdown pages: inside an installed farmd, or `docs` of a clone."""
     package = Path(__file__).parents[1]
     return package / "docs" if (package / "docs").is_dir() else package.parent / "docs"
 
 
 def topics(root: Path) -> dict[str, Path]:
-    """The pages below `root` by their topics: a page's file name, or its folder's name for an index."""
-    found: dict[str, Path] = {}
+    """Return the manual's pages below `root` by topic: a page's file name, or its folder's name for an index."""
+    pages: dict[str, Path] = {}
     for folder in FOLDERS:
         for page in sorted((root / folder).glob("*.md")):
             is_index = page.stem in ("README", "index")
-            found.setdefault(("manual" if folder == "." else folder) if is_index else page.stem, page)
+            pages.setdefault(("manual" if folder == "." else folder) if is_index else page.stem, page)
             for former in MERGED.get(f"{folder}/{page.stem}", ()):
-                found[Path(former).name] = page
-    return found
+                pages[Path(former).name] = page
+    return pages
 
 
 def title_of(page: Path) -> str:
-    """A page's first heading. A generated page has a comment above it."""
+    """Return the first heading of the Markdown `page`; its file name if it has none."""
     lines = page.read_text(encoding="utf-8").splitlines()
     return next((line.removeprefix("# ") for line in lines if line.startswith("# ")), page.stem)
 
 
 def linked_topic(page: Path, link: str, pages: dict[str, Path]) -> str | None:
-    """The topic that a link on `page` leads to; None if it leads out of `pages`."""
+    """Return the topic that `link` on the manual's `page` leads to; None if it leads out of `pages`."""
     file = link.partition("#")[0]
     target = (page.parent / file).resolve() if file else page.resolve()
-    return next((topic for topic, one in pages.items() if one.name == target.name and one.resolve() == target), None)
+    return next((topic for topic, path in pages.items() if path.name == target.name and path.resolve() == target), None)

@@ -29,18 +29,24 @@ _NAMES = {
 
 
 def _ids() -> list[str]:
-    """This distribution, then those that it derives from."""
+    """Return the os-release id of this distribution, then the ids of those that it derives from."""
     with suppress(OSError):
-        about = platform.freedesktop_os_release()
-        return [about["ID"], *about.get("ID_LIKE", "").split()]
+        os_release = platform.freedesktop_os_release()
+        return [os_release["ID"], *os_release.get("ID_LIKE", "").split()]
     return []
 
 
 def install_advice(package: str, *, again: bool = False) -> str:
-    """A next step, such as "Run `dnf install e2fsprogs`". `again`: the package is there, but damaged."""
+    """Return the advice for installing `package` on this distribution, such as "Run `dnf install e2fsprogs`".
+
+    With `again`, the advice is to reinstall a damaged package.
+    """
     ids, commands, names = _ids(), _REINSTALL if again else _INSTALL, _NAMES.get(package, {})
-    command = next((commands[one] for one in ids if one in commands), "")
+    command = next((commands[distribution] for distribution in ids if distribution in commands), "")
     if not command:
         return f"Install your distribution's package of {package}{' again' * again}"
-    name, machine = next((names[one] for one in ids if one in names), package), platform.machine()
+    name, machine = (
+        next((names[distribution] for distribution in ids if distribution in names), package),
+        platform.machine(),
+    )
     return f"Run `{command} {name.format(release=platform.release(), machine=_DEBIAN_MACHINES.get(machine, machine))}`"

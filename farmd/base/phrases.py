@@ -13,22 +13,22 @@ _STATE_WORDS = {"PRIM": "PRIMARY", "SECOND": "STANDBY", "secondary": "STANDBY"}
 
 
 def listed(names: Sequence[str]) -> str:
-    """`node1, node2 and node3`."""
+    """Join `names` as in a sentence: `node1, node2 and node3`."""
     return " and ".join([", ".join(names[:-1]), names[-1]] if len(names) > 1 else names)
 
 
 def some_of(names: Sequence[str], most: int = 4) -> str:
-    """`a, b, c, d and 96 more`: there may be hundreds."""
+    """Join at most `most` of `names` as in a sentence, and count the rest: `a, b, c, d and 96 more`."""
     return listed(names if len(names) <= most else [*names[:most], f"{len(names) - most} more"])
 
 
 def counted(count: int, thing: str, things: str = "") -> str:
-    """`1 client`, `2,000 clients`. `things` is the plural, if that is not `thing` with an s."""
+    """Format `count` with its noun: `1 client`, `2,000 clients`. `things` is the plural, if not `thing` plus s."""
     return f"{count:,} {thing if count == 1 else things or thing + 's'}"
 
 
 def in_bytes(count: int) -> str:
-    """`21.5 GB`, for so many bytes."""
+    """Format `count` bytes in a decimal unit, such as `21.5 GB`."""
     for unit, size in (("GB", 1e9), ("MB", 1e6), ("kB", 1e3)):
         if count >= size:
             return f"{count / size:,.1f} {unit}"
@@ -36,12 +36,12 @@ def in_bytes(count: int) -> str:
 
 
 def suggestion(word: str, known: Sequence[str], otherwise: str) -> str:
-    """`Did you mean "..."?` if something known is close to `word`, else the sentence `otherwise`."""
+    """Return `Did you mean "..."?` if a name in `known` is close to `word`, else the sentence `otherwise`."""
     return f'Did you mean "{close}"?' if (close := closest(word, known)) else otherwise
 
 
 def closest(word: str, known: Sequence[str]) -> str:
-    """Which of `known` a mistyped `word` may stand for; "" if none is close."""
+    """Return the name in `known` that the mistyped `word` most likely stands for; "" if none is close."""
     from difflib import get_close_matches
 
     close = get_close_matches(word, known, n=1) or [name for name in known if name.lower() == word.lower()]
@@ -57,24 +57,27 @@ def with_node_name(node: str, text: str) -> str:
 
 
 def state_word(state: str) -> str:
-    """A module's state or a mirror's role, as people read it. JSON has the released values."""
+    """Return the word that is shown for a module's state or a mirror's role, such as PRIMARY for PRIM.
+
+    JSON keeps the released values.
+    """
     return _STATE_WORDS.get(state, state.upper())
 
 
 def said_of(subject: str, clause: str) -> str:
-    """One clause: `subject` takes the place of a leading "it", or stands before a colon."""
+    """Attach `subject` to `clause`: in place of a leading "it", or else in front with a colon."""
     return f"{subject}{clause[2:]}" if clause.startswith("it ") else f"{subject}: {clause}"
 
 
 def last_line(output: bytes) -> str:
-    """What a program said last, mostly why it ended; "" if it said nothing."""
+    """Return the last line of a program's `output`, which mostly says why it ended; "" if there is none."""
     # A power cut may leave zeros in a log, in place of its last lines.
     lines = printable(output.replace(b"\0", b"\n").decode(errors="replace")).strip().splitlines()
     return lines[-1].strip() if lines else ""
 
 
 def last_line_of(log: Path) -> str:
-    """The same from its log; "" also if that cannot be read."""
+    """Return the last line of the file `log`; "" if it is empty or cannot be read."""
     try:
         with log.open("rb") as file:
             file.seek(max(0, file.seek(0, 2) - 4096))
@@ -84,7 +87,7 @@ def last_line_of(log: Path) -> str:
 
 
 def duration(seconds: float) -> str:
-    """A time span in its two largest units: 0.41s, 12s, 3m12s, 2h05m, 4d03h."""
+    """Format a time span in its two largest units: 0.41s, 12s, 3m12s, 2h05m, 4d03h."""
     if seconds < 10:
         return f"{max(seconds, 0.0):.3g}s"
     whole = int(seconds)
@@ -102,4 +105,5 @@ def paragraph(subject: str, cause: str, next_step: str) -> str:
 
 
 def _sentence(text: str) -> str:
+    """Return `text` with a full stop at its end, unless it is empty or already ends a sentence."""
     return text if not text or text[-1] in ".!?" else f"{text}."

@@ -26,11 +26,11 @@ class CommandEnd:
 
     @property
     def failure(self) -> str:
-        """Why it failed, in its own words; "" if it did not."""
+        """The program's error output on one line, or its exit status if it wrote none; "" if it succeeded."""
         return (" ".join(self.errors.split()) or f"exit status {self.status}") if self.status else ""
 
     def checked(self) -> str:
-        """Return the output, or raise OSError with the first line of the errors."""
+        """Return the program's output, or raise OSError with its first line of errors if it failed."""
         if self.status:
             raise OSError(self.errors.strip().partition("\n")[0] or self.failure)
         return self.output
@@ -53,7 +53,10 @@ def run(
 
 
 async def run_async(argv: Sequence[str], timeout_s: float | None = None) -> CommandEnd:
-    """Do as `run`, without blocking the event loop. The program does not outlive this call."""
+    """Run `argv` to its end without blocking the event loop, and return its status and output.
+
+    Raises OSError if it cannot start, and TimeoutError after `timeout_s`. The program does not outlive this call.
+    """
     import asyncio  # Too slow for the start of farmctl.
 
     pipe = subprocess.PIPE
@@ -71,10 +74,10 @@ async def run_async(argv: Sequence[str], timeout_s: float | None = None) -> Comm
 
 
 async def tail(stream: asyncio.StreamReader, most_bytes: int) -> bytes:
-    """The end of a program's output. All of it is read, or the program would wait for room in the pipe."""
+    """Read `stream` to its end, and return its last `most_bytes`. Otherwise the program would block on a full pipe."""
     kept = bytearray()
-    while some := await stream.read(most_bytes):
-        kept += some
+    while chunk := await stream.read(most_bytes):
+        kept += chunk
         del kept[:-most_bytes]
     return bytes(kept)
 

@@ -15,7 +15,7 @@ HANG_S = 30.0
 
 
 async def show_life(slack: int = 1) -> None:
-    """Until cancelled. systemd ends a process whose event loop has stood still for `slack` times `HANG_S`."""
+    """Feed systemd's watchdog until cancelled. systemd ends a process that is silent for `slack` times `HANG_S`."""
     notify_systemd(f"WATCHDOG_USEC={slack * HANG_S * 1e6:.0f}")
     while True:
         notify_systemd("WATCHDOG=1")
@@ -23,7 +23,7 @@ async def show_life(slack: int = 1) -> None:
 
 
 def notify_systemd(text: str) -> None:
-    """Does nothing where systemd has not started this process, and never waits."""
+    """Send systemd the sd_notify message `text`, without blocking. Does nothing outside a systemd unit."""
     if place := os.environ.get("NOTIFY_SOCKET"):
         with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notify:
             notify.setblocking(False)

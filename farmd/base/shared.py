@@ -14,13 +14,17 @@ class SharedAnswer(Generic[_T]):
     """An answer that is asked for once and given to all requests within `life_s`. An error is not kept."""
 
     def __init__(self, ask: Callable[[], Awaitable[_T]], life_s: float) -> None:
+        """Share the results of `ask`, each for `life_s` seconds."""
         self._ask = ask
         self._life_s = life_s
         self._task: asyncio.Task[_T] | None = None
         self._until_s = 0.0
 
     async def get(self) -> _T:
-        """The answer, at most `life_s` old. Raises what asking raises."""
+        """Return the cached answer, or ask anew if it is older than `life_s`. Concurrent callers share one request.
+
+        Raises what asking raises.
+        """
         now_s = asyncio.get_running_loop().time()
         done = self._task is not None and self._task.done()
         if self._task is None or (done and now_s >= self._until_s):
@@ -28,6 +32,7 @@ class SharedAnswer(Generic[_T]):
         return await asyncio.shield(self._task)
 
     async def _fresh(self) -> _T:
+        """Ask for a new answer, and start its lifetime if that succeeds."""
         answer = await self._ask()  # After an error, `_until_s` stays in the past.
         self._until_s = asyncio.get_running_loop().time() + self._life_s
         return answer

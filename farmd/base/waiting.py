@@ -29,7 +29,7 @@ async def is_set_within(event: asyncio.Event, within_s: float | None) -> bool:
 
 
 def to_next(every_s: float, after_s: float = 0.0) -> float:
-    """Seconds until the next turn of work that is done every `every_s`; at least `after_s`.
+    """Return the seconds until the next tick of a timer with the period `every_s`; at least `after_s`.
 
     Choose a second, or a fraction or multiple of it. Then the turns of all such work fall together, and the process
     wakes once for them. A wake costs more processor time than most of this work, because the caches are cold.
@@ -38,11 +38,12 @@ def to_next(every_s: float, after_s: float = 0.0) -> float:
 
 
 async def in_loose_thread(work: Callable[[], _T]) -> _T:
-    """As `asyncio.to_thread`, for work that may hang forever: the process ends without waiting for it."""
+    """Run `work` in a daemon thread, and return its result. The process can exit even if `work` hangs forever."""
     result: Future[_T] = Future()
     result.set_running_or_notify_cancel()
 
     def run() -> None:
+        """Run `work`, and store its result or exception in the future."""
         try:
             result.set_result(work())
         except Exception as error:
@@ -53,7 +54,7 @@ async def in_loose_thread(work: Callable[[], _T]) -> _T:
 
 
 async def readable(news: socket.socket | select.epoll) -> None:
-    """Wait until something is there to be read."""
+    """Wait until the socket or epoll object `news` has something to read."""
     loop, ready = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(news, ready.set)
     try:

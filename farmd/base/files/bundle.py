@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 
 def bundle(folder: str, texts: Mapping[str, Mapping[str, str]]) -> bytes:
-    """A `.tar.gz` with `folder`, in it a folder for each key of `texts`, in it the files by name."""
+    """Return a `.tar.gz` archive with the file `folder/NODE/NAME` for each text in `texts[NODE][NAME]`."""
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w:gz") as archive:
         for node, files in texts.items():

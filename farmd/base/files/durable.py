@@ -15,13 +15,16 @@ _HERE, _EXCHANGE = -100, 2
 
 
 def sync_folder(folder: Path) -> None:
-    """Make a folder's names durable. Raises OSError."""
+    """Flush the entries of `folder` to the disk (fsync), so that new names survive a power loss. Raises OSError."""
     with handles.scoped(os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
         os.fsync(fd)
 
 
 def sync_tree(folder: Path) -> None:
-    """Make a folder durable with all that is in it: a rename makes its name durable, not its files. Raises OSError."""
+    """Flush `folder` and all files and folders in it to the disk. Raises OSError.
+
+    A rename makes only the folder's name durable, not its files.
+    """
     for path in (*folder.rglob("*"), folder):
         if path.is_symlink() or not (path.is_file() or path.is_dir()):
             continue
@@ -35,7 +38,7 @@ def exchange(one: Path, other: Path) -> None:
 
 
 def write_all(fd: int, data: bytes, offset: int) -> None:
-    """pwrite(2) until all of it is written; durable only if `fd` is (O_DSYNC). Raises OSError."""
+    """Write all of `data` to `fd` at `offset`. It is durable only if `fd` has O_DSYNC. Raises OSError."""
     view = memoryview(data)
     while view:
         done = os.pwrite(fd, view, offset)

@@ -30,30 +30,33 @@ class OpenFd(Generic[Fd]):
 
 
 def scoped(fd: int) -> OpenFd[int]:
-    """The descriptor, which is closed at the end of the context."""
+    """Return a context manager that gives the descriptor `fd`, and closes it at the end."""
     return OpenFd(fd)
 
 
 def through(fd: int) -> str:
-    """A path to the very inode behind `fd` (also O_PATH), even if that is a symlink or a mount hides it now."""
+    """Return a /proc path to the very inode behind `fd` (also O_PATH), even if it is a symlink or a mount hides it."""
     return f"/proc/self/fd/{fd}"
 
 
 def through_for_others(fd: int) -> str:
-    """As `through`, but programs that this process starts can use the path, too."""
+    """Return a /proc path to the inode behind `fd` that programs started by this process can use too."""
     return f"/proc/{os.getpid()}/fd/{fd}"
 
 
 def path_of(fd: int) -> bytes:
-    """The kernel's path of an open inode. It is always right for a directory; a file may have got another name."""
+    """Return the kernel's path of the open `fd`. It is always right for a directory; a file may have another name."""
     return os.fsencode(os.readlink(through(fd)))
 
 
 def open_files(pid: int) -> set[str]:
-    """What the descriptors of a process lead to: paths, and names such as `socket:[INODE]`."""
-    found = set()
+    """Return what the descriptors of the process `pid` point to: paths, and names such as `socket:[INODE]`.
+
+    Empty if the process has ended or may not be inspected.
+    """
+    targets = set()
     with suppress(OSError):  # The process has ended, or we may not look at it.
         for number in os.listdir(f"/proc/{pid}/fd"):
             with suppress(OSError):  # It was closed meanwhile.
-                found.add(os.readlink(f"/proc/{pid}/fd/{number}"))
-    return found
+                targets.add(os.readlink(f"/proc/{pid}/fd/{number}"))
+    return targets

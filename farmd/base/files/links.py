@@ -21,7 +21,7 @@ _MOST_LINKS = 40
 
 
 def open_folder(path: Path, *, make: bool = False, mode: int = 0o777) -> int:
-    """Open a folder with O_PATH, through no symbolic link. `make`: make missing folders on the way, with `mode`.
+    """Open the folder `path` with O_PATH, following no symbolic link. `make` creates missing folders with `mode`.
 
     Raises OSError: ELOOP for a link. It asks the folder's own file system nothing, so a dead mount cannot block it.
     """
@@ -42,7 +42,10 @@ def open_folder(path: Path, *, make: bool = False, mode: int = 0o777) -> int:
 
 
 def open_name(path: Path, flags: int) -> int:
-    """Open a file or folder through no symbolic link. O_PATH opens a link at the end itself. Raises OSError."""
+    """Open the file or folder `path`, following no symbolic link. With O_PATH, a final link is opened itself.
+
+    Raises OSError.
+    """
     with scoped(open_folder(path.parent)) as above:
         try:
             return os.open(path.name or ".", flags | os.O_NOFOLLOW, dir_fd=above)
@@ -52,7 +55,9 @@ def open_name(path: Path, flags: int) -> int:
 
 @contextmanager
 def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
-    """A folder that no other user can enter. Without `make` it must exist. Raises OSError.
+    """Yield a safe path to the folder `path`, which no other user can enter. Raises OSError if others can.
+
+    With `make` the folder is created, and must not exist; without, it must exist.
 
     Gives a path that leads to this folder even if the owner of the folder above renames or replaces it.
     """
@@ -63,8 +68,8 @@ def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
             except FileExistsError as error:
                 raise OSError(errno.EEXIST, "Move it away: farmd needs this path", str(path)) from error
     with scoped(open_folder(path)) as fd:
-        about = os.fstat(fd)
-        if about.st_uid != os.geteuid() or about.st_mode & 0o077:
+        folder_stat = os.fstat(fd)
+        if folder_stat.st_uid != os.geteuid() or folder_stat.st_mode & 0o077:
             raise OSError(errno.EPERM, "other users can enter this folder", str(path))
         yield Path(through_for_others(fd))
 
@@ -80,7 +85,7 @@ def shut_out_others(folder: Path) -> None:
 
 
 def real_path(path: Path, followed: list[Path] | None = None) -> Path:
-    """`path` without symbolic links. Its last folders may be missing. Raises OSError.
+    """Return `path` with its symbolic links resolved. Its last folders may be missing. Raises OSError.
 
     Each link on the way must pass `may_lead`. Otherwise its owner would choose which folder root works in.
     """
@@ -102,18 +107,24 @@ def real_path(path: Path, followed: list[Path] | None = None) -> Path:
 
 
 def read_link(path: Path) -> tuple[int, str] | None:
-    """The owner and the text of the link `path`, both of the same link. None if no link is there. Raises OSError."""
+    """Return the owner's uid and the target of the symbolic link `path`; None if it is no link. Raises OSError.
+
+    Both come from one descriptor, so they belong to the same link.
+    """
     with suppress(FileNotFoundError), scoped(open_name(path, os.O_PATH)) as fd:
-        if stat.S_ISLNK((about := os.fstat(fd)).st_mode):
-            return about.st_uid, os.readlink("", dir_fd=fd)
+        if stat.S_ISLNK((link_stat := os.fstat(fd)).st_mode):
+            return link_stat.st_uid, os.readlink("", dir_fd=fd)
     return None
 
 
 def may_lead(owner: int, real: Path) -> bool:
-    """Whether a link of this owner may lead to `real`. Root's and our own may; another only to what its owner owns."""
+    """Return whether a symbolic link that belongs to the uid `owner` may be followed to `real`.
+
+    Links of root and of this process's user always may; any other only to what its owner owns.
+    """
     if owner in (0, os.geteuid()):
         return True
     with suppress(OSError), scoped(open_name(real, os.O_PATH)) as fd:
-        about = os.fstat(fd)
-        return about.st_uid == owner and not stat.S_ISLNK(about.st_mode)
+        target_stat = os.fstat(fd)
+        return target_stat.st_uid == owner and not stat.S_ISLNK(target_stat.st_mode)
     return False

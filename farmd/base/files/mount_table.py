@@ -51,7 +51,7 @@ class MountEntry(NamedTuple):
     """Which of nosuid, nodev and noexec this mount has, as flags of mount(2)."""
 
     def location(self, path: Path) -> DirectoryLocation:
-        """The directory that this mount shows at `path`. `path` is the mount point, or lies below it."""
+        """Return the directory that this mount shows at `path`, which is the mount point or lies below it."""
         return DirectoryLocation(self.mount.device, self.root / path.relative_to(self.path))
 
 
@@ -59,45 +59,54 @@ class MountTable:
     """The mounts of a process at one moment. `entries` has the latest mount last."""
 
     def __init__(self, process: Path = Path("/proc/self")) -> None:
+        """Read the mount table of the process whose /proc folder is `process`."""
         self.process = process
         self.entries, self._by_number, self._by_path = _parsed((process / "mountinfo").read_bytes())
 
     def way_to(self, path: Path) -> list[MountEntry]:
-        """The mounts that a program passes on its way to `path`, in that order. Symbolic links are not followed."""
+        """Return the mounts that a program passes on its way to `path`, in order. Symbolic links are not followed."""
         way: list[MountEntry] = []
         for folder in (*reversed(path.parents), path):
-            here = list(self._by_path.get(folder, ()))
-            while (found := self._next(here, way[-1] if way else None)) is not None:
-                here.remove(found)
-                way.append(found)
+            candidates = list(self._by_path.get(folder, ()))
+            while (entry := self._next(candidates, way[-1] if way else None)) is not None:
+                candidates.remove(entry)
+                way.append(entry)
                 if folder == folder.parent:
                     break  # A mount over "/" does not change the root of a process.
         return way
 
     def _next(self, here: list[MountEntry], last: MountEntry | None) -> MountEntry | None:
+        """Return the mount among `here` that is mounted on `last`, or with None the root mount;
+        None if there is none.
+        """
         if last is None:
-            return next((each for each in here if self._parent(each) is None), None)
-        return next((each for each in here if each.parent == last.number), None)
+            return next((entry for entry in here if self._parent(entry) is None), None)
+        return next((entry for entry in here if entry.parent == last.number), None)
 
     def _parent(self, entry: MountEntry) -> MountEntry | None:
+        """Return the mount that `entry` is mounted on; None for the root mount."""
         return self._by_number.get(entry.parent) if entry.parent != entry.number else None
 
     def layers(self, path: Path) -> list[MountEntry]:
-        """The mounts at `path`, the uppermost last; without those that a mount over a folder above it hides."""
-        return [each for each in self.way_to(path) if each.path == path]
+        """Return the mounts stacked at `path`, the uppermost last. Those that a mount further up hides are left out."""
+        return [entry for entry in self.way_to(path) if entry.path == path]
 
     def location(self, path: Path) -> DirectoryLocation | None:
-        """The directory that `path` leads to. None: its mount is outside the root of this process."""
+        """Return the file system and inner path that `path` leads to; None if its mount is outside
+        this process's root.
+        """
         way = self.way_to(path)
         return way[-1].location(path) if way else None
 
     def location_below(self, entry: MountEntry) -> DirectoryLocation | None:
-        """The directory that `entry` is mounted on. None: as for `location`."""
+        """Return the directory that the mount `entry` covers; None if its parent mount is outside
+        this process's root.
+        """
         parent = self._parent(entry)
         return parent.location(entry.path) if parent and entry.path.is_relative_to(parent.path) else None
 
     def hidden_by(self, entry: MountEntry) -> Path | None:
-        """The folder above `entry` that somebody has mounted over; None if the path of `entry` leads to it."""
+        """Return the folder above the mount `entry` that was mounted over and so hides it; None if it is not hidden."""
         way = self.way_to(entry.path)
         if entry in way:
             return None
@@ -106,22 +115,25 @@ class MountTable:
         while below is not None and below not in carriers:
             carriers.append(below)
             below = self._parent(below)
-        return next((each.path for each in way if each not in carriers), None)
+        return next((passed.path for passed in way if passed not in carriers), None)
 
 
 def lines_of(table: Path) -> list[bytes]:
-    """The lines of a table in /proc. `splitlines` would also split at a carriage return in a path."""
+    """Return the lines of the /proc file `table`. `splitlines` would also split at a carriage return in a path."""
     return table.read_bytes().split(b"\n")[:-1]
 
 
 def unescaped(word: bytes) -> Path:
-    """A path from one of the kernel's tables, which write blanks and backslashes as octal numbers."""
-    return Path(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda found: bytes([int(found[1], 8)]), word)))
+    """Decode a path from a kernel table, which writes blanks and backslashes as octal escapes."""
+    return Path(os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda match: bytes([int(match[1], 8)]), word)))
 
 
 @lru_cache(maxsize=4)
 def _parsed(text: bytes) -> tuple[Sequence[MountEntry], Mapping[int, MountEntry], Mapping[Path, Sequence[MountEntry]]]:
-    """Return the entries, also by number and by path. Agents read an unchanged table several times a second."""
+    """Parse the `text` of mountinfo to its entries, also indexed by mount number and by path.
+
+    Cached, because agents read an unchanged table several times a second.
+    """
     entries = tuple(_entry(line.split(b" ")) for line in text.split(b"\n")[:-1])
     by_path: dict[Path, list[MountEntry]] = {}
     for entry in entries:
@@ -130,10 +142,11 @@ def _parsed(text: bytes) -> tuple[Sequence[MountEntry], Mapping[int, MountEntry]
 
 
 def _entry(fields: list[bytes]) -> MountEntry:
+    """Parse the `fields` of one line of mountinfo."""
     root, path = map(unescaped, fields[3:5])
     kind, source = fields[fields.index(b"-", 6) + 1 :][:2]
     mount = Mount(os.fsdecode(kind), os.fsdecode(source), os.fsdecode(fields[2]))
     options = os.fsdecode(fields[-1]).split(",")
-    own = fields[5].split(b",")
-    restrictions = sum(_RESTRICTIONS.get(word, 0) for word in own)
-    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, b"rw" in own, restrictions)
+    mount_options = fields[5].split(b",")
+    restrictions = sum(_RESTRICTIONS.get(word, 0) for word in mount_options)
+    return MountEntry(int(fields[0]), int(fields[1]), path, root, mount, options, b"rw" in mount_options, restrictions)

@@ -19,78 +19,88 @@ _FIRST_PERSON = 1000
 
 
 def is_lent(number: int) -> bool:
-    """Whether systemd, and not this server's list of users, decides who has this number."""
+    """Return whether the uid or gid `number` is one that systemd assigns (DynamicUser=), or that of nobody."""
     return number in _DYNAMIC or number == _NOBODY
 
 
 def user_id(name: str) -> int | None:
-    """The user's number on this server; None if there is no such user."""
+    """Return the uid of the user `name` on this server; None if there is no such user."""
     with suppress(KeyError):
         return pwd.getpwnam(name).pw_uid
     return None
 
 
 def group_id(name: str) -> int | None:
-    """The group's number on this server; None if there is no such group."""
+    """Return the gid of the group `name` on this server; None if there is no such group."""
     with suppress(KeyError):
         return grp.getgrnam(name).gr_gid
     return None
 
 
 def to_local(ids: IdsByName, local_id: Callable[[str], int | None]) -> dict[int, int]:
-    """This server's number for each number of another server.
+    """Map each id that a name in `ids` has on another server to the id that `local_id` gives it on this server.
 
     A name whose number here is not listed is left out: the other server could not undo that change.
     """
-    here = {name: local_id(name) for name in ids}
-    return {one: own for name, own in here.items() if own in ids[name] and own for one in ids[name] if one != own}
+    local_ids = {name: local_id(name) for name in ids}
+    return {
+        foreign: local
+        for name, local in local_ids.items()
+        if local in ids[name] and local
+        for foreign in ids[name]
+        if foreign != local
+    }
 
 
 def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) -> None:
-    """Give the open folder `top` and all below it the numbers that their owners have on this server. Raises OSError.
+    """Change the owners of the open folder `top` and all below it to the ids that their names have on this server.
+
+    Raises OSError.
 
     No link is followed. It may be interrupted and repeated on either server: no number has two names.
     """
     users, groups = to_local(user_ids, user_id), to_local(group_ids, group_id)
 
     def fail(error: OSError) -> None:
+        """Raise an error of the walk, unless a file has merely vanished."""
         if not isinstance(error, FileNotFoundError):
             raise error
 
     for _, folders, files, fd in os.fwalk(".", onerror=fail, dir_fd=top) if users or groups else ():
         for name in (".", *folders, *files):  # A link to a folder is among `folders`.
             with suppress(FileNotFoundError):
-                about = os.stat(name, dir_fd=fd, follow_symlinks=False)
-                if about.st_uid in users or about.st_gid in groups:
-                    uid, gid = users.get(about.st_uid, -1), groups.get(about.st_gid, -1)
+                file_stat = os.stat(name, dir_fd=fd, follow_symlinks=False)
+                if file_stat.st_uid in users or file_stat.st_gid in groups:
+                    uid, gid = users.get(file_stat.st_uid, -1), groups.get(file_stat.st_gid, -1)
                     os.chown(name, uid, gid, dir_fd=fd, follow_symlinks=False)
 
 
 def owners_of(
     folders: Sequence[str], users: Iterable[str], *, inside: bool = False
 ) -> tuple[dict[str, int], dict[str, int]]:
-    """The users and the groups, with their numbers, that own `folders` or are `users`. Raises OSError.
+    """Return the uids and the gids, by name, of the owners of `folders` and of the accounts `users`. Raises OSError.
 
     Left out are root, numbers without a name, and those that systemd lends. `inside` adds the system's accounts that
     own a subfolder: a spool often is root's, and its queues are the service's.
     """
-    found = [(about.st_uid, about.st_gid) for about in map(os.stat, folders)]
+    id_pairs = [(folder_stat.st_uid, folder_stat.st_gid) for folder_stat in map(os.stat, folders)]
     for entry in (entry for folder in folders if inside for entry in os.scandir(folder)):
         with suppress(FileNotFoundError):
             if entry.is_dir(follow_symlinks=False) and max(entry.stat().st_uid, entry.stat().st_gid) < _FIRST_PERSON:
-                found.append((entry.stat().st_uid, entry.stat().st_gid))
+                id_pairs.append((entry.stat().st_uid, entry.stat().st_gid))
     for name in users:
         with suppress(KeyError):
-            found.append(((account := pwd.getpwnam(name)).pw_uid, account.pw_gid))
+            id_pairs.append(((account := pwd.getpwnam(name)).pw_uid, account.pw_gid))
     return (
-        _named((uid for uid, _ in found), lambda uid: pwd.getpwuid(uid).pw_name),
-        _named((gid for _, gid in found), lambda gid: grp.getgrgid(gid).gr_name),
+        _named((uid for uid, _ in id_pairs), lambda uid: pwd.getpwuid(uid).pw_name),
+        _named((gid for _, gid in id_pairs), lambda gid: grp.getgrgid(gid).gr_name),
     )
 
 
 def _named(numbers: Iterable[int], name_of: Callable[[int], str]) -> dict[str, int]:
+    """Return the uids or gids in `numbers` by their names. Root, nameless ids and systemd's are left out."""
     named = {}
-    for number in (one for one in numbers if one and not is_lent(one)):
+    for number in (candidate for candidate in numbers if candidate and not is_lent(candidate)):
         with suppress(KeyError):
             named[name_of(number)] = number
     return named

@@ -26,17 +26,19 @@ class FolderAccess(TypedDict):
 
 
 def describe_parents(directories: Iterable[str]) -> dict[str, FolderAccess]:
-    """The folders above `directories` that exist, by path. Raises OSError."""
-    found = {}
+    """Return owner, group and mode of each existing folder above `directories`, by path. Raises OSError."""
+    described = {}
     for folder in filter(Path.is_dir, _parents(directories)):
-        about = folder.stat()
-        access = FolderAccess(user="", uid=about.st_uid, group="", gid=about.st_gid, mode=stat.S_IMODE(about.st_mode))
+        folder_stat = folder.stat()
+        access = FolderAccess(
+            user="", uid=folder_stat.st_uid, group="", gid=folder_stat.st_gid, mode=stat.S_IMODE(folder_stat.st_mode)
+        )
         with suppress(KeyError):
             access["user"] = folder.owner()
         with suppress(KeyError):
             access["group"] = folder.group()
-        found[str(folder)] = access
-    return found
+        described[str(folder)] = access
+    return described
 
 
 def make_parents(directories: Iterable[str], like: Mapping[str, FolderAccess]) -> None:
@@ -51,15 +53,17 @@ def make_parents(directories: Iterable[str], like: Mapping[str, FolderAccess]) -
 
 
 def _parents(directories: Iterable[str]) -> list[Path]:
-    return sorted({parent for one in directories for parent in Path(one).parents})
+    """Return all folders above `directories`, each before the folders inside it."""
+    return sorted({parent for directory in directories for parent in Path(directory).parents})
 
 
 def _make(folder: Path, access: FolderAccess) -> None:
+    """Create `folder` with the owner, group and mode in `access`, following no symbolic link."""
     uid = user_id(access["user"])
     gid = group_id(access["group"])
     with scoped(open_folder(folder.parent, make=True)) as above:
         os.mkdir(folder.name, 0o700, dir_fd=above)
-        with scoped(os.open(folder.name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)) as made:
-            if not os.listdir(made):  # Else the owner of the folder above has put another one in its place.
-                os.chown(made, access["uid"] if uid is None else uid, access["gid"] if gid is None else gid)
-                os.chmod(made, access["mode"])
+        with scoped(os.open(folder.name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=above)) as folder_fd:
+            if not os.listdir(folder_fd):  # Else the owner of the folder above has put another one in its place.
+                os.chown(folder_fd, access["uid"] if uid is None else uid, access["gid"] if gid is None else gid)
+                os.chmod(folder_fd, access["mode"])

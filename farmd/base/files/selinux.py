@@ -12,14 +12,14 @@ ENFORCING = "enforcing"
 
 
 def mode() -> str:
-    """`enforcing` or `permissive`; "" if SELinux is off."""
+    """Return SELinux's mode, `enforcing` or `permissive`; "" if SELinux is off."""
     with suppress(OSError):
         return ENFORCING if _ENFORCE.read_text().strip() == "1" else "permissive"
     return ""
 
 
 def label_of(path: Path) -> str:
-    """Such as `system_u:object_r:postgresql_db_t:s0`; "" if it has none."""
+    """Return the SELinux label of `path`, such as `system_u:object_r:postgresql_db_t:s0`; "" if it has none."""
     with suppress(OSError, UnicodeError):
         return os.getxattr(path, "security.selinux").rstrip(b"\0").decode("ascii")
     return ""

@@ -24,7 +24,9 @@ _CRC, _LENGTH = struct.Struct("<I"), struct.Struct("<H")
 
 
 def reserve(path: Path, data: bytes, times: int = 1) -> None:
-    """Make a file of `data`, repeated, that can be overwritten without new room. Raises OSError.
+    """Create the file `path` with `data` repeated `times`, so that it can be overwritten on a full disk.
+
+    Raises OSError.
 
     The file gets its name only when it is durable.
     """
@@ -44,7 +46,10 @@ def reserve(path: Path, data: bytes, times: int = 1) -> None:
 
 
 def read_slots(path: Path) -> bytes:
-    """The value in the file; all of a file that is shorter than a slot. Raises OSError, and ValueError if damaged."""
+    """Return the value from the first intact slot of the file `path`. A file shorter than a slot is returned whole.
+
+    Raises OSError, and ValueError if both slots are damaged.
+    """
     data = path.read_bytes()
     if len(data) < _SLOT_BYTES:
         return data
@@ -55,7 +60,10 @@ def read_slots(path: Path) -> bytes:
 
 
 def write_slots(path: Path, value: bytes) -> None:
-    """Write `value`; durable on return. Only a file without slots needs new room. Raises OSError or ValueError."""
+    """Write `value` durably into both slots of the file `path`. Only a file without slots needs new room.
+
+    Raises OSError, or ValueError if the value is too long.
+    """
     body = (_LENGTH.pack(len(value)) + value).ljust(_SLOT_BYTES - _CRC.size, b"\0")
     slot = _CRC.pack(zlib.crc32(body)) + body
     if len(slot) > _SLOT_BYTES:
@@ -77,6 +85,7 @@ def write_slots(path: Path, value: bytes) -> None:
 
 
 def _value(slot: bytes) -> bytes | None:
+    """Return the value that is stored in `slot`; None if the slot is short or its checksum is wrong."""
     body = slot[_CRC.size :]
     if len(slot) < _SLOT_BYTES or _CRC.unpack_from(slot)[0] != zlib.crc32(body):
         return None

@@ -12,13 +12,16 @@ from pathlib import Path
 def names_below(
     top: Path | str, enters: Callable[[os.stat_result], bool] = lambda _: True
 ) -> Iterator[tuple[str, os.stat_result]]:
-    """Each path below `top` with its lstat(). Leaves out what cannot be read, as a path that is too long."""
+    """Yield each path below `top` with its lstat(), entering only the folders that `enters` accepts.
+
+    What cannot be read, such as a path that is too long, is left out.
+    """
     folders = [os.fspath(top)]
     while folders:
         with suppress(OSError), os.scandir(folders.pop()) as entries:
             for entry in entries:
                 with suppress(OSError):
-                    about = entry.stat(follow_symlinks=False)
-                    yield entry.path, about
-                    if entry.is_dir(follow_symlinks=False) and enters(about):
+                    entry_stat = entry.stat(follow_symlinks=False)
+                    yield entry.path, entry_stat
+                    if entry.is_dir(follow_symlinks=False) and enters(entry_stat):
                         folders.append(entry.path)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Writes that nobody waits for long: a disk may hang, neither taking what is written nor refusing it.
+"""Runs disk writes in a thread, so that a disk that hangs does not block the caller for long.
 
 Who waits for it stands still with all that it does; and a process whose disk hangs can't even be killed.
 """
@@ -13,11 +13,12 @@ _PATIENCE_S = 0.25
 
 
 def _one_thread() -> ThreadPoolExecutor:
+    """Return a new executor with a single thread for disk writes."""
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="disk")
 
 
 class PatientWriter:
-    """Does one thing after the other in a thread of its own."""
+    """Runs disk writes one after the other in a thread of its own, and waits only briefly for each."""
 
     def __init__(self) -> None:
         self._thread = _one_thread()
@@ -25,7 +26,7 @@ class PatientWriter:
 
     @property
     def is_behind(self) -> bool:
-        """Something is not done yet: the disk is slow, or it hangs."""
+        """Whether a write has not finished yet, because the disk is slow or hangs."""
         return self._last is not None and not self._last.done()
 
     def do(self, action: Callable[[], None]) -> None:
@@ -45,5 +46,5 @@ class PatientWriter:
             self._last.result()
 
     def finish(self, within_s: float) -> bool:
-        """Wait for all that is to be done; whether that came in time."""
+        """Wait up to `within_s` for all queued writes, and return whether they have finished."""
         return self._last is None or bool(wait([self._last], within_s).done)

@@ -29,7 +29,10 @@ class Acceptor:
     """
 
     def __init__(self, listener: socket.socket, let_in: Callable[[socket.socket], Awaitable[object]]) -> None:
-        """`listener` must not block, and stays the caller's. `let_in` may raise OSError: that connection has ended."""
+        """Prepare to accept on the non-blocking `listener`, which stays the caller's to close.
+
+        `let_in` gets each new connection. It may raise OSError if that connection has ended.
+        """
         self._listener = listener
         self._let_in = let_in
         self._unauthenticated: dict[asyncio.Task[None], tuple[socket.socket, str]] = {}
@@ -37,15 +40,16 @@ class Acceptor:
         self._retry: asyncio.TimerHandle | None = None
 
     def begin(self) -> None:
-        """Accept from now on."""
+        """Start accepting connections."""
         gc.freeze()  # What is here now stays. So a collection has little to look at.
         self._listen()
 
     def _listen(self) -> None:
+        """Register the listening socket with the event loop."""
         asyncio.get_running_loop().add_reader(self._listener.fileno(), self._accept)
 
     async def end(self, patience_s: float) -> None:
-        """Accept no more. Wait `patience_s`, then cut off the callers that are still unauthenticated."""
+        """Stop accepting. Wait `patience_s`, then cut off the clients that are still unauthenticated."""
         asyncio.get_running_loop().remove_reader(self._listener.fileno())
         if self._retry is not None:
             self._retry.cancel()
@@ -54,6 +58,7 @@ class Acceptor:
             _cut_off(caller)
 
     def _accept(self) -> None:
+        """Accept a batch of waiting connections, and start a task for each. Pauses if accepting fails."""
         loop = asyncio.get_running_loop()
         for _ in range(_AT_ONCE):
             try:
@@ -72,13 +77,16 @@ class Acceptor:
                 self._make_room()
 
     async def _welcome(self, caller: socket.socket) -> None:
+        """Pass the new connection `caller` to `let_in`, ignoring a connection that breaks meanwhile."""
         with contextlib.suppress(OSError):
             await self._let_in(caller)
 
     def _forget(self, task: asyncio.Task[None]) -> None:
+        """Stop counting the client of the finished `task` as unauthenticated."""
         self._unauthenticated.pop(task, None)
 
     def _make_room(self) -> None:
+        """Cut off the oldest unauthenticated client of the address that has the most of them."""
         busiest = Counter(address for _, address in self._unauthenticated.values()).most_common(1)[0][0]
         task = next(task for task, (_, address) in self._unauthenticated.items() if address == busiest)
         _cut_off(self._unauthenticated.pop(task)[0])
@@ -89,6 +97,6 @@ class Acceptor:
 
 
 def _cut_off(caller: socket.socket) -> None:
-    """Whoever waits for this caller reads the end of its connection, and closes the socket."""
+    """Shut the socket `caller` down. The task that waits on it then reads the end, and closes it."""
     with contextlib.suppress(OSError):
         caller.shutdown(socket.SHUT_RDWR)

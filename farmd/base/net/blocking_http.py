@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class HttpEndpoint:
-    """Whom to ask. `host` may end in a port. Without `tls` nothing is encrypted."""
+    """An HTTP server to send requests to. `host` may end in a port. Without `tls` nothing is encrypted."""
 
     host: str
     port: int | None
@@ -24,19 +24,25 @@ class HttpEndpoint:
     def request(
         self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"", most_bytes: int | None = None
     ) -> tuple[http.client.HTTPResponse, bytes]:
-        """Return the answer and its body, cut at `most_bytes`. Raises OSError, also for an answer that is not HTTP."""
+        """Make one HTTP request, and return the response and its body, cut at `most_bytes`.
+
+        Raises OSError, also for an answer that is not HTTP.
+        """
         try:
-            with closing(self._open()) as line:
-                line.request(method, target, body or None, dict(headers))
-                with line.getresponse() as answer:
+            with closing(self._open()) as connection:
+                connection.request(method, target, body or None, dict(headers))
+                with connection.getresponse() as answer:
                     return answer, answer.read(most_bytes)
         except http.client.HTTPException as error:
             raise OSError(str(error) or type(error).__name__) from error
 
     def _open(self) -> http.client.HTTPConnection:
+        """Connect to the server, with TLS if that is configured, and return the HTTP connection."""
         where = (self.host, self.port)
-        line = http.client.HTTPSConnection(*where, context=self.tls) if self.tls else http.client.HTTPConnection(*where)
-        sock = self.connect((line.host, line.port), self.timeout_s)
+        connection = (
+            http.client.HTTPSConnection(*where, context=self.tls) if self.tls else http.client.HTTPConnection(*where)
+        )
+        sock = self.connect((connection.host, connection.port), self.timeout_s)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        line.sock = self.tls.wrap_socket(sock, server_hostname=line.host) if self.tls else sock
-        return line
+        connection.sock = self.tls.wrap_socket(sock, server_hostname=connection.host) if self.tls else sock
+        return connection

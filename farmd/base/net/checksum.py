@@ -13,7 +13,7 @@ DONT_FRAGMENT = 0x4000
 
 
 def internet_checksum(data: bytes) -> int:
-    """The checksum of `data`, 16 bits. Over data that contains its right checksum it is 0."""
+    """Return the 16-bit Internet checksum of `data`. It is 0 over data that contains its correct checksum."""
     data += b"\0" * (len(data) % 2)
     total: int = sum(struct.unpack(f"!{len(data) // 2}H", data))
     while total >> 16:
@@ -22,7 +22,7 @@ def internet_checksum(data: bytes) -> int:
 
 
 def packet_checksum(source: bytes, destination: bytes, protocol: int, message: bytes) -> int:
-    """The same over a TCP, UDP or ICMPv6 message, which includes both IP addresses (RFC 8200, 8.1)."""
+    """Return the checksum of a TCP, UDP or ICMPv6 `message`, which also covers both IP addresses (RFC 8200, 8.1)."""
     return internet_checksum(source + destination + struct.pack("!II", len(message), protocol) + message)
 
 
@@ -30,11 +30,11 @@ def ip_packet(
     source: Address, to: Address, protocol: int, message: bytes, *, hops: int = 64, tos: int = 0, flags: int = 0
 ) -> bytes:
     """Return a TCP, UDP or ICMPv6 message as an IP packet, with all checksums filled in. `flags` are IPv4's."""
-    at = _CHECKSUM_AT[protocol]
+    offset = _CHECKSUM_AT[protocol]
     checksum = packet_checksum(source.packed, to.packed, protocol, message)
     if protocol == IPPROTO_UDP and not checksum:
         checksum = 0xFFFF  # 0 says that there is none.
-    message = message[:at] + checksum.to_bytes(2) + message[at + 2 :]
+    message = message[:offset] + checksum.to_bytes(2) + message[offset + 2 :]
     ends = source.packed + to.packed
     if source.version == 6:
         return struct.pack("!IHBB", 6 << 28 | tos << 20, len(message), protocol, hops) + ends + message

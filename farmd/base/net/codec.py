@@ -43,12 +43,12 @@ _FORMS = {Any: _PLAIN, object: _PLAIN, bytes: WireForm(bytes.hex, bytes.fromhex)
 
 
 def to_json(value: Any, hint: Any = None) -> Any:
-    """Return `value` as `json.dumps` takes it. A dataclass needs no `hint`."""
+    """Convert `value` to plain JSON data, as the type `hint` says. A dataclass needs no `hint`."""
     return _form(hint or value.__class__, False).write(value)
 
 
 def from_json(hint: type[_T], data: Any, *, is_strict: bool = False) -> _T:
-    """Read what `to_json` has made. Raises KeyError, TypeError or ValueError.
+    """Convert the JSON `data` that `to_json` made to the type `hint`. Raises KeyError, TypeError or ValueError.
 
     `is_strict`: also check the type of each integer, string and boolean.
     """
@@ -56,7 +56,7 @@ def from_json(hint: type[_T], data: Any, *, is_strict: bool = False) -> _T:
 
 
 def partial_form(kind: type, names: str, **hints: Any) -> WireForm:
-    """Return the form of a dataclass of which only the fields `names` travel, in that order.
+    """Return the JSON converters for the dataclass `kind` that cover only the fields in `names`, in that order.
 
     `hints` replace the hints of single fields, so the dataclass need not know of this module.
     """
@@ -65,13 +65,16 @@ def partial_form(kind: type, names: str, **hints: Any) -> WireForm:
 
 @cache
 def _form(hint: Any, is_strict: bool) -> WireForm:
+    """Return the pair of functions that convert values of the type `hint` to JSON and back."""
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         if ROW in arguments:
             return _row(arguments[0], is_strict)
-        return next((one for one in arguments if isinstance(one, WireForm)), None) or _form(arguments[0], is_strict)
+        return next((mark for mark in arguments if isinstance(mark, WireForm)), None) or _form(arguments[0], is_strict)
     if origin is not None:
-        return _container(origin, [_form(one, is_strict) for one in arguments if one not in (..., NoneType)])
+        return _container(
+            origin, [_form(argument, is_strict) for argument in arguments if argument not in (..., NoneType)]
+        )
     if isinstance(hint, NewType):
         return _form(hint.__supertype__, is_strict)
     if is_dataclass(hint):
@@ -82,12 +85,14 @@ def _form(hint: Any, is_strict: bool) -> WireForm:
 
 
 def _exactly(kind: type, data: object) -> object:
+    """Return `data` if its type is exactly `kind`; otherwise raise ValueError."""
     if type(data) is not kind:
         raise ValueError(f"{data!r} is no {kind.__name__}")
     return data
 
 
 def _container(origin: Any, items: list[WireForm]) -> WireForm:
+    """Return the JSON converters for an optional, mapping, tuple, set or list, from those of its `items`."""
     write, read = items[-1]
     if origin in (Union, UnionType):  # Only `X | None`.
         return WireForm(partial(_optional, write), partial(_optional, read))
@@ -95,8 +100,8 @@ def _container(origin: Any, items: list[WireForm]) -> WireForm:
         return WireForm(partial(_values, write), partial(_values, read))
     if len(items) > 1:
         return WireForm(
-            lambda value: [form.write(one) for form, one in zip(items, value, strict=True)],
-            lambda data: tuple(form.read(one) for form, one in zip(items, data, strict=True)),
+            lambda value: [form.write(item) for form, item in zip(items, value, strict=True)],
+            lambda data: tuple(form.read(item) for form, item in zip(items, data, strict=True)),
         )
     if origin is frozenset:
         return WireForm(lambda value: sorted(map(write, value)), lambda data: frozenset(map(read, data)))
@@ -105,20 +110,27 @@ def _container(origin: Any, items: list[WireForm]) -> WireForm:
 
 
 def _optional(convert: Callable[[Any], Any], value: object) -> object:
+    """Return `convert(value)`, or None if `value` is None."""
     return None if value is None else convert(value)
 
 
 def _values(convert: Callable[[Any], Any], mapping: Any) -> object:
-    return {key: convert(one) for key, one in dict(mapping).items()}
+    """Return a dict with the keys of `mapping`, and `convert` applied to each value."""
+    return {key: convert(value) for key, value in dict(mapping).items()}
 
 
 def _row(kind: Any, is_strict: bool) -> WireForm:
+    """Return the JSON converters that write the dataclass `kind` as a list of its fields' values."""
     hints = get_type_hints(kind, include_extras=True)
     write, read = _container(tuple, [_form(hint, is_strict) for hint in hints.values()])
     return WireForm(lambda value: write([getattr(value, name) for name in hints]), lambda data: kind(*read(data)))
 
 
 def _object(kind: Any, is_strict: bool, names: Sequence[str] = (), /, **other_hints: Any) -> WireForm:
+    """Return the JSON converters that write the dataclass `kind` as an object.
+
+    `names` selects and orders the fields; `other_hints` replace the type hints of single fields.
+    """
     hints = get_type_hints(kind, include_extras=True) | other_hints
     by_name = {field.name: field for field in fields(kind)}
     layout = []
@@ -128,16 +140,18 @@ def _object(kind: Any, is_strict: bool, names: Sequence[str] = (), /, **other_hi
         layout.append((field, key, marks, _form(hints[field.name], is_strict)))
 
     def write(value: object) -> dict[str, Any]:
+        """Convert the dataclass `value` to a JSON object."""
         data: dict[str, Any] = {}
         for field, key, marks, form in layout:
-            one = getattr(value, field.name)
+            field_value = getattr(value, field.name)
             if FLAT in marks:
-                data |= form.write(one)
-            elif SPARSE not in marks or one != field.default:
-                data[key] = form.write(one)
+                data |= form.write(field_value)
+            elif SPARSE not in marks or field_value != field.default:
+                data[key] = form.write(field_value)
         return data
 
     def read(data: Any) -> object:
+        """Build the dataclass from the JSON object `data`, with defaults for missing keys."""
         values = {}
         for field, key, marks, form in layout:
             if FLAT in marks:

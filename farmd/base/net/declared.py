@@ -28,11 +28,12 @@ class Declared:
     TAG: ClassVar[str] = "type"
     """The key under which the family's messages have their names."""
     IS_STRICT: ClassVar[bool] = False
-    """See `from_json`."""
+    """Whether decoding also checks the type of each integer, string and boolean. See `from_json`."""
     NAME: ClassVar[str]
     FAMILY: ClassVar[dict[str, Any]]
 
     def __init_subclass__(cls, name: str = "") -> None:
+        """Register a subclass with a `name` as a message of its family; one without a name starts a new family."""
         super().__init_subclass__()
         if name:
             cls.NAME = name
@@ -41,18 +42,21 @@ class Declared:
             cls.FAMILY = {}
 
     def encode(self) -> Message:
-        """Return the message's name and fields."""
+        """Return the message as JSON data: its name and its fields."""
         return {self.TAG: self.NAME, **to_json(self)}
 
     @classmethod
     def decode(cls, data: Mapping[str, Any], name: str = "") -> Self | None:
-        """Read a message of this family; None if this release does not know it. Raises what `from_json` does."""
+        """Parse `data` as a message of this family; None if this release does not know its name.
+
+        Raises KeyError, TypeError or ValueError for bad fields.
+        """
         kind = cls.FAMILY.get(name or data[cls.TAG])
         return None if kind is None else cast(Self, from_json(kind, data, is_strict=cls.IS_STRICT))
 
     @classmethod
     def handled_by(cls, handle: Callable[[Self], None]) -> dict[str, Callable[[Message], None]]:
-        """Return this message's entry for a table of handlers."""
+        """Return an entry for a table of handlers that decodes this kind of message and passes it to `handle`."""
         return {cls.NAME: lambda data: handle(from_json(cls, data, is_strict=cls.IS_STRICT))}
 
 
@@ -64,21 +68,22 @@ class DeclaredCall(Declared, Generic[Reply]):
     _REPLY_KEY: ClassVar[str]
 
     def __init_subclass__(cls, name: str = "", reply_key: str = "") -> None:
+        """Register the call, and record the type of its reply and the key under which the reply is sent."""
         super().__init_subclass__(name)
         (cls._REPLY,) = get_args(vars(cls)["__orig_bases__"][0])
         cls._REPLY_KEY = reply_key
 
     async def send(self, ask: Callable[..., Awaitable[Any]], *fds: int, **options: float) -> Reply:
-        """Make the call with `Line.ask`, or a wrapper of it, and return the answer."""
+        """Send this call with `ask` (`Line.ask` or a wrapper of it), and return the decoded reply."""
         return self.read_reply(await ask(self.NAME, *fds, **options, **to_json(self)))
 
     def reply(self, answer: Reply) -> Message:
-        """Return the answer as the called process sends it."""
+        """Convert `answer` to the JSON reply that the called process sends."""
         data: Message = to_json(answer, self._REPLY)
         return {self._REPLY_KEY: data} if self._REPLY_KEY else data
 
     def read_reply(self, data: Message) -> Reply:
-        """Read what `reply` has made."""
+        """Convert the JSON reply `data` to this call's reply type. The inverse of `reply`."""
         if self._REPLY is NoneType:
             return cast(Reply, None)
         return cast(Reply, from_json(self._REPLY, data[self._REPLY_KEY] if self._REPLY_KEY else data))

@@ -34,7 +34,10 @@ class HttpLine:
     """One connection for several requests, one at a time. After a timeout (`asyncio.timeout`) call `close`."""
 
     def __init__(self, connection: StreamPair, cut_at: int = 0) -> None:
-        """`cut_at`: stop reading a body once it has more bytes than this. What was read is returned uncut."""
+        """Wrap an open `connection`. With `cut_at`, a body is read only until it exceeds that many bytes.
+
+        What was read is then returned uncut.
+        """
         self._reader, self._writer = connection
         self._http = h11.Connection(h11.CLIENT)
         self._cut_at = cut_at
@@ -44,7 +47,9 @@ class HttpLine:
         self._writer.transport.abort()
 
     def is_free(self) -> bool:
-        """Whether the connection takes another request. Ask once after each answer."""
+        """Return whether the connection can take another request, and prepare it for that. Call
+        once after each answer.
+        """
         if self._writer.is_closing() or self._reader.at_eof():
             return False
         if self._http.our_state is h11.DONE and self._http.their_state is h11.DONE:
@@ -65,7 +70,7 @@ class HttpLine:
             pieces = [http.send(request), http.send(h11.Data(data=body)), http.send(h11.EndOfMessage())]
             self._writer.write(b"".join(piece for piece in pieces if piece))
             await self._writer.drain()
-            status, got = 0, bytearray()
+            status, received = 0, bytearray()
             location = b""
             while True:
                 event = http.next_event()
@@ -75,13 +80,13 @@ class HttpLine:
                     status = event.status_code
                     location = dict(event.headers).get(b"location", b"")
                 elif isinstance(event, h11.Data):
-                    got += event.data
-                    if 0 < self._cut_at < len(got):
-                        return HttpAnswer(status, bytes(got), location)
-                    if len(got) > MOST_BYTES:
+                    received += event.data
+                    if 0 < self._cut_at < len(received):
+                        return HttpAnswer(status, bytes(received), location)
+                    if len(received) > MOST_BYTES:
                         raise OSError(f"the answer is longer than {MOST_BYTES} bytes")
                 elif isinstance(event, h11.EndOfMessage):
-                    return HttpAnswer(status, bytes(got), location)
+                    return HttpAnswer(status, bytes(received), location)
                 elif isinstance(event, h11.ConnectionClosed):
                     raise OSError("the connection ended before the answer")
         except h11.ProtocolError as error:
@@ -91,7 +96,7 @@ class HttpLine:
 async def exchange(
     connection: StreamPair, method: str, target: str, headers: Mapping[str, str], body: bytes = b""
 ) -> HttpAnswer:
-    """Make one request as `HttpLine.exchange` does, then close the connection."""
+    """Make one HTTP request on `connection`, return the answer, and close the connection. Raises OSError."""
     line = HttpLine(connection)
     try:
         return await line.exchange(method, target, {"Connection": "close"} | dict(headers), body)

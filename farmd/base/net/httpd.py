@@ -68,7 +68,7 @@ class HttpServer:
         limits: ClientLimits | None = None,
         tls: ssl.SSLContext | None = None,
     ) -> None:
-        """Without `limits` clients are trusted."""
+        """Prepare to serve `app` on `listener`, with `tls` if given. Without `limits`, clients are trusted."""
         self._listener = listener
         self._tls = tls
         self._limits = limits
@@ -90,7 +90,7 @@ class HttpServer:
         logging.getLogger("uvicorn.error").addFilter(_is_no_cut)
 
     async def start(self) -> None:
-        """Begin to answer. The caller still has to close the listening socket."""
+        """Start accepting and answering requests. The caller still has to close the listening socket."""
         self._acceptor = Acceptor(self._listener, self._let_in)
         self._acceptor.begin()
 
@@ -111,6 +111,7 @@ class HttpServer:
         await asyncio.sleep(0)  # the loop closes their sockets in its next turn
 
     async def _let_in(self, caller: socket.socket) -> None:
+        """Start the HTTP protocol on the accepted socket `caller`, after a TLS handshake if there is TLS."""
         await asyncio.get_running_loop().connect_accepted_socket(
             lambda: _Connection(self._config, self._state, self._limits),
             caller,
@@ -120,7 +121,10 @@ class HttpServer:
 
 
 def _is_no_cut(record: logging.LogRecord) -> bool:
-    """uvicorn logs a request that `stop` or its client cuts as if the application had failed."""
+    """Return False for uvicorn's log records about requests that `stop` or a client has cut, to filter them out.
+
+    uvicorn logs those as if the application had failed.
+    """
     return not (record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError | ClientDisconnect))
 
 
@@ -132,6 +136,7 @@ class _LimitedParser(h11.Connection):
         self._head_bytes = head_bytes
 
     def next_event(self) -> h11.Event | type[h11.NEED_DATA] | type[h11.PAUSED]:
+        """Return h11's next event, after refusing a request head that is oversized, full of blanks, or chunked."""
         head = self.trailing_data[0].partition(b"\r\n\r\n")[0] if self.their_state is h11.IDLE else b""
         if len(head) > self._head_bytes or head.count(b"\n") > _MOST_HEADERS:
             raise h11.RemoteProtocolError("too many or too long headers")
@@ -147,6 +152,7 @@ class _Connection(H11Protocol):
     """A client's connection. It ends itself when it exceeds its limits."""
 
     def __init__(self, config: uvicorn.Config, state: ServerState, limits: ClientLimits | None) -> None:
+        """Set up uvicorn's protocol for one client, with a parser that enforces `limits` if there are any."""
         super().__init__(config, state, {})
         self._limits = limits
         if limits is not None:
@@ -160,10 +166,11 @@ class _Connection(H11Protocol):
 
     @property
     def is_answering(self) -> bool:
-        """Whether a request has come and its answer is not complete."""
+        """Whether a request has arrived on this connection and its answer is not complete yet."""
         return self.cycle is not None and not self.cycle.response_complete
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """Identify the client, start its time limit, and close another connection if there are too many."""
         super().connection_made(transport)
         peer = transport.get_extra_info("socket")
         if peer is not None and peer.family == socket.AF_UNIX:
@@ -180,21 +187,31 @@ class _Connection(H11Protocol):
             self._close_one_of(others)
 
     def _others(self) -> list[_Connection]:
-        others = (each for each in self.connections if isinstance(each, _Connection) and each is not self)
-        return [each for each in others if not each.transport.is_closing()]
+        """Return the server's other connections that are not closing."""
+        others = (
+            connection
+            for connection in self.connections
+            if isinstance(connection, _Connection) and connection is not self
+        )
+        return [connection for connection in others if not connection.transport.is_closing()]
 
     @staticmethod
     def _close_one_of(others: list[_Connection]) -> None:
-        """See `ClientLimits.connections`."""
-        crowd = Counter(each.caller for each in others)
+        """Abort one of `others` to make room: the oldest of the client with the most connections.
+
+        See `ClientLimits.connections`.
+        """
+        crowd = Counter(other.caller for other in others)
 
         def worth(each: _Connection) -> tuple[bool, int, float]:
+            """Return the sort key by which the connection with the smallest value is closed first."""
             is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= len(others) // 4
             return is_spared, -crowd[each.caller], each.began_s
 
         min(others, key=worth).transport.abort()
 
     def handle_events(self) -> None:
+        """Process received HTTP events, and apply the limits on keep-alive and large bodies to a new request."""
         before = self.cycle
         super().handle_events()
         if self._limits is None or self.cycle is before:
@@ -202,11 +219,12 @@ class _Connection(H11Protocol):
         self.cycle.keep_alive &= self._limits.waits_for_answers
         self.has_large_body = int(dict(self.headers).get(b"content-length", 0)) > _SMALL_BODY_BYTES
         if self.has_large_body:
-            large = [each for each in self._others() if each.has_large_body and each.is_answering]
+            large = [other for other in self._others() if other.has_large_body and other.is_answering]
             if len(large) >= _MOST_LARGE_BODIES:
                 self._close_one_of(large)
 
     def _check_progress(self) -> None:
+        """Abort the connection when its time limit is up, unless it may wait for answers and is in use."""
         assert self._limits is not None
         has_asked, self._seen = self.cycle is not self._seen, self.cycle
         if self._limits.waits_for_answers and (self.is_answering or has_asked):
@@ -215,51 +233,58 @@ class _Connection(H11Protocol):
             self.transport.abort()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        """Cancel the timer for the connection's time limit, and let uvicorn clean up."""
         if self._end is not None:
             self._end.cancel()
         super().connection_lost(exc)
 
 
 def listening_at(address: IPv4Address | IPv6Address, port: int, what: str) -> socket.socket:
-    """A listening TCP socket for `what`. Raises KernelError: the address is taken, or not this host's."""
-    made = socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_STREAM)
+    """Return a non-blocking TCP socket that listens at `address` and `port`. `what` names the service in errors.
+
+    Raises KernelError if the address is taken, or is not this host's.
+    """
+    listener = socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_STREAM)
     try:
-        made.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        made.bind((str(address), port))
-        made.listen(BACKLOG)
-        made.setblocking(False)
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        listener.bind((str(address), port))
+        listener.listen(BACKLOG)
+        listener.setblocking(False)
     except OSError as error:
-        made.close()
+        listener.close()
         cause = f"it cannot be listened on ({reason(error)})"
         step = "Choose another address or port in farm.toml, or end what listens there"
         raise KernelError(f"{what} on {address} port {port}", cause, step) from error
-    return made
+    return listener
 
 
 def passed_on() -> dict[str, int]:
-    """The sockets that `pass_on` has left, by name."""
+    """Return the descriptors, by name, of the listening sockets that `pass_on` has kept across an exec."""
     passed: dict[str, int] = json.loads(os.environ.get(_PASSED_ON, "{}"))
     return passed
 
 
 def pass_on(name: str, listener: socket.socket) -> None:
-    """Leave a listening socket to the program that this process becomes: clients wait there until it answers them."""
+    """Keep `listener` open under `name` for the program that this process execs. Clients wait there meanwhile."""
     number = os.dup(listener.fileno())
     os.set_inheritable(number, True)
     os.environ[_PASSED_ON] = json.dumps(passed_on() | {name: number})
 
 
 def inherited(name: str) -> socket.socket | None:
-    """The socket that this process left under `name` before it became this program. It is given once."""
+    """Take over the listening socket that `pass_on` kept under `name` across an exec; None if there is none.
+
+    Each socket can be taken only once.
+    """
     passed = passed_on()
     number = passed.pop(name, None)
     if number is None:
         return None
     os.environ[_PASSED_ON] = json.dumps(passed)
     os.set_inheritable(number, False)
-    left = socket.socket(fileno=number)
-    left.setblocking(False)
-    return left
+    listener = socket.socket(fileno=number)
+    listener.setblocking(False)
+    return listener
 
 
 async def read_bytes(request: Request, most_bytes: int) -> bytes | None:
@@ -273,7 +298,7 @@ async def read_bytes(request: Request, most_bytes: int) -> bytes | None:
 
 
 async def read_object(request: Request, most_bytes: int) -> dict[str, Any]:
-    """The JSON object in a request's body; an empty body counts as `{}`. Raises BadRequest."""
+    """Return the JSON object in the body of `request`; an empty body counts as `{}`. Raises BadRequest."""
     if (raw := await read_bytes(request, most_bytes)) is None:
         raise BadRequest("request body", f"it is longer than {most_bytes} bytes", "Send a shorter one")
     try:

@@ -22,25 +22,28 @@ class PacketSocket(socket.socket):
     """A packet socket that does not block. Without `ethertype` it receives nothing until it is bound."""
 
     def __init__(self, ethertype: int = 0, *, has_header: bool = True) -> None:
-        """Without `has_header`, the kernel adds and removes the Ethernet header. Raises OSError."""
+        """Open a packet socket for `ethertype`. Raises OSError.
+
+        Without `has_header`, the kernel adds and removes the Ethernet header.
+        """
         kind = socket.SOCK_RAW if has_header else socket.SOCK_DGRAM
         super().__init__(socket.AF_PACKET, kind | socket.SOCK_NONBLOCK, socket.htons(ethertype))
 
     def also_receive(self, ifindex: int, mac: bytes = b"") -> None:
-        """Let an interface take the frames for `mac`, or else all frames, while this socket is open."""
+        """Make an interface accept the frames for `mac`, or without one all frames, while this socket is open."""
         kind = (_MULTICAST if mac[0] & 1 else _UNICAST) if mac else _PROMISCUOUS
         self.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, struct.pack("=iHH8s", ifindex, kind, len(mac), mac))
 
 
 def queued(wire: socket.socket, most_frames: int, most_bytes: int = _FRAME_BYTES) -> Iterator[bytes]:
-    """Yield the frames that a socket has received. Of a flood, the rest stays there."""
+    """Yield up to `most_frames` frames that already wait in the socket `wire`, without blocking."""
     with suppress(OSError):  # Nothing more is there, or the interface is gone.
         for _ in range(most_frames):
             yield wire.recv(most_bytes)
 
 
 def arriving(wire: socket.socket, within_s: float) -> Iterator[bytes]:
-    """Wait for frames, and yield them until the time is over. Raises OSError."""
+    """Yield the frames that arrive at the socket `wire` during the next `within_s` seconds. Raises OSError."""
     end_s = time.monotonic() + within_s
     poller = select.poll()
     poller.register(wire, select.POLLIN)

@@ -27,9 +27,9 @@ class Holder:
 
     @property
     def command(self) -> str:
-        """The program and its first two arguments, for messages. Any user chooses them, so they are made harmless."""
+        """The process's program and first two arguments, for messages, with unprintable characters replaced."""
         text = " ".join((Path(self.words[0]).name, *self.words[1:3])) if self.words else "unknown"
-        return "".join(each if each.isprintable() else "?" for each in text[:100])
+        return "".join(character if character.isprintable() else "?" for character in text[:100])
 
 
 def bind_error(address: str, port: int) -> int:
@@ -44,14 +44,17 @@ def bind_error(address: str, port: int) -> int:
 
 
 def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:
-    """The process with `port` on `address` or on all addresses. None: there is none, or this process may not see it."""
+    """Return the process that has bound `port` on `address` or on all addresses.
+
+    Returns None if there is none, or this process may not see it.
+    """
     tables: dict[str, Address] = {f"{protocol}6": address}
     if address.version == 4:  # An IPv6 socket can hold an IPv4 port, too.
         tables = {protocol: address, f"{protocol}6": IPv6Address(f"::ffff:{address}")}
     inodes: list[int] = []
-    for name, there in tables.items():
+    for name, table_address in tables.items():
         with suppress(OSError):
-            inodes += sockets((_PROC / "thread-self/net" / name).read_text().splitlines(), there, port)
+            inodes += sockets((_PROC / "thread-self/net" / name).read_text().splitlines(), table_address, port)
     wanted = {f"socket:[{inode}]" for inode in inodes}
     for process in _PROC.iterdir():
         if process.name.isdigit() and wanted & open_files(int(process.name)):
@@ -64,9 +67,12 @@ def find(address: Address, port: int, protocol: str = "udp") -> Holder | None:
 
 
 def sockets(lines: Iterable[str], address: Address, port: int) -> list[int]:
-    """Inodes of the sockets in the lines of /proc/net/udp, tcp6 or the like that are bound there or to any address."""
+    """Return the inodes of the sockets that are bound to `port` on `address` or on any address.
+
+    `lines` are those of /proc/net/udp, tcp6 or the like.
+    """
     # The kernel prints each 32-bit word of the address as a number of this machine.
-    there = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("<I", address.packed))
-    places = {f"{there}:{port:04X}", f"{'0' * len(there)}:{port:04X}"}
+    address_hex = "".join(f"{word:08X}" for (word,) in struct.iter_unpack("<I", address.packed))
+    places = {f"{address_hex}:{port:04X}", f"{'0' * len(address_hex)}:{port:04X}"}
     rows = (line.split() for line in lines)
     return [int(row[9]) for row in rows if len(row) > 9 and row[1] in places]

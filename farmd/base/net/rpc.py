@@ -44,9 +44,10 @@ CallHandler = Callable[[str, Message], Message | Awaitable[Message]]
 
 
 class Line:
-    """The caller's end."""
+    """The caller's end of an RPC connection to another of farmd's processes."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, peer: str) -> None:
+        """Wrap a connected unix stream. `peer` names the process at the other end in errors."""
         self._reader = reader
         self._writer = writer
         self._peer = peer
@@ -63,7 +64,7 @@ class Line:
 
     @classmethod
     async def connect(cls, path: Path, peer: str) -> Self | None:
-        """Connect to the process that listens at `path`. None: there is none. Errors call the process `peer`."""
+        """Connect to the process that listens at `path`; None if there is none. `peer` names it in errors."""
         try:
             reader, writer = await asyncio.open_unix_connection(str(path), limit=LINE_LIMIT)
         except (FileNotFoundError, ConnectionRefusedError):
@@ -75,7 +76,7 @@ class Line:
 
     @classmethod
     async def pair(cls, peer: str) -> tuple[Self, socket.socket]:
-        """A line to a process that the caller is about to start, and the socket that this process must inherit.
+        """Return a connection to a process that is about to be started, and the socket that it must inherit.
 
         `pid` and `end` are not for such a line: the kernel names the process that has made the pair.
         """
@@ -83,7 +84,7 @@ class Line:
         return cls(*await asyncio.open_unix_connection(sock=ours, limit=LINE_LIMIT), peer), theirs
 
     async def listen(self, on_event: Callable[[Message], None]) -> None:
-        """Deliver answers and events until the process is gone; run this as a task."""
+        """Deliver answers to their callers and events to `on_event`, until the process is gone. Run this as a task."""
         try:
             while (line := await self._reader.readline()).endswith(b"\n"):  # A dying process may tear a line.
                 message = json.loads(line)
@@ -106,7 +107,7 @@ class Line:
                     waiting.set_result(self._gone())
 
     async def ask(self, what: str, *fds: int, within_s: float = ANSWER_S, **arguments: Any) -> Message:
-        """Ask and wait for the answer. The process gets a copy of each of the descriptors `fds`.
+        """Send the request `what` with `arguments`, and return the answer. The process gets copies of the `fds`.
 
         Raises:
             DaemonUnreachable: the process is gone.
@@ -136,7 +137,9 @@ class Line:
         return message
 
     def _send(self, line: bytes, fds: Sequence[int]) -> None:
-        """Send what the socket takes now, and leave the rest to asyncio. Raises BlockingIOError, ConnectionError.
+        """Send a request `line` with the descriptors `fds`. What the socket does not take now is left to asyncio.
+
+        Raises BlockingIOError, ConnectionError.
 
         asyncio cannot send descriptors. And if its write fails, it drops the last events of the process that has died.
         """
@@ -153,24 +156,28 @@ class Line:
         self._writer.write(line)
 
     def close(self) -> None:
-        """Hang up; the process goes on."""
+        """Close the connection. The process at the other end keeps running."""
         self._writer.close()
 
     def end(self) -> None:
-        """Kill the process at the other end. As long as the line is up, its number belongs to nobody else."""
+        """Kill the process at the other end, if it is still connected: only then is its pid surely its own."""
         if not self.lost.is_set() and self.pid != os.getpid():
             with suppress(ProcessLookupError):
                 os.kill(self.pid, signal.SIGKILL)
 
     def _gone(self) -> DaemonUnreachable:
+        """Return the error which says that the process at the other end has ended."""
         return DaemonUnreachable(self._peer, "its process ended", "farmd starts a new one; look again in a few seconds")
 
 
 class LineServer:
-    """The end of the process that is called."""
+    """The server end of farmd's RPC: answers requests on a unix socket, and sends events to its callers."""
 
     def __init__(self, path: Path, answer: CallHandler, *, cancels_on_hangup: bool = False) -> None:
-        """`cancels_on_hangup`: the work on a caller's open requests ends when that caller is gone."""
+        """Prepare to listen at `path` and to pass requests to `answer`.
+
+        With `cancels_on_hangup`, the work on a caller's open requests ends when that caller is gone.
+        """
         self._cancels_on_hangup = cancels_on_hangup
         self._path = path
         self._answer = answer
@@ -198,7 +205,7 @@ class LineServer:
 
     @property
     def is_called(self) -> bool:
-        """Whether somebody is connected."""
+        """Whether any caller is connected."""
         return bool(self._callers)
 
     def publish(self, event: Message) -> None:
@@ -222,6 +229,7 @@ class LineServer:
         self._path.unlink(missing_ok=True)
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Serve one caller: send it the events that were missed, then answer its requests until it hangs up."""
         self._callers[writer] = asyncio.current_task()
         # Not writelines: from Python 3.12 on, an empty iterator makes it fail.
         writer.write(b"".join(map(event_line, self.missed)))
@@ -239,7 +247,10 @@ class LineServer:
             writer.close()
 
     async def _reply(self, writer: asyncio.StreamWriter, request: Message, answering: Tasks) -> None:
-        """Send a plain answer now. An awaitable one is sent by a task, so that the caller can ask more meanwhile."""
+        """Run the handler for `request`, and send its answer or error.
+
+        An awaitable answer is sent by a task in `answering`, so that the caller can ask more meanwhile.
+        """
         answer: Message | Awaitable[Message] | FarmError
         try:
             answer = self._answer(request["ask"], request)
@@ -252,6 +263,7 @@ class LineServer:
             await writer.drain()
 
     async def _finish(self, writer: asyncio.StreamWriter, number: int, answer: Awaitable[Message]) -> None:
+        """Await `answer`, and send it, or the error that it raises, as the reply to request `number`."""
         message: Message | FarmError
         try:
             message = await answer

@@ -21,12 +21,12 @@ Message = dict[str, Any]
 
 
 def request_line(what: str, number: int, arguments: Message, fd_count: int = 0) -> bytes:
-    """The line that asks for `what`. Its answer will have the same `number`."""
+    """Encode the request `what` with `arguments` as a JSON line. Its answer will have the same `number`."""
     return _line({"ask": what, "n": number, **arguments} | ({"fds": fd_count} if fd_count else {}))
 
 
 def answer_line(number: int, answer: Message | FarmError) -> bytes:
-    """The line that answers or refuses request `number`."""
+    """Encode the `answer` to request `number`, or the error that refuses it, as a JSON line."""
     if isinstance(answer, FarmError):
         finding = {"finding": answer.finding, "values": dict(answer.values)} if answer.finding else {}
         parts = [answer.code, answer.subject, answer.cause, answer.next_step]
@@ -35,16 +35,17 @@ def answer_line(number: int, answer: Message | FarmError) -> bytes:
 
 
 def event_line(event: Message) -> bytes:
-    """The line that reports an event."""
+    """Encode `event` as a JSON line."""
     return _line({"event": event})
 
 
 def opened(answer: Message) -> Message | FarmError:
-    """The answer itself, or the error if it is a refusal."""
+    """Return the decoded `answer` itself, or the FarmError that it carries if it is a refusal."""
     if "error" not in answer:
         return answer
     return error_from(answer | dict(zip(("code", "subject", "cause", "next_step"), answer["error"], strict=True)))
 
 
 def _line(message: Message) -> bytes:
+    """Encode `message` as one line of JSON."""
     return json.dumps(message).encode() + b"\n"

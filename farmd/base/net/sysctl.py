@@ -14,7 +14,7 @@ _LONGEST = 4096
 
 
 def read(name: str) -> int | None:
-    """The number in a setting such as `ipv4/conf/all/arp_ignore`; None if this kernel or namespace has none."""
+    """Return the value of a network sysctl such as `ipv4/conf/all/arp_ignore`; None if it does not exist here."""
     try:
         # Not by pathlib and a text file: those cost far more, and farmd reads several settings each second.
         with scoped(os.open(f"{_ROOT}/{name}", os.O_RDONLY)) as file:
@@ -28,7 +28,7 @@ def read(name: str) -> int | None:
 
 
 def write(name: str, value: int) -> None:
-    """Change a setting. Raises KernelError if it cannot be written."""
+    """Set the network sysctl `name`, a path below /proc/sys/net, to `value`. Raises KernelError."""
     try:
         (_ROOT / name).write_text(f"{value}\n")
     except OSError as error:
@@ -38,5 +38,5 @@ def write(name: str, value: int) -> None:
 
 
 def spoken(name: str) -> str:
-    """The setting as sysctl(8) spells it; a dot in an interface's name becomes a slash there."""
+    """Convert a path below /proc/sys/net to sysctl(8)'s dotted name. A dot in an interface's name becomes a slash."""
     return "net." + "/".join(part.replace("/", ".") for part in name.replace(".", "\0").split("\0"))

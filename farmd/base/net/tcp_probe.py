@@ -9,7 +9,9 @@ import struct
 
 
 async def refusal(address: object, port: int, within_s: float) -> OSError | None:
-    """Send a SYN, and reset the connection before the service sees it. Why that failed; None if it did not.
+    """Try a TCP connection to `address` and `port`, and return the error; None if it was accepted.
+
+    The connection is reset before the service sees it.
 
     ConnectionRefusedError: the server answers, and nobody listens. TimeoutError: nothing came back in time.
     The service must see nothing, because MySQL and MariaDB lock an address out after 100 connections without a login.

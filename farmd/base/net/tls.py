@@ -9,12 +9,15 @@ from pathlib import Path
 
 
 def public() -> ssl.SSLContext:
-    """For servers outside the cluster: an authority that this system trusts has signed their certificates."""
+    """Return a TLS client context for servers outside the cluster, which trusts the system's authorities."""
     return ssl.create_default_context()
 
 
 def outside(authority: str | None, certificate: str | None, key: str | None) -> ssl.SSLContext:
-    """As `public`, but trust only `authority`, and show `certificate`, if these files are named. Raises OSError."""
+    """Return a TLS client context for a server outside the cluster. Raises OSError.
+
+    If the files are named, it trusts only `authority`, and presents `certificate` with `key`.
+    """
     context = ssl.create_default_context(cafile=authority)
     if certificate:
         context.load_cert_chain(certificate, key, password="")  # OpenSSL would ask at the terminal.
@@ -22,7 +25,7 @@ def outside(authority: str | None, certificate: str | None, key: str | None) -> 
 
 
 def unchecked() -> ssl.SSLContext:
-    """Encrypted, with whatever certificate the server has."""
+    """Return a TLS client context that encrypts, but accepts any certificate of the server."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     return context
@@ -30,14 +33,14 @@ def unchecked() -> ssl.SSLContext:
 
 @lru_cache(maxsize=2)
 def signed_by(authority_pem: str) -> ssl.SSLContext:
-    """For servers of our cluster: its own authority has signed their certificates. Callers share the result."""
+    """Return a TLS 1.3 client context that trusts only the cluster's authority `authority_pem`. Callers share it."""
     context = ssl.create_default_context(cadata=authority_pem)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     return context
 
 
 def for_browsers(certificate: Path, key: Path) -> ssl.SSLContext:
-    """A server that shows this certificate, and asks for none. Raises OSError."""
+    """Return a TLS server context that presents `certificate`, and asks clients for none. Raises OSError."""
     context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.load_cert_chain(certificate, key)
@@ -45,7 +48,7 @@ def for_browsers(certificate: Path, key: Path) -> ssl.SSLContext:
 
 
 def mutual(certificate: Path, key: Path, authority: Path, *, is_server: bool) -> ssl.SSLContext:
-    """Both sides show a certificate of `authority`, and TLS is 1.3 or newer. Raises OSError."""
+    """Return a TLS 1.3 context in which both sides must present a certificate of `authority`. Raises OSError."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED

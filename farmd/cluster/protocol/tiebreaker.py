@@ -123,10 +123,6 @@ class Tiebreaker:
 
         With `gives_way`, the other server may claim the vote first. Call this again each second: only such a call ends
         the time in which this server gives way.
-
-
-
-        Call it again each second: only such a call ends the time in which this server gives way.
         """
         if not wanted:
             self._way_until_ns = NEVER_NS
