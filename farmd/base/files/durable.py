@@ -32,9 +32,9 @@ def sync_tree(folder: Path) -> None:
             os.fsync(fd)
 
 
-def exchange(one: Path, other: Path) -> None:
+def exchange(first: Path, other: Path) -> None:
     """Swap the names of two files or folders in one step (renameat2). Raises OSError."""
-    libc.call("renameat2", _HERE, os.fsencode(one), _HERE, os.fsencode(other), _EXCHANGE)
+    libc.call("renameat2", _HERE, os.fsencode(first), _HERE, os.fsencode(other), _EXCHANGE)
 
 
 def write_all(fd: int, data: bytes, offset: int) -> None:

@@ -203,10 +203,14 @@ class _Connection(H11Protocol):
         """
         crowd = Counter(other.caller for other in others)
 
-        def worth(each: _Connection) -> tuple[bool, int, float]:
+        def worth(connection: _Connection) -> tuple[bool, int, float]:
             """Return the sort key by which the connection with the smallest value is closed first."""
-            is_spared = each.is_answering and not each.cycle.more_body and crowd[each.caller] <= len(others) // 4
-            return is_spared, -crowd[each.caller], each.began_s
+            is_spared = (
+                connection.is_answering
+                and not connection.cycle.more_body
+                and crowd[connection.caller] <= len(others) // 4
+            )
+            return is_spared, -crowd[connection.caller], connection.began_s
 
         min(others, key=worth).transport.abort()
 
