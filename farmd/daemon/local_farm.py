@@ -124,7 +124,7 @@ class LocalFarm:
         ledger = None
         kept = None
         clients = ClientSockets(config, self._hash_key)
-        daemon.add(proxies := NodeProxies(config, engine, emit))
+        daemon.add(proxies := NodeProxies(config, engine, nodes, emit))
         if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
             daemon.add(kept := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))

@@ -80,6 +80,12 @@ class ProxyData(TypedDict):
     nodes: list[ProxiedNodeData]
 
 
+class StalledGroups(TypedDict):
+    """kind StalledGroups: the control groups of the answering node's services that the kernel does not let run."""
+
+    groups: list[str]
+
+
 class ProxyList(TypedDict):
     """kind ProxyList: the answering node's proxies, after they have been told of its newest view."""
 

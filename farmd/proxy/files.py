@@ -7,7 +7,8 @@ import hashlib
 import os
 import re
 import tempfile
-from collections.abc import Iterator, Mapping
+import time
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -19,13 +20,22 @@ from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
 from farmd.config.module.values import CertificateSource
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_LACKS_CERTIFICATE
 from farmd.proxy import template
+from farmd.proxy.certificates import ProxyCertificate, read_certificate, served_certificates
 from farmd.proxy.routing import ProxyRouting
-from farmd.proxy.template import BLOCKS, CHALLENGES, CONFIG_FILE, FIRST_CHOICES, ProxySite
+from farmd.proxy.template import (
+    BLOCKS,
+    CERTIFICATE_LIST,
+    CHALLENGES,
+    CONFIG_FILE,
+    FIRST_CHOICES,
+    NO_RETRY_LIST,
+    ProxySite,
+)
 
 HAPROXY = "/usr/sbin/haproxy"
-_CHECK_S = 20.0
+_CHECK_S = 60.0
 _TOKEN = re.compile(r"[\w.-]{1,200}", re.ASCII)
-_ALERT = re.compile(r"^\[ALERT\] +\(\d+\) : (?:config : )?(.*)", re.MULTILINE)
+_ALERT = re.compile(r"^\[ALERT\] +\(\d+\) : (?:config : )?(.*(?:\n +.*)*)", re.MULTILINE)
 _PLACE = re.compile(r"(?:parsing )?\[[^\]]*:(\d+)\] ?: ")
 
 
@@ -46,21 +56,25 @@ def certbot_certificates() -> list[Path]:
     return sorted(chain.parent for chain in Path(CERTBOT_FOLDER, "live").glob("*/fullchain.pem"))
 
 
-def find(site: ProxySite) -> ProxyFiles:
-    """Look at the certificates and the challenges."""
-    links = {}
+def find_certificates(site: ProxySite) -> list[ProxyCertificate]:
+    """Return the certificates that the module names, or else all of certbot. None are needed without HTTPS."""
+    if not site.has_tls:
+        return []
     sources = site.settings.certificates or [CertificateSource(str(folder)) for folder in certbot_certificates()]
-    for number, source in enumerate(sources if site.has_tls else ()):
-        place = Path(source.path)
-        name = f"certificate{number}.pem"
-        links[name] = place / "fullchain.pem" if os.path.isdir(place) else place
-        keys = (place / "privkey.pem", Path(f"{place}.key"), place.with_suffix(".key"))
-        if key := Path(source.key_path) if source.key_path else next(filter(os.path.isfile, keys), None):
-            links[f"{name}.key"] = key
-    digest = hashlib.sha256(template.render(site, None, list(links), "").encode())
-    for target in links.values():
-        with suppress(OSError):  # HAProxy will say what is wrong with it.
-            digest.update(target.read_bytes())
+    return [read_certificate(source) for source in sources]
+
+
+def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None) -> ProxyFiles:
+    """Return the certificates to serve now, and the open challenges. Without `certificates`, look for them."""
+    if certificates is None:
+        certificates = find_certificates(site)
+    links = {}
+    digest = hashlib.sha256(repr((template.render(site, None, ""), site.settings.no_retry)).encode())
+    for number, certificate in enumerate(served_certificates(certificates, time.time())):
+        links[f"certificate{number}.pem"] = certificate.chain
+        if certificate.key:
+            links[f"certificate{number}.pem.key"] = certificate.key
+        digest.update(certificate.digest)
     return ProxyFiles(links, digest.hexdigest()[:16], dict(_challenges()))
 
 
@@ -94,27 +108,40 @@ def install(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) 
     _write(site.folder, site, files, routing)
 
 
+def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
+    """Write the files that change without a reload, and return the text of `CONFIG_FILE`. Raises OSError.
+
+    They need no check by HAProxy, which takes seconds with many certificates.
+    """
+    text = template.render(site, routing, files.digest)
+    _replace(folder / FIRST_CHOICES, _map_text(template.first_choices(routing)))
+    _replace(folder / CHALLENGES, _map_text(files.challenges))
+    _replace(folder / CONFIG_FILE, text)
+    return text
+
+
 def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
-    """Return the text of `CONFIG_FILE`. Each file is whole at any moment, because anybody may reload HAProxy."""
+    """Write all files, and return the text of `CONFIG_FILE`."""
     new = folder / "new"
     new.unlink(missing_ok=True)
     for name, target in files.links.items():
         new.symlink_to(target)
         new.replace(folder / name)
+    _replace(folder / CERTIFICATE_LIST, "".join(f"{name}\n" for name in files.links if name.endswith(".pem")))
+    _replace(folder / NO_RETRY_LIST, "".join(f"{prefix}\n" for prefix in site.settings.no_retry))
     for link in folder.glob("certificate*"):
         if link.name not in files.links:
             link.unlink()
-    text = template.render(site, routing, [name for name in files.links if name.endswith(".pem")], files.digest)
     (folder / BLOCKS).touch()  # `BlockMap` fills it.
-    texts = {
-        FIRST_CHOICES: _map_text(template.first_choices(routing)),
-        CHALLENGES: _map_text(files.challenges),
-        CONFIG_FILE: text,
-    }
-    for name, content in texts.items():
-        new.write_text(content)
-        new.replace(folder / name)
-    return text
+    return write_routing(folder, site, files, routing)
+
+
+def _replace(file: Path, text: str) -> None:
+    """Write a file so that it is whole at any moment, because anybody may reload HAProxy."""
+    new = file.with_name("new")
+    new.unlink(missing_ok=True)
+    new.write_text(text, encoding="utf-8")
+    new.replace(file)
 
 
 def _map_text(entries: Mapping[str, str]) -> str:
@@ -124,7 +151,7 @@ def _map_text(entries: Mapping[str, str]) -> str:
 def _cause(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
     """Return HAProxy's first complaint, with the line and the files that a person knows in place of farmd's own."""
     alert = _ALERT.search(end.errors)
-    cause = alert[1] if alert else end.failure
+    cause = " ".join(alert[1].split()) if alert else end.failure
     lines = text.splitlines()
     if (place := _PLACE.match(cause)) and 0 < int(place[1]) <= len(lines):
         cause = f"`{lines[int(place[1]) - 1].strip()}`: {cause[place.end() :]}"

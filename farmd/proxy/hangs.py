@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds the nodes that answer nothing, and has HAProxy repeat the GETs that wait there.
+"""Finds the nodes that answer nothing, and has HAProxy retry the GETs that wait on a frozen one.
 
 A timeout could do that only by failing every slow page, too. So a silent node is asked for a page. If that hangs while
-another node answers, farmd resets HAProxy's connections for those GETs, and HAProxy takes that for a failure.
+another node answers, the node gets no new requests. Its workers may just be busy with slow pages, and only its own
+kernel can tell. If that says that a service cannot run, farmd resets HAProxy's connections for the waiting GETs, and
+HAProxy takes that for a failure.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from time import monotonic
@@ -44,13 +46,16 @@ class _Silence:
 class HangWatch:
     """Watches the nodes behind one proxy."""
 
-    def __init__(self, site: ProxySite, application: ModuleConfig) -> None:
+    def __init__(
+        self, site: ProxySite, application: ModuleConfig, is_frozen: Callable[[NodeId], Awaitable[bool]]
+    ) -> None:
         self.since_s: dict[NodeId, float] = {}
         """The nodes that hang."""
         self.lost: set[NodeId] = set()
         """Those that have left the view, and to which HAProxy may still have connections."""
         self.on_change: Callable[[], None] = lambda: None
         self._site = site
+        self._is_frozen = is_frozen
         pages = [check for check in application.checks if check.kind is CheckKind.HTTP]
         pages = [check for check in pages if check.endpoint()[1] == site.settings.port]
         # A check with a site's name is likelier to reach the application behind a web server.
@@ -95,9 +100,13 @@ class HangWatch:
             if await self._answers(node, _HANGS_S) or not await self._another_answers(node):
                 return
             self.since_s[node] = monotonic()
-            self._stuck.add(node)
             self.on_change()
-            while node in self._serving:
+            while True:
+                if await self._is_frozen(node):
+                    self._stuck.add(node)
+                    self.on_change()
+                if node not in self._serving:
+                    break
                 await asyncio.sleep(_HANGS_S)
                 if await self._answers(node, 2 * _HANGS_S):
                     break

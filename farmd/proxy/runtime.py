@@ -20,9 +20,9 @@ _COMMANDS_AT_ONCE = 50
 _MOST_STREAMS = 500
 _GOOD_STATUSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx")
 _FIRST_GET = re.compile(
-    r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? meth=[012] status=-1 ", re.DOTALL
+    r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? nice=0 .*? meth=[012] status=-1 ", re.DOTALL
 )
-"""In `show sess ID`: no repeat yet, its local port, the method OPTIONS, GET or HEAD, and no answer yet."""
+"""In `show sess ID`: no repeat yet, its local port, no mark against a retry, OPTIONS, GET or HEAD, and no answer."""
 
 
 @dataclass(frozen=True, slots=True)

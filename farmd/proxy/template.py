@@ -25,6 +25,8 @@ CHALLENGES = "challenges.map"
 BLOCKS = "blocks.map"
 BLOCKED = "blocked"
 """The value in `BLOCKS` of a network that is refused."""
+CERTIFICATE_LIST = "tls.list"
+NO_RETRY_LIST = "no-retry.list"
 SOCKET = "admin.sock"
 REQUESTS = "application"
 STREAMS = "streams"
@@ -52,6 +54,9 @@ global
     log stderr format short daemon notice err
     ssl-default-bind-options ssl-min-ver TLSv1.2
     hard-stop-after 1h
+    # The headers of a request or an answer must fit. Web servers and browsers take more than HAProxy's 16 KB.
+    tune.bufsize 65536
+    tune.http.maxhdr 500
 
 defaults
     mode http
@@ -70,7 +75,8 @@ defaults
     balance {balance}
     retries 1
     option redispatch 1
-    retry-on conn-failure empty-response junk-response response-timeout 500 502 503 504
+    # Not after a timeout, be it this one or the web server's 504: a slow page would only run twice.
+    retry-on conn-failure empty-response junk-response 500 502 503
     http-reuse always
     # Idle connections are closed before the application closes them, which a POST could cross.
     default-server source {own_address} pool-purge-delay 500ms{cookie}
@@ -80,7 +86,9 @@ backend {requests}
     # Repeats that fail, too, may be five a second and a fifth of all requests.
     http-request set-var(txn.futile) int(0),table_http_fail_rate({requests}),sub(5),mul(5)
     http-request set-var(txn.repeats) bool(1) if METH_GET || METH_OPTIONS
-    http-request unset-var(txn.repeats) if {{ be_sess_rate,sub(txn.futile) lt 0 }}
+    http-request unset-var(txn.repeats) if {{ be_sess_rate,sub(txn.futile) lt 0 }} || {{ var(txn.once) -m found }}
+    # `show sess` lists the nice value, so farmd can tell the GETs that would not be retried.
+    http-request set-nice 1 if {{ method GET HEAD OPTIONS }} !{{ var(txn.repeats) -m found }}
     http-request disable-l7-retry unless {{ var(txn.repeats) -m found }}
     http-request track-sc2 int(0) if {{ var(txn.repeats) -m found }}
     use-server {own} if {{ var(txn.first) -m str own }} {{ srv_conn({own}) lt {own_requests} }}
@@ -90,7 +98,7 @@ backend {requests}
 
 backend {streams}
     timeout server 1h
-    http-request disable-l7-retry unless METH_GET
+    http-request disable-l7-retry if !METH_GET || {{ var(txn.once) -m found }}
     use-server %[var(txn.first)] if {{ var(txn.first) -m beg id }}
 {stream_servers}
 
@@ -104,7 +112,7 @@ frontend site
     http-request set-header X-Forwarded-For %[src]
     http-request set-header X-Real-IP %[src]
 {redirects}
-    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){if_drawn}{set_cookie}
+    http-request set-var(txn.first) rand({draws}),map_int({first_choices},own){if_drawn}{set_cookie}{no_retry}
     default_backend {requests}
 {frontend_lines}
     use_backend {streams} if {{ req.hdr(upgrade) -m found }} || {{ req.hdr(accept) -m beg text/event-stream }}
@@ -116,6 +124,10 @@ _SET_COOKIE = """
     acl has_cookie srv_name,strcmp(txn.cookie) eq 0
     http-response add-header Set-Cookie "{name}=%[srv_name]; path=/; HttpOnly; SameSite=Lax{secure}" if !has_cookie
     http-response add-header Cache-Control private if !has_cookie"""
+_NO_RETRY = f"""
+    acl no_retry path -m beg -f {NO_RETRY_LIST}
+    acl no_retry path,url_dec -m beg -f {NO_RETRY_LIST}
+    http-request set-var(txn.once) bool(1) if no_retry"""
 _REFUSE_BLOCKED = f"""
     acl is_blocked src,map_ip({BLOCKS}) -m str {BLOCKED}
     http-request set-log-level silent if is_blocked
@@ -173,13 +185,12 @@ def first_choices(routing: ProxyRouting) -> dict[str, str]:
     return {str(draw): "any" if node is None else server_name(node) for draw, node in routing.first_choices.items()}
 
 
-def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence[str], digest: str) -> str:
-    """Return `CONFIG_FILE`. `certificates` are names in its folder. Without `routing`, all servers are left out."""
+def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
+    """Return `CONFIG_FILE`. Without `routing`, all servers are left out."""
     settings = site.settings
-    crt = "".join(f" crt {name}" for name in certificates)
     binds = []
     for host, port in site.binds:
-        tls = f" ssl{crt} alpn h2,http/1.1" if port in HTTPS_PORTS else ""
+        tls = f" ssl crt-list {CERTIFICATE_LIST} alpn h2,http/1.1" if port in HTTPS_PORTS else ""
         binds.append(f"    bind {host}:{port}{tls}")
     section = _SECTION.search(settings.lines)
     frontend_end = section.start() if section else len(settings.lines)
@@ -197,6 +208,7 @@ def render(site: ProxySite, routing: ProxyRouting | None, certificates: Sequence
         balance=_balance(site),
         if_drawn=_draw_condition(site),
         refuse_blocked=_REFUSE_BLOCKED if settings.trusted_proxies else "",
+        no_retry=_NO_RETRY if settings.no_retry else "",
         requests=REQUESTS,
         streams=STREAMS,
         own=server_name(site.me),

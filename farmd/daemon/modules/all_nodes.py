@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from math import inf
 
 from farmd.base.net.tcp_probe import refusal
 from farmd.config.farm.values import FarmConfig
@@ -28,6 +29,8 @@ from farmd.modules.turns import RestartTurns, Turn
 
 _POLL_S = 0.5
 _CONNECT_S = 0.5
+_RECOVERY_S = 3.0
+"""After its last slow request, an application has this long to pass its checks again."""
 _TOKEN_WEIGHT = MAX_WEIGHT // 100
 """The most that a limit of 1 % leaves of a weight."""
 
@@ -67,6 +70,8 @@ class AllNodes(Placement, Controller):
         """The peers that last said that the module is not healthy there."""
         self._has_share = False
         self._noted: object = None
+        self._silent_since_s = inf
+        self._spared_until_s = -inf
 
     @property
     def is_usable(self) -> bool:
@@ -108,6 +113,7 @@ class AllNodes(Placement, Controller):
             listens = await is_listening(self._config, self._rules)
             if self._is_unwell() and supervisor.since == began:
                 self._listens = listens
+        await self._spare_slow_pages()
         report = await self._engine.report()
         now = Snapshot(self._config, report)
         is_current = report.has_lease and self._engine.goes_by_our_config(report)
@@ -129,6 +135,22 @@ class AllNodes(Placement, Controller):
     def _is_unwell(self) -> bool:
         return self._spreads and self._supervisor.machine.serves and not self._supervisor.serving
 
+    async def _spare_slow_pages(self) -> None:
+        """Put off a restart while the proxies' requests may keep all workers busy, at most for their `timeout`.
+
+        A restart would cut those requests off, and the proxies would run them again on other nodes.
+        """
+        supervisor = self._supervisor
+        if not (supervisor.config.proxied_ports and self._is_unwell() and supervisor.checks.times_out()):
+            self._silent_since_s = inf
+            return
+        loop = asyncio.get_running_loop()
+        self._silent_since_s = min(self._silent_since_s, loop.time())
+        if supervisor.awaits_turn:
+            limit_s = await self._proxies.busy_limit_s(self._group, (await self._engine.report()).heard)
+            if loop.time() < self._silent_since_s + limit_s:
+                self._spared_until_s = loop.time() + _RECOVERY_S
+
     def _recheck(self, now: Snapshot) -> None:
         """Check at once when a peer fails or recovers. Else the last to fail or first to recover has everybody."""
         peers = now.report.heard - {self._config.me.id}
@@ -148,6 +170,7 @@ class AllNodes(Placement, Controller):
         supervisor = self._supervisor
         # Bad answers on all nodes have a common cause, which a restart does not mend.
         is_due = supervisor.awaits_turn and (is_well_elsewhere or not supervisor.still_answers)
+        is_due = is_due and now_s >= self._spared_until_s
         self._turn = self._turns.decide(now_s, is_due=is_due, hangs=supervisor.checks.times_out())
 
     def _limit_weight(self, now: Snapshot) -> None:

@@ -7,9 +7,10 @@ import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, dataclass
+from ipaddress import ip_address
 from math import inf
-from time import monotonic
+from time import monotonic, time
 from typing import Any
 
 from farmd.base.errors import FarmError, reason
@@ -21,43 +22,76 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.policy.health import is_in_force
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
+from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.proxy import PROXY_OUTDATED
-from farmd.host import systemd
+from farmd.findings.finding import Finding
+from farmd.host import cgroups, stalls, systemd
+from farmd.host.net.listeners import listeners
 from farmd.model.events import EventType
 from farmd.model.nodes import NodeId, Role
-from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, ProxyData, ProxyList, RequestCounts
+from farmd.model.proxy import (
+    NO_REQUESTS,
+    ProxiedNodeData,
+    ProxiedState,
+    ProxyData,
+    ProxyList,
+    RequestCounts,
+    StalledGroups,
+)
+from farmd.model.rules import Protocol
 from farmd.model.view import View
 from farmd.proxy import files, runtime
+from farmd.proxy.certificates import ProxyCertificate, expiry_findings
 from farmd.proxy.hangs import HangWatch
-from farmd.proxy.routing import RECENT_S, NodeOutliers, route
+from farmd.proxy.routing import RECENT_S, NodeOutliers, ProxyRouting, route
 from farmd.proxy.runtime import ProxyReading
 from farmd.proxy.template import REQUESTS, ProxySite
 
 _BUSY_S = 0.25
 _VIEW_S = 2.0
 _FILES_S = 1.0
-_REJECTED_S = 10.0
-"""The pause after HAProxy has rejected the files."""
+_CERTIFICATES_PER_S = 100
+"""More certificates than this are looked at less often than each second."""
+_RETRY_PAUSES_S = (10.0, 10.0, 20.0, 30.0)
+_PEERS_S = 3.0
 _TOLD_AFTER_S = 10.0
 """By then the module's own checks have noticed what is wrong on the node itself."""
+
+
+@dataclass(slots=True)
+class _Retries:
+    """Spaces the tries to put one version of the files in force. Another version is tried at once."""
+
+    _digest: str = ""
+    _count: int = 0
+    _due_s: float = -inf
+
+    def is_due(self, digest: str) -> bool:
+        return digest != self._digest or monotonic() >= self._due_s
+
+    def note_try(self, digest: str) -> None:
+        self._count = self._count + 1 if digest == self._digest else 0
+        self._digest = digest
+        self._due_s = monotonic() + _RETRY_PAUSES_S[min(self._count, len(_RETRY_PAUSES_S) - 1)]
 
 
 class ModuleProxy:
     """One module's HAProxy. Its files always say what its process was told, so a reload or a restart loses nothing."""
 
-    def __init__(self, config: FarmConfig, module: ModuleConfig, emit: EmitEvent) -> None:
+    def __init__(self, config: FarmConfig, module: ModuleConfig, nodes: ClusterNodes, emit: EmitEvent) -> None:
         self.site = ProxySite.of(config, module)
         application = next(other for other in config.modules if other.name == self.site.settings.module)
         self.group = next(group.index for group in config.groups if group.name == application.name)
         self.outliers = NodeOutliers()
-        self.hangs = HangWatch(self.site, application)
+        self.hangs = HangWatch(self.site, application, self._is_frozen)
         self.trial: Mapping[NodeId, RequestCounts] | None = None
         """The totals when a canary began."""
         self.outdated = ""
         """Why HAProxy lacks its newest settings."""
         self._me = config.me.name
         self._names = {node.id: node.name for node in config.nodes}
+        self._nodes = nodes
         self._emit = emit
         self._view: View | None = None
         self._weights = dict(config.weights[self.group])
@@ -66,8 +100,12 @@ class ModuleProxy:
         self._is_running = False
         self._files: files.ProxyFiles | None = None
         self._files_due_s = -inf
-        self._installed: object = None
-        self._reloaded = ""
+        self._certificates: list[ProxyCertificate] = []
+        self._certificates_due_s = -inf
+        self._expiring: list[Finding] = []
+        self._installed: tuple[files.ProxyFiles, ProxyRouting] | None = None
+        self._writes = _Retries()
+        self._reloads = _Retries()
         self._down_since_s: dict[NodeId, float] = {}
 
     def follow(self, view: View | None) -> None:
@@ -92,13 +130,12 @@ class ModuleProxy:
             self._is_running = True
         self._route()
         if self._files is None or monotonic() >= self._files_due_s:
-            self._files = await asyncio.to_thread(files.find, self.site)
-            self._files_due_s = monotonic() + _FILES_S
+            await self._find_files()
         if self._is_running and (reading := self._reading):
             commands = list(runtime.commands_for(self.site, reading, self._routing, self._files.challenges))
             await runtime.ask(self.site, commands)
             await self.hangs.repeat_waiting()
-            await self._keep_files(reading.digest)
+            await self._keep_files(reading)
             if commands:  # A reload may have come between, and a roll waits for the truth.
                 self._count(await runtime.read(self.site))
         return is_busy
@@ -106,9 +143,14 @@ class ModuleProxy:
     async def install(self) -> None:
         """Write the files. Raises FarmError and OSError."""
         self._route()
-        self._files = found = await asyncio.to_thread(files.find, self.site)
-        await asyncio.to_thread(files.install, self.site, found, self._routing, self._me)
-        self._installed = (found, self._routing)
+        self._certificates_due_s = -inf
+        self._installed = None
+        await self._write_files(await self._find_files())
+
+    def findings(self) -> list[Finding]:
+        """Return the problems of HAProxy's settings and certificates."""
+        outdated = [PROXY_OUTDATED(module=self.site.module, cause=self.outdated)] if self.outdated else []
+        return [*outdated, *self._expiring]
 
     def data(self) -> ProxyData | None:
         """Return what it has counted; None if it does not run."""
@@ -133,6 +175,13 @@ class ModuleProxy:
             nodes.append(data)
         seconds = round(max(now_s - from_s, 1.0), 3)
         return ProxyData(module=self.site.module, application=self.site.settings.module, seconds=seconds, nodes=nodes)
+
+    async def _is_frozen(self, node: NodeId) -> bool:
+        """Return whether a node says that one of its services cannot run. If it does not answer, that is unknown."""
+        with suppress(FarmError):
+            answer = await self._nodes.call(self._names[node], "GET", "/v1/proxies/stalls", within_s=_PEERS_S)
+            return bool(answer.data["groups"])
+        return False
 
     def _count(self, reading: ProxyReading) -> bool:
         now_s = monotonic()
@@ -169,24 +218,62 @@ class ModuleProxy:
             return ProxiedState.FAILS if now_s < failures.ejected_until_s + RECENT_S else ProxiedState.FLAKY
         return ProxiedState.UP
 
-    async def _keep_files(self, running_digest: str) -> None:
-        """Write what has changed, and have HAProxy load new settings or certificates."""
+    async def _find_files(self) -> files.ProxyFiles:
+        """Look at the challenges, and at the certificates if that is due."""
+        if (began_s := monotonic()) >= self._certificates_due_s:
+            self._certificates = await asyncio.to_thread(files.find_certificates, self.site)
+            self._certificates_due_s = began_s + len(self._certificates) / _CERTIFICATES_PER_S
+            are_named = bool(self.site.settings.certificates)
+            self._expiring = expiry_findings(self.site.module, self._certificates, time(), are_named=are_named)
+        self._files = await asyncio.to_thread(files.find, self.site, self._certificates)
+        self._files_due_s = monotonic() + _FILES_S
+        return self._files
+
+    async def _write_files(self, wanted: files.ProxyFiles) -> None:
+        """Write what has changed. Raises FarmError and OSError."""
+        installed = self._installed[0] if self._installed else None
+        routing = self._routing
+        if installed is None or (installed.digest, installed.links) != (wanted.digest, wanted.links):
+            self._installed = None  # A failure may leave a part of the new files.
+            await asyncio.to_thread(files.install, self.site, wanted, routing, self._me)
+        elif self._installed != (wanted, routing):
+            await asyncio.to_thread(files.write_routing, self.site.folder, self.site, wanted, routing)
+        self._installed = (wanted, routing)
+
+    async def _keep_files(self, reading: ProxyReading) -> None:
+        """Write what has changed, and have HAProxy load new settings or certificates. What fails is tried again."""
         assert self._files is not None
-        if self._installed != (self._files, self._routing):
-            try:
-                await self.install()
-            except (FarmError, OSError) as error:
-                self.outdated = error.cause if isinstance(error, FarmError) else reason(error)
-                self._installed = (self._files, self._routing)
-                self._files_due_s = monotonic() + _REJECTED_S
-                self._reloaded = self._files.digest
-                return
-        if running_digest == self._files.digest:
-            self.outdated = self._reloaded = ""
-        # Only once: if a new port is taken, HAProxy closes the old ones for seconds while it tries.
-        elif self._reloaded != self._files.digest and await systemd.begin_reload([UNIT_PREFIX + self.site.module]):
-            self._reloaded = self._files.digest
+        digest = self._files.digest
+        if not self._writes.is_due(digest):
+            return
+        try:
+            await self._write_files(self._files)
+        except (FarmError, OSError) as error:
+            self.outdated = error.cause if isinstance(error, FarmError) else reason(error)
+            self._writes.note_try(digest)
+            return
+        self._writes = _Retries()
+        if reading.digest == digest:
+            self.outdated = ""
+            self._reloads = _Retries()
+        elif not self._reloads.is_due(digest):
+            return
+        # If a new port is taken, HAProxy would close the old ones for seconds while it tries.
+        elif port := await asyncio.to_thread(_taken_port, self.site, reading.pid):
+            self.outdated = f"another program listens on port {port}"
+        elif await systemd.begin_reload([UNIT_PREFIX + self.site.module]):
+            self._reloads.note_try(digest)
             self.outdated = "its reload has failed"
+
+
+def _taken_port(site: ProxySite, haproxy_pid: int) -> int | None:
+    """Return a port of the proxy on which a program outside HAProxy's control group listens."""
+    own_group = (cgroups.mount() / cgroups.group_of(haproxy_pid).strip("/")).stat().st_ino
+    for listener in listeners(Protocol.TCP):
+        for host, port in site.binds if listener.cgroup not in (0, own_group) else ():
+            if listener.takes(Protocol.TCP, ip_address(host), range(port, port + 1)):
+                return port
+    return None
 
 
 class NodeProxies(Controller):
@@ -195,10 +282,15 @@ class NodeProxies(Controller):
     name = "proxies"
     tolerates = (FarmError, OSError, RuntimeError)  # HAProxy restarts, or no thread can be started.
 
-    def __init__(self, config: FarmConfig, engine: EngineSupervisor, emit: EmitEvent) -> None:
+    def __init__(self, config: FarmConfig, engine: EngineSupervisor, nodes: ClusterNodes, emit: EmitEvent) -> None:
         super().__init__(emit)
-        self.routes = (ApiRoute("/v1/proxies", "ProxyList", self._list),)
+        self.routes = (
+            ApiRoute("/v1/proxies", "ProxyList", self._list),
+            ApiRoute("/v1/proxies/stalls", "StalledGroups", self._stalls),
+        )
         self._engine = engine
+        self._nodes = nodes
+        self._me = config.me.name
         self._lock = asyncio.Lock()
         self._view_due_s = -inf
         self._proxies: dict[str, ModuleProxy] = {}
@@ -206,7 +298,7 @@ class NodeProxies(Controller):
         groups = {group.name for group in config.groups}
         for module in config.modules if config.me.role is Role.NODE else ():
             if module.proxy and is_in_force(config, module) and module.proxy.module in groups:
-                self._proxies[module.name] = ModuleProxy(config, module, emit)
+                self._proxies[module.name] = ModuleProxy(config, module, nodes, emit)
                 self._proxies[module.name].hangs.on_change = self.wake
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -222,8 +314,7 @@ class NodeProxies(Controller):
         async with self._lock:
             await self._follow_view()
             are_busy = [await proxy.step() for proxy in self._proxies.values()]
-        outdated = {name: proxy.outdated for name, proxy in self._proxies.items() if proxy.outdated}
-        findings = [PROXY_OUTDATED(module=name, cause=cause) for name, cause in outdated.items()]
+        findings = [finding for proxy in self._proxies.values() for finding in proxy.findings()]
         return StepResult([*findings, *self._idle_keys], self._data(), to_next(_BUSY_S if any(are_busy) else 1.0))
 
     def after_run(self) -> None:
@@ -243,6 +334,20 @@ class NodeProxies(Controller):
         for proxy in self._proxies.values():
             proxy.trial = proxy.outliers.totals if proxy.group in groups else None
         self.wake()
+
+    async def busy_limit_s(self, group: int, heard: Collection[NodeId]) -> float:
+        """Return the proxies' `timeout` if this node's application may be working on their requests, and else 0."""
+        proxies = {name: proxy for name, proxy in self._proxies.items() if proxy.group == group}
+        if not proxies or (await self._stalls())["groups"]:
+            return 0.0
+        answers = await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S, only=heard)
+        limit_s = 0.0
+        for answer in answers.values():
+            for data in () if isinstance(answer, FarmError) else answer.data["proxies"]:
+                is_waiting = any(node["node"] == self._me and node["waiting"] for node in data["nodes"])
+                if is_waiting and data["module"] in proxies:
+                    limit_s = max(limit_s, proxies[data["module"]].site.settings.timeout_s)
+        return limit_s
 
     def statuses(self) -> tuple[Counter[str], Counter[str]]:
         """Return the requests and the errors that the clients of each proxy have seen so far, as a log would."""
@@ -268,6 +373,10 @@ class NodeProxies(Controller):
         self._view_due_s = -inf
         await self.poll()
         return ProxyList(proxies=self._data())
+
+    async def _stalls(self) -> StalledGroups:
+        """List the services that cannot run. Any may be the application, or stand behind its web server."""
+        return StalledGroups(groups=await asyncio.to_thread(stalls.stalled_groups, stalls.SERVICE_GROUPS))
 
     def _data(self) -> list[ProxyData]:
         return [data for proxy in self._proxies.values() if (data := proxy.data())]

@@ -3,7 +3,7 @@
 
 from farmd.base.errors import BadRequest
 from farmd.findings.catalogue.balancing import CLIENTS_GET_ERRORS, NODE_FAILS_CLIENTS
-from farmd.findings.finding import Severity, error, refusal
+from farmd.findings.finding import Severity, error, refusal, warning
 
 HAPROXY_MISSING = refusal(
     "haproxy-missing",
@@ -56,6 +56,17 @@ PROXY_OUTDATED = error(
     after_s=10.0,
     logged_as="proxy.outdated",
 )
+PROXY_CERTIFICATE_EXPIRES = warning(
+    "proxy-certificate-expires",
+    "the certificate of {module} for {site}, {path}, {days:?expires in about {days} days}{has_ended:?has expired}"
+    "{more:?, like {more} more}",
+    "Renew it; for one of certbot, `certbot renew` says what fails. If no site needs it, take it out of "
+    "`certificates`, or run `certbot delete`",
+    runbook="proxy",
+    logged_as="proxy.certificate",
+    varying=("days", "more"),
+)
+PROXY_CERTIFICATE_EXPIRED = PROXY_CERTIFICATE_EXPIRES.variant(severity=Severity.ERROR)
 APPLICATION_UNREACHABLE = error(
     "application-unreachable",
     "the {many:?proxies}{one:?proxy} on {proxies} cannot connect to {group} on {server}",

@@ -142,7 +142,7 @@ class _Daemon:
         context = SimpleNamespace(emit=partial(server.tell, "farmd"), events=events, controllers=[], launcher=None)
         self.eligibility = Eligibility(server.config, engine)
         weights = OwnWeights(server.config, engine, self.eligibility)
-        proxies = NodeProxies(server.config, engine, context.emit)
+        proxies = NodeProxies(server.config, engine, None, context.emit)
         self.modules = manager.ModuleManager(
             server.config, engine, self.eligibility, weights, context, None, None, _FOLDER, proxies
         )

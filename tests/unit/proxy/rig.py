@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import dataclass, field, replace
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 from unittest.mock import patch
 
 from farmd.base.net import tls
@@ -58,6 +59,9 @@ class Application:
 
     name: str
     status: int = 200
+    is_frozen: bool = False
+    """What its node's kernel says while it does not run."""
+    more_headers: str = ""
     seen: list = field(default_factory=list)
     runs: asyncio.Event = field(default_factory=asyncio.Event)
     slow_may_end: asyncio.Event = field(default_factory=asyncio.Event)
@@ -70,10 +74,11 @@ class Application:
                 if headers.get("user-agent") != "farmd":
                     self.seen.append((method, path, headers))
                 await self.runs.wait()
-                if path == "/slow":
+                if path.startswith("/slow"):
                     await self.slow_may_end.wait()
                 status = 500 if path == "/broken" else self.status
-                writer.write(f"HTTP/1.1 {status} X\r\nNode: {self.name}\r\nContent-Length: 0\r\n\r\n".encode())
+                head = f"HTTP/1.1 {status} X\r\nNode: {self.name}\r\n{self.more_headers}Content-Length: 0\r\n\r\n"
+                writer.write(head.encode())
 
 
 @dataclass
@@ -100,7 +105,7 @@ class ProxyRig:
     async def farmd(self, *arguments, **more):
         """One life of the daemon. HAProxy outlives it."""
         config = proxy_config(self.folder, *arguments, **more)
-        self.proxies = NodeProxies(config, self.engine, lambda kind, *_: self.events.append(kind))
+        self.proxies = NodeProxies(config, self.engine, self, lambda kind, *_: self.events.append(kind))
         if not hasattr(self, "haproxy"):
             await self.proxies.before_start("proxy")
             self.haproxy = subprocess.Popen(  # noqa: ASYNC220
@@ -110,6 +115,11 @@ class ProxyRig:
             await until(lambda: self.proxies._data() or self.haproxy.poll() is not None)
             assert self.haproxy.poll() is None
             yield self
+
+    async def call(self, node, method, path, **_):
+        """Stand in for the farmd of a node that is asked whether it is frozen."""
+        assert (method, path) == ("GET", "/v1/proxies/stalls")
+        return SimpleNamespace(data={"groups": ["/system.slice/shop.service"] * self.applications[node].is_frozen})
 
     async def reload(self, *_):
         self.reloads += 1

@@ -93,6 +93,7 @@ async def test_a_page_that_fails_everywhere_takes_no_node_out_and_is_seldom_repe
 async def test_the_gets_on_a_frozen_node_are_repeated_and_its_posts_are_left_alone():
     async with proxy_rig() as rig, rig.farmd():
         rig.applications["node1"].runs.clear()
+        rig.applications["node1"].is_frozen = True
         post = asyncio.create_task(rig.ask("POST", "/order"))
         await until(lambda: rig.seen("POST", "/order"))
         async with asyncio.timeout(50):  # Before HAProxy's own timeout.
