@@ -27,6 +27,8 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
     if failure_of(trial):
         text = f"the standby of {name} has failed its drill"
         text += f", and last passed it {when(passed_at)}" if passed_at else ""
+    elif trial.get("lacks_data"):
+        text = f"the standby of {name} cannot pass its drill while data lie outside the mirror"
     elif passed_at:
         text = f"the standby of {name} last passed its drill {when(passed_at)}"
     else:
@@ -43,6 +45,8 @@ def backup_summary(module: ModuleData, when: Callable[[str], str]) -> str:
     backup = module.get("backup")
     if backup is None or module["state"] == "SECOND":
         return ""
+    if backup.get("held"):
+        return f"{module['name']} makes no backup until its data are restored or confirmed"
     if not backup["at"]:
         return f"{module['name']} has no good backup yet"
     return f"the last good backup of {module['name']} was taken {when(backup['at'])}"

@@ -237,6 +237,7 @@ class TrialData(TypedDict):
     failure: NotRequired[str]  # Why the standby would not serve. Empty also if a trial could only not be made.
     automatic: NotRequired[bool]  # The module has trial = "auto".
     impossible: NotRequired[str]  # Why the module can have no trial.
+    lacks_data: NotRequired[bool]  # The last one was not good only because the primary has data outside the mirror.
 
 
 class BackupData(TypedDict):
@@ -250,6 +251,7 @@ class BackupData(TypedDict):
     overdue: bool
     failure: str
     """Why the last backup has failed; empty if it has not."""
+    held: NotRequired[bool]  # The mirror is new, and none is made until a person confirms its data.
 
 
 class ModuleData(TypedDict):

@@ -30,10 +30,19 @@ class BackupRecord:
     failures: int = 0
     """In a row."""
     failure: str = ""
+    is_held: bool = False
+    """Nobody has confirmed the data of the new mirror. They may be an empty database beside an old repository."""
 
     def is_newer_than(self, other: BackupRecord) -> bool:
         """Return whether a node that has `other` should take this one. Tries are counted, as clocks may differ."""
-        return (self.tries, self.tried_s, -self.wanted_s) > (other.tries, other.tried_s, -other.wanted_s)
+        return self._rank() > other._rank()
+
+    def _rank(self) -> tuple[int, int, bool, int]:
+        return (self.tries, self.tried_s, self.is_held, -self.wanted_s)
+
+    def allowed(self, now_s: float) -> BackupRecord:
+        """Return the record after a person has confirmed the data. That counts as a try, so the peer takes it."""
+        return replace(self, is_held=False, tries=self.tries + 1, wanted_s=int(now_s))
 
     def is_lacking(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
         """Return whether the last time of the schedule, or a new `command`, has had no good backup yet."""

@@ -114,6 +114,8 @@ class ReadyModule:
     unsynced: str = ""
     """Mode `mirror`: a shell command that prints the running database's settings by which a commit returns without an
     fsync, one a line. It fails if it cannot read them."""
+    functions: str = ""
+    """Shell code that several of these scripts need. It stands for `{functions}` in them."""
     checks: str = ""
     """For a floating VIP before an application that farmd does not start: its `[[check]]` and `[[ocf]]` tables. `{at}`
     stands for the address and port at which a node asks its own instance, and `{vip}` for the VIP."""
@@ -209,7 +211,11 @@ def is_database(unit: str) -> bool:
 
 def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str:
     known = (entry for entry in entries() if which(entry))
-    return next((_filled(which(entry), one) for entry in known for one in services if _fits(entry, one)), "")
+    for entry in known:
+        for unit in services:
+            if _fits(entry, unit):
+                return _filled(which(entry).replace("{functions}", entry.functions), unit)
+    return ""
 
 
 def settings_of(services: Sequence[str]) -> dict[str, str]:
@@ -272,6 +278,7 @@ async def plan(
     port = MIRROR_PORT
     if is_mirror:
         directories, works_in = await _directories(entry, unit, state, wanted.directories, notes)
+        notes += await discovery.container_notes(unit, directories, ports)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(free_port) if port not in taken.values())
         pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)

@@ -4,13 +4,15 @@
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
-from farmd.host import datafolders, writes
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
+from farmd.host import containers, datafolders, writes
 
 
 def outermost(folders: Sequence[str]) -> list[str]:
@@ -71,6 +73,28 @@ def data_notes(
         notes.append(
             f"farmd could not find out whether {unit} keeps data in {listed(unsure)}, which its package brings. "
             "If it does, add --directory"
+        )
+    return notes
+
+
+async def container_notes(unit: str, directories: Sequence[str], ports: Sequence[str]) -> list[str]:
+    """Return notes on the unit's containers. Raises Refused if one has a writable mount outside `directories`."""
+    survey = await containers.ask(containers.ContainerOwner([unit], list(directories), [], list(ports)))
+    if survey.mounts:
+        folders = sorted({place.source for place in survey.mounts if not place.volume})
+        raise CONTAINER_DATA_OUTSIDE.error(
+            unit=unit,
+            places=[place.describe() for place in survey.mounts],
+            directory=directories[0],
+            options=" ".join(f"--directory {shlex.quote(path)}" for path in [*directories, *folders] if folders),
+        )
+    notes = []
+    if survey.doubt:
+        notes.append(f"WARNING: farmd cannot tell where the containers of {unit} keep their data: {survey.doubt}")
+    if survey.layer_files:
+        notes.append(
+            f"WARNING: {unit} has written {listed([place.describe() for place in survey.layer_files])}, which has no "
+            f"volume. A failover starts without these files: mount a folder below {directories[0]} there"
         )
     return notes
 

@@ -25,6 +25,8 @@ MAKE_ROOM = "Make room on its disk, or set another state_dir in farm.toml"
 _FILE = "state.json"
 FIRST = "first"
 """A person has chosen this server's files as the initial data of a new mirror. The file is there until it has begun."""
+BACKUPS_HELD = "backups-held"
+"""The module had a backup command before it had a mirror. The file is there until a person has confirmed the data."""
 WRITTEN = "written.json"
 """The files that the application has written outside its mirror."""
 
@@ -164,7 +166,7 @@ def forget(folder: Path, *, is_left: bool = False) -> None:
     `is_left`: the module's mirror is still there. Then the state file stays: to end the mirror, farmd needs to know
     whether the module ran.
     """
-    for name in (FIRST,) if is_left else (_FILE, FIRST, WRITTEN):
+    for name in (FIRST,) if is_left else (_FILE, FIRST, WRITTEN, BACKUPS_HELD):
         (folder / name).unlink(missing_ok=True)
 
 

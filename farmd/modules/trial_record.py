@@ -45,6 +45,8 @@ class TrialRecord:
     """The trial that runs begins with a backup."""
     is_drill: bool = True
     """False: it ends with that."""
+    lacks_data: bool = False
+    """The application has answered in the last trial, but the primary has data that the clone lacked."""
 
     def has_changed(self, stamps: Mapping[str, str]) -> bool:
         """Return whether the last trial has tried something else. A stamp that could not be taken is no change."""
@@ -59,7 +61,8 @@ class TrialRecord:
             return self.rested_s - now_s <= _CREDIT_S
         retry_s = min(_FIRST_RETRY_S * self.misses**2, _LAST_RETRY_S)
         # Retries leave half of the credit for the trial after the repair.
-        return self.misses > 0 and now_s - self.ended_s >= retry_s and self.rested_s - now_s <= _CREDIT_S / 2
+        is_worth_retry = self.misses > 0 and not self.lacks_data  # A stamp tells when those data are mirrored.
+        return is_worth_retry and now_s - self.ended_s >= retry_s and self.rested_s - now_s <= _CREDIT_S / 2
 
     def charged(self, now_s: float) -> TrialRecord:
         """Return the record with the rest that the trial which ends now has earned."""
@@ -70,12 +73,16 @@ class TrialRecord:
 
     def passed(self, now_s: float, text: str) -> TrialRecord:
         """Return the record after a trial in which the application has served."""
-        return replace(self, ended_s=now_s, text=text, misses=0, passed_s=now_s, failure="", paths=())
+        return replace(self, ended_s=now_s, text=text, misses=0, passed_s=now_s, failure="", paths=(), lacks_data=False)
 
     def missed(self, now_s: float, text: str, *, is_failure: bool) -> TrialRecord:
         """Return the record after a trial that has failed, or could not be made."""
         failure = text if is_failure else self.failure
-        return replace(self, ended_s=now_s, text=text, misses=self.misses + 1, failure=failure)
+        return replace(self, ended_s=now_s, text=text, misses=self.misses + 1, failure=failure, lacks_data=False)
+
+    def answered_without_data(self, now_s: float, text: str) -> TrialRecord:
+        """Return the record after a trial in which the application has served, though not with all its data."""
+        return replace(self.passed(now_s, text), misses=self.misses + 1, passed_s=0.0, lacks_data=True)
 
     def served(self) -> TrialRecord:
         """Return the record of a node that serves as primary. That outdates its trials, and refutes a failure."""

@@ -129,7 +129,10 @@ class _FolderRun:
         found = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
         if found["loses"]:
             raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=found["loses"])
-        return f"{first} becomes the first primary of {name}. {found['note']}"
+        note = f"{first} becomes the first primary of {name}. {found['note']}"
+        if pair.backup:
+            note += f". It makes no backup until its data are in place and you run `farmctl recover --restored {name}`"
+        return note
 
     def _note(self, difference: str) -> Progress:
         self._differences.append(difference)

@@ -150,14 +150,47 @@ def test_a_failover_ends_the_command_and_the_new_primary_reports_the_age(lab):
     assert backup(lab, "node2")["at"] == last
 
 
-def test_the_whole_database_comes_back_on_a_new_cluster(lab, make_servers, tmp_path):
-    shutil.copytree(lab.server("node3").path(REPOSITORY), tmp_path / "shop")
+@pytest.fixture(scope="module")
+def remains(lab, tmp_path_factory):
+    """Lose the cluster. Returns a folder with its repository and its module."""
+    folder = tmp_path_factory.mktemp("remains")
+    shutil.copytree(lab.server("node3").path(REPOSITORY), folder / "repository")
+    module = lab.server("node2").path(MODULE_TOML).read_text().partition("[backup]")[0]
+    (folder / "module.toml").write_text(module + recipe(GUIDE, "[backup]"))
     lab.down()
+    return folder
+
+
+@pytest.fixture
+def new(remains, make_servers):
     new = make_servers(len(NODES), clients=1, packages=PACKAGES, clone_of=database.form_farm)
     let_nodes_reach_the_backup_host(new)
-    shutil.copytree(tmp_path / "shop", new.server("node3").path(REPOSITORY))
+    shutil.copytree(remains / "repository", new.server("node3").path(REPOSITORY))
+    return new
 
-    sh(new, "node1", f"{EXPORT}\n{recipe(GUIDE, '--target /' + chr(10))}")
+
+def test_a_cluster_from_a_folder_makes_no_backup_until_its_data_are_restored(new, remains):
+    def count_snapshots():
+        return len(list(new.server("node3").path(f"{REPOSITORY}/snapshots").iterdir()))
+
+    before = count_snapshots()
+    sh(new, "node1", "mkdir -p /srv/cluster/modules/db")
+    shutil.copy(remains / "module.toml", new.server("node1").path("/srv/cluster/modules/db"))
+    sh(new, "node1", "farmctl apply /srv/cluster --yes")
+    assert "farmctl recover --restored db" in " ".join(must(new, "node1", "farmctl", "status", "--wait").split())
+    must(new, "node1", "farmctl", "module", "drill", "db", "--standby")  # It begins with a backup that is due.
+    assert count_snapshots() == before
+
+    restore = recipe(GUIDE, "-mindepth").replace(" postgresql\n", " db\n")
+    sh(new, "node1", f"{EXPORT}\n{restore}".replace("--restored db", "--restored db --yes"))
+
+    wait_for(new, "a backup is made", lambda: backup(new, "node1")["at"])
+    assert in_shop(new, "SELECT count(*) FROM orders") == "5000"
+    assert "backup-held" not in problems(new, "node1")
+
+
+def test_the_whole_database_comes_back_on_a_new_cluster(new):
+    sh(new, "node1", f"{EXPORT}\n{recipe(GUIDE, 'rm -r /var/lib/postgresql')}")
     add_module(new, "postgresql", "db", "")
     must(new, "node1", "farmctl", "status", "--wait")
     must(new, "node1", "farmctl", "switchover", "db")

@@ -144,6 +144,23 @@ def test_a_compose_file_starts_again_when_one_of_its_containers_ends(lab: Lab, t
         Farm(lab).wait("the worker counts again", lambda: told.lines()[-1][2] != found, seconds=180)
 
 
+def test_podman_is_asked_for_the_mounts_of_a_units_containers(lab: Lab) -> None:
+    for node in PAIR:
+        assert [one for one in lab.api(node).status().data["problems"] if one["code"].startswith("container")] == []
+    unit = recipe("how-to/containers.md", "system/shop.service").replace("/srv/shop/data:", "orders:")
+    server = lab.server("node1")
+    server.path("/etc/systemd/system/shop.service").write_text(
+        unit.replace("IMAGE", "counter /bin/busybox httpd -fp 8083")
+    )
+    must(lab, "node1", "sh", "-ec", "mkdir /srv/shop; systemctl daemon-reload; systemctl start shop")
+    Farm(lab).wait("the container listens", lambda: ":8083 " in must(lab, "node1", "ss", "-ltn"), seconds=120)
+
+    done = server.run(f"farmctl module add mirror --name shop --service shop --vip {VIP} --with node2 --yes".split())
+
+    must(lab, "node1", "podman", "kill", "shop")
+    assert "the volume orders (/data in shop)" in " ".join(done.stderr.split())
+
+
 def test_a_client_that_misses_the_end_of_a_container_is_woken(lab: Lab) -> None:
     node, client = primaries(lab)["store"], lab.plan.host("client1").namespace
     with in_namespace(client, lambda: socket.create_connection((str(VIP), STORE_PORT), 90)) as quiet:

@@ -35,7 +35,7 @@ def recover(
         Names, typer.Option("--restore", metavar="MODULE", help="Mount its directories for a backup; do not start it")
     ] = None,
     restored: Annotated[
-        Names, typer.Option("--restored", metavar="MODULE", help="The backup is in place: start MODULE")
+        Names, typer.Option("--restored", metavar="MODULE", help="Its data are in place: start MODULE, and its backups")
     ] = None,
     yes: Annotated[
         bool, typer.Option("--yes", "-y", help="Ask nothing; implies neither --off nor --accept-loss")

@@ -133,6 +133,10 @@ class Drills(Controller):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
+        # A switchover refuses only for errors, and the application would answer without its data, too.
+        if lacks := await self._standby_lacks(module, first, "unreplicated"):
+            self._end(module, [], f"{module} cannot pass a drill, and stays on {first}: {lacks}")
+            return
         await self._swap(module, first, second, by)
         try:
             there = await self._timed(module, first, second)
@@ -184,7 +188,8 @@ class Drills(Controller):
         return way
 
     async def _try(self, module: str, primary: str, node: str, by: Caller) -> None:
-        if lacks := await self._standby_lacks(module, primary):  # The application would start, but with other data.
+        # The application would start, but with other data.
+        if lacks := await self._standby_lacks(module, primary, "problems", "unreplicated"):
             self._emit(FAILED, lacks, {"module": module})
             return
         await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
@@ -196,11 +201,13 @@ class Drills(Controller):
         if node in self._nodes.others:  # A trial on this node has logged its own event.
             self._emit(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
 
-    async def _standby_lacks(self, module: str, primary: str) -> str:
-        """What the primary finds now that its standby lacks; "" if nothing."""
+    async def _standby_lacks(self, module: str, primary: str, *lists: str) -> str:
+        """Return the first problem in these `lists` of the primary's footprint, which it checks now; or ""."""
         with suppress(FarmError):
             said = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
-            return next((f"{one['text']}. {one['next_step']}" for one in said.data["problems"]), "")
+            for name in lists:
+                for problem in said.data.get(name, ()):  # A primary of release 43bfc5d9 has only "problems".
+                    return f"{problem['text']}. {problem['next_step']}"
         return ""
 
     async def _pair(self, module: str) -> tuple[str, str]:

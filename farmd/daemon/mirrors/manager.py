@@ -90,7 +90,7 @@ _POLL_S = 0.05
 _END_S = 1.0
 """Seconds that a removal waits for the last processes of a mirror that has just been stopped."""
 _SEARCH_S = 20.0
-_RESTORING = "restoring"
+RESTORING = "restoring"
 """This file is in a mirror's folder from `begin-restore` to `end-restore`."""
 _NODE = re.compile(r"\bnode ([12])\b")
 
@@ -315,7 +315,7 @@ class Mirrors(Controller):
 
     async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
         with writing(self.folder(name), "See whether that disk is full or read-only"):
-            await asyncio.to_thread(self._mark, name, _RESTORING, is_set=begins)
+            await asyncio.to_thread(self._mark, name, RESTORING, is_set=begins)
         self._modules[name].on_news()
         return {"accepted": True, "text": f"{name} {'waits for a backup' if begins else 'may start again'}"}
 
@@ -450,7 +450,7 @@ class Mirrors(Controller):
             self._refused.pop(name, None)
         elif name in self._refused:
             status["promotion_refused"] = self._refused[name]
-        if self._is_marked(name, _RESTORING):
+        if self._is_marked(name, RESTORING):
             status["restoring"] = True
         said = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
         return cast(AgentStatus, {**status, **said, "wanted": wanted, "serving": is_serving(status)})

@@ -3,6 +3,10 @@
 
 The standby makes a backup as the first part of a trial (`trial`). The primary needs the record, too: it reports a late
 backup, also while there is no standby, and goes on with the schedule when it becomes the standby.
+
+A mirror that has a backup command from its first moment may be a rebuilt one, with an empty database and the old
+repository. So its backups are *held* until a person confirms the data. A new standby of an old mirror begins the same
+way, and then takes the primary's record.
 """
 
 from __future__ import annotations
@@ -20,7 +24,9 @@ from farmd.base.errors import FarmError
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
 from farmd.client import module_path
+from farmd.config.mirror.reader import FILE as MIRROR_FILE
 from farmd.config.module.values import BackupSettings
+from farmd.daemon.mirrors.manager import RESTORING
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
@@ -39,9 +45,16 @@ class ModuleBackups:
     """The backups of one module, as one of its two nodes knows them."""
 
     def __init__(
-        self, module: str, settings: BackupSettings, folder: Path, nodes: ClusterNodes, peer: str, emit: EmitWithCause
+        self,
+        module: str,
+        settings: BackupSettings,
+        folder: Path,
+        hold_mark: Path,
+        nodes: ClusterNodes,
+        peer: str,
+        emit: EmitWithCause,
     ) -> None:
-        """`folder` is that of the module's mirror."""
+        """`folder` is that of the module's mirror. `hold_mark` lies elsewhere: a new mirror has no folder yet."""
         self._module = module
         self._settings = settings
         self._nodes = nodes
@@ -49,7 +62,15 @@ class ModuleBackups:
         self._emit = emit
         self._result = folder / BACKUP_RESULT
         self._command = hashlib.sha256(settings.command.encode()).hexdigest()[:16]
-        self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, BackupRecord(wanted_s=int(time.time())))
+        self._restoring = folder / RESTORING
+        self._hold_mark = StateFile(hold_mark, False)
+        is_new = not (folder / MIRROR_FILE).exists()
+        if is_new:
+            with suppress(OSError):
+                hold_mark.parent.mkdir(parents=True, exist_ok=True)
+            self._hold_mark.try_write(True)
+        first = BackupRecord(wanted_s=int(time.time()), is_held=is_new or hold_mark.exists())
+        self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, first)
         self._record = self._file.read()
         self._shared: BackupRecord | None = None
         """What the peer is known to have."""
@@ -65,6 +86,7 @@ class ModuleBackups:
             every_seconds=round(self._settings.every_s),
             overdue=record.is_overdue(self._settings, now_s),
             failure=record.failure,
+            held=record.is_held,
         )
 
     @property
@@ -75,10 +97,19 @@ class ModuleBackups:
     def due_job(self, *, at_once: bool) -> BackupJob | None:
         """Return the backup that is due. `at_once`: even during the pause after a failure."""
         record, settings, now_s = self._record, self._settings, time.time()
+        if record.is_held or self._restoring.exists():
+            return None
         is_lacking = record.is_lacking(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
         if is_lacking and (at_once or record.may_try(settings, self._command, now_s)):
             return BackupJob(settings.command, settings.timeout_s)
         return None
+
+    async def allow(self) -> None:
+        """End the hold on both nodes, as a person has confirmed the mirror's data."""
+        if self._record.is_held:
+            self._keep(self._record.allowed(time.time()))
+            self._emit("module.backups_allowed", "is backed up from now on: its data were confirmed", "", None)
+            await self.share()
 
     def conclude(self, error: FarmError | None) -> float:
         """Keep the result of a trial's backup, and return how many seconds its command took.
@@ -108,6 +139,8 @@ class ModuleBackups:
         if self._shared != self._record:
             with suppress(FarmError, LookupError, TypeError, ValueError):
                 path, body = f"{module_path(self._module)}/backup-record", to_json(self._record)
+                if not self._record.is_held:
+                    del body["is_held"]  # A peer of release 43bfc5d9 refuses the key.
                 answer = await self._nodes.call(self._peer, "POST", path, body, within_s=_ASK_S)
                 if answer.data:  # Else the peer does not have the new settings yet.
                     self.hear(from_json(BackupRecord, answer.data))
@@ -123,3 +156,5 @@ class ModuleBackups:
     def _keep(self, record: BackupRecord) -> None:
         self._record = record
         self._file.try_write(record)
+        if not record.is_held:
+            self._hold_mark.try_remove()

@@ -2,7 +2,7 @@
 """Whether the standby has all that a running application depends on: its *footprint*.
 
 The primary checks that the module's own processes answer at its ports, that the files which they write are mirrored or
-declared local, and that the standby has the same settings and packages.
+declared local, also in containers, and that the standby has the same settings and packages.
 """
 
 from __future__ import annotations
@@ -28,6 +28,9 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.footprint import (
+    CONTAINER_DATA_NOT_MIRRORED,
+    CONTAINER_WRITES_NOT_MIRRORED,
+    CONTAINERS_NOT_EXAMINED,
     FOREIGN_LISTENER,
     LINKED_WRITES_NOT_MIRRORED,
     STANDBY_SETTINGS_DIFFER,
@@ -35,7 +38,7 @@ from farmd.findings.catalogue.footprint import (
     WRITES_NOT_MIRRORED,
 )
 from farmd.findings.finding import Finding, Severity
-from farmd.host import cgroups, datafolders, dpkg, settings_files, systemd, writes
+from farmd.host import cgroups, containers, datafolders, dpkg, settings_files, systemd, writes
 from farmd.host.net.listeners import listeners
 from farmd.host.writes import WriteScope, WrittenFile
 from farmd.modules import catalogue, memory
@@ -82,6 +85,7 @@ class FootprintMonitor(Controller):
         self._has_standby = has_standby
         self._written = WrittenFiles(supervisor.first_mark.with_name(memory.WRITTEN), emit)
         self._here: list[Finding] = []
+        self._in_containers: list[Finding] = []
         self._there: list[Finding] = []
         self._seen: object = None
         """What was cheap to see at the last full check. A change calls for another one."""
@@ -109,7 +113,7 @@ class FootprintMonitor(Controller):
         """Check everything if something has changed, or if that is due."""
         if not self._supervisor.machine.serves:
             self._written.stop()
-            self._seen, self._here, self._there = None, [], []
+            self._seen, self._here, self._in_containers, self._there = None, [], [], []
             return StepResult()
         ports = _listening(self._config)
         seen = (self._supervisor.since, self._has_standby(), ports)
@@ -120,6 +124,7 @@ class FootprintMonitor(Controller):
             self._written.has_news = False
             self._here = await self._check_here(ports)
         if is_due:
+            self._in_containers = await self._check_containers()
             self._there = await self._differences()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
@@ -130,7 +135,8 @@ class FootprintMonitor(Controller):
     @property
     def findings(self) -> list[Finding]:
         """What the last checks have found, the gravest first."""
-        return sorted([*self._here, *self._there], key=lambda one: one.kind.severity is not Severity.ERROR)
+        findings = [*self._here, *self._in_containers, *self._there]
+        return sorted(findings, key=lambda finding: finding.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
         """What the other node has; None if it does not say."""
@@ -154,6 +160,15 @@ class FootprintMonitor(Controller):
                 FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in groups_of_others.items()
             ]
         return found
+
+    async def _check_containers(self) -> list[Finding]:
+        config = self._config
+        assert config.pair is not None
+        directories = list(config.pair.directories)
+        ports = [f"{rule.ports[0]}/{rule.protocol}" for rule in config.rules if len(rule.ports) == 1]
+        owner = containers.ContainerOwner(list(config.units), directories, list(config.pair.local), ports)
+        survey = await containers.ask(owner)
+        return container_findings(survey, module=config.name, standby=self._peer, directory=directories[0])
 
     async def _differences(self) -> list[Finding]:
         if not self._has_standby():
@@ -309,6 +324,17 @@ def unmirrored(files: Sequence[str], mirrored: Sequence[str], linked: Sequence[s
         local=[json.dumps(place) for place, _ in shown],
         **about,
     )
+
+
+def container_findings(survey: containers.ContainerSurvey, **about: str) -> list[Finding]:
+    """Return a finding for each kind of data that a module's containers keep outside the mirror."""
+    findings = [CONTAINERS_NOT_EXAMINED(cause=survey.doubt, **about)] if survey.doubt else []
+    kinds = ((CONTAINER_WRITES_NOT_MIRRORED, survey.layer_files), (CONTAINER_DATA_NOT_MIRRORED, survey.mounts))
+    for kind, places in kinds:
+        if shown := places[:_MOST_SHOWN]:
+            local = sorted({json.dumps(place.path) for place in shown})
+            findings.append(kind(places=[place.describe() for place in shown], local=local, **about))
+    return findings
 
 
 def _listening(config: ModuleConfig) -> dict[int, str]:

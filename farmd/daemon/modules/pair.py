@@ -159,6 +159,7 @@ class PrimaryStandby(Controller, Placement):
             emit,
             lambda: self._seen.replica.role,
             lambda: self.change.not_yet_mirrored,
+            lambda: self.is_serving,
         )
         self._alone_since_s = time.monotonic()
         self._followed: PrimaryStandby | None = None

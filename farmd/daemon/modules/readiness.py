@@ -27,6 +27,7 @@ from farmd.daemon.modules.syncing import unsynced_settings
 from farmd.daemon.network.firewall import is_silence
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
+from farmd.findings.catalogue.footprint import COMMIT_SYNC_UNKNOWN
 from farmd.findings.catalogue.module_commands import (
     MIRROR_DOES_NOT_ANSWER,
     PEER_IS_PRIMARY,
@@ -92,9 +93,13 @@ class PairReadiness(Controller):
         emit: EmitWithCause,
         role: Callable[[], ReplicaRole] = lambda: ReplicaRole.AWAY,
         not_yet_mirrored: Callable[[], list[str]] = list,
+        serves: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`role` returns the role of this server's replica."""
+        """`role` returns the role of this server's replica, and `serves` whether the application answers here."""
         super().__init__()
+        self._serves = serves
+        self._has_asked_database = False
+        """The application has been asked for its settings since its last start."""
         self._role, self._checked_as, self._checked_s = role, ReplicaRole.AWAY, 0.0
         self.finding: Finding | None = None
         self._not_yet_mirrored = not_yet_mirrored
@@ -113,6 +118,10 @@ class PairReadiness(Controller):
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
         is_due |= self._checked_without != self._not_yet_mirrored()
+        # Each start reads the settings anew, and a database that is still starting cannot be asked.
+        serves = self._serves() and self._config.pair is not None and self._config.pair.ack == "barrier"
+        is_due |= serves and not self._has_asked_database
+        self._has_asked_database = serves and role is ReplicaRole.PRIMARY
         if role in (ReplicaRole.PRIMARY, ReplicaRole.SECONDARY) and (role is not self._checked_as or is_due):
             self._checked_as, self._checked_s, self._checked_without = role, now_s, self._not_yet_mirrored()
             await self._check(role)
@@ -239,7 +248,8 @@ class PairReadiness(Controller):
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
         outside = self._not_copied() if self._held else self._not_here(lacking)
         self._validation_error = await self._wrong_settings() if validates and not outside else None
-        self._show(outside or self._validation_error or await self._outdated() or await self._unsynced())
+        finding = outside or self._validation_error or await self._outdated()
+        self._show(finding or (await self._unsynced() if self._serves() else None))
 
     def _show(self, found: Finding | None, lead: str = "") -> None:
         """Put `found` into `status`, after the words `lead`, and into an event if it is new. None ends the problem."""
@@ -285,11 +295,14 @@ class PairReadiness(Controller):
         return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
 
     async def _unsynced(self) -> Finding | None:
-        """Find settings that make `barrier` lose commits, and were changed after the module was added."""
-        pair = self._config.pair
-        if pair and pair.ack == "barrier" and (settings := await unsynced_settings(self._config.services)):
-            return COMMITS_NOT_SYNCED(module=self._config.name, settings=settings)
-        return None
+        """Find settings that make `barrier` lose commits, or say that the database cannot be asked for them."""
+        config = self._config
+        if not (config.pair and config.pair.ack == "barrier" and catalogue.unsynced_script(config.services)):
+            return None
+        settings = await unsynced_settings(config.services)
+        if settings is None:
+            return COMMIT_SYNC_UNKNOWN(module=config.name)
+        return COMMITS_NOT_SYNCED(module=config.name, settings=settings) if settings else None
 
     async def _outdated(self) -> Finding | None:
         """Find a service whose program file was replaced. Not every update restarts it."""

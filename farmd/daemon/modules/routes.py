@@ -29,8 +29,8 @@ from farmd.findings.catalogue.api import (
     NOT_A_VIP,
     OUT_OF_RANGE,
 )
-from farmd.findings.catalogue.footprint import STANDBY_LACKS
-from farmd.findings.finding import Severity
+from farmd.findings.catalogue.footprint import LOSES_DATA, STANDBY_LACKS, WRITES_OUTSIDE
+from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import (
     CatalogueData,
     DirectoriesData,
@@ -147,6 +147,12 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         backups = host.trial(module).backups
         return backups.hear(body) if backups else {}
 
+    async def allow_backups(module: str) -> Operation:
+        """Confirm the data of a new mirror, so that its backups begin."""
+        if backups := host.trial(module).backups:
+            await backups.allow()
+        return Operation(accepted=True, text=f"{module} may be backed up")
+
     return (
         ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
@@ -166,10 +172,9 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         ApiRoute("/v1/modules/{module}/agents", "ModuleFitness", partial(_agents, host)),
         ApiRoute("/v1/modules/{module}/footprint", "ModuleFootprint", partial(_footprint, host), least=CONTROL),
         ApiRoute("/v1/modules/{module}/installation", "ModuleInstallation", partial(_installation, host), least=ADMIN),
-        ApiRoute(
-            "/v1/modules/{module}/stamp", "ModuleStamp", lambda module: host.trial(module).primary_stamp(), least=ADMIN
-        ),
+        ApiRoute("/v1/modules/{module}/stamp", "ModuleStamp", partial(_stamp, host), least=ADMIN),
         ApiRoute("/v1/modules/{module}/backup-record", "BackupRecord", backup_record, "POST", is_command=False),
+        ApiRoute("/v1/modules/{module}/allow-backups", "Operation", allow_backups, "POST"),
         ApiRoute("/v1/modules/{module}/before-update", "Operation", partial(_before_update, host), "POST"),
         ApiRoute("/v1/modules/{module}/resources", "Operation", set_resource, "POST", is_command=False),
         ApiRoute("/v1/modules/{module}/say", "Operation", say, "POST", is_command=False),
@@ -210,7 +215,26 @@ async def _footprint(host: ModuleManager, module: str) -> dict[str, list[Problem
     pair = host.pair(module)
     await pair.footprint.errors()
     problems = (one.as_problem() for one in pair.findings() if any(kind.matches(one) for kind in STANDBY_LACKS))
-    return {"problems": [one for one in problems if one["severity"] == Severity.ERROR]}
+    return {
+        "problems": [one for one in problems if one["severity"] == Severity.ERROR],
+        "unreplicated": [finding.as_problem() for finding in _unreplicated(host, module)],
+    }
+
+
+def _unreplicated(host: ModuleManager, module: str) -> list[Finding]:
+    """Return this primary's findings about data that the standby does not get."""
+    findings = []
+    for finding in host.pair(module).findings():
+        kinds = LOSES_DATA if finding.kind.severity is Severity.ERROR else WRITES_OUTSIDE
+        if any(kind.matches(finding) for kind in kinds):
+            findings.append(finding)
+    return findings
+
+
+async def _stamp(host: ModuleManager, module: str) -> dict[str, object]:
+    """Return what a standby's drill depends on, and only this primary can see."""
+    stamp = await host.trial(module).primary_stamp()
+    return {**stamp, "has_unreplicated": bool(_unreplicated(host, module))}
 
 
 async def _installation(host: ModuleManager, module: str) -> InstallationData:

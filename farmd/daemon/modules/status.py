@@ -11,7 +11,14 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from farmd.base.phrases import duration, state_word
 from farmd.config.module.values import ModuleMode
 from farmd.daemon.runtime.events import KEEP, EventLog
-from farmd.findings.catalogue.backups import BACKUP_FAILED, BACKUP_OVERDUE, BACKUP_UNFINISHED, BACKUP_WITHOUT_STANDBY
+from farmd.findings.catalogue.backups import (
+    BACKUP_FAILED,
+    BACKUP_HELD,
+    BACKUP_HELD_TOO_LONG,
+    BACKUP_OVERDUE,
+    BACKUP_UNFINISHED,
+    BACKUP_WITHOUT_STANDBY,
+)
 from farmd.findings.catalogue.modules import (
     CHECK_FAILS,
     CHECK_NEVER_PASSED,
@@ -131,9 +138,13 @@ def _of_backup(module: ModuleData) -> Finding | None:
     name, backup = module["name"], module.get("backup")
     if backup is None or module["state"] not in (ModuleState.PRIM, ModuleState.ALONE):
         return None
+    if backup.get("held") and not backup["overdue"]:
+        return BACKUP_HELD(module=name)
     if not backup["overdue"]:
         return BACKUP_FAILED(module=name, cause=backup["failure"]) if backup["failure"] else None
     age = duration(backup["age_seconds"])
+    if backup.get("held"):
+        return BACKUP_HELD_TOO_LONG(module=name, age=age)
     if module["state"] == ModuleState.ALONE:
         return BACKUP_WITHOUT_STANDBY(module=name, age=age)
     if backup["failure"]:
@@ -146,7 +157,7 @@ def _of_trial(module: str, trial: TrialData) -> Finding | None:
     if failure := failure_of(trial):
         kind = STANDBY_WOULD_NOT_SERVE if trial.get("automatic") else STANDBY_TEST_FAILED
         return kind(module=module, result=failure)
-    if trial.get("automatic") and not trial["good"]:
+    if trial.get("automatic") and not trial["good"] and not trial.get("lacks_data"):  # The primary names those data.
         return STANDBY_NOT_TRIED(module=module, result=trial["text"])
     return None
 

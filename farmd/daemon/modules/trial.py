@@ -42,6 +42,7 @@ from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.model.answers import TrialData
 from farmd.model.events import ModuleEventType
+from farmd.modules import memory
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor
@@ -61,6 +62,9 @@ _LONGEST_STAMP_S = 120.0
 _STAMP_REST_FACTOR = 50
 """Stamps that take long, as in a huge directory, are taken less often."""
 _ASK_S = 2.0
+_FOOTPRINT_S = 15.0
+_DATA_STAMP = "unreplicated"
+"""The stamp that says whether the primary has data outside the mirror."""
 
 
 class StandbyTrial(Controller):
@@ -107,11 +111,13 @@ class StandbyTrial(Controller):
         self._nightly_s = math.inf
         self._settled_s = self._stamps_due_s
         self.backups: ModuleBackups | None = None
+        hold_mark = supervisor.first_mark.with_name(memory.BACKUPS_HELD)
         if settings := config.pair.backup:
             peer = config.pair.nodes[2 - mirror.node]
-            self.backups = ModuleBackups(config.name, settings, folder, nodes, peer, emit)
+            self.backups = ModuleBackups(config.name, settings, folder, hold_mark, nodes, peer, emit)
         else:
             StateFile(folder / RECORD_FILE, None).try_remove()
+            StateFile(hold_mark, None).try_remove()
         supervisor.subscribe(self._follow_role)
 
     @property
@@ -128,6 +134,7 @@ class StandbyTrial(Controller):
             failure=record.failure and f"{name} {record.failure}",
             automatic=self._pair.tries_standby,
             impossible=record.impossible,
+            lacks_data=record.lacks_data,
         )
 
     async def begin(self) -> None:
@@ -234,8 +241,18 @@ class StandbyTrial(Controller):
         path = f"{module_path(self._supervisor.config.name)}/stamp"
         for peer in set(self._pair.nodes).intersection(self._nodes.others):
             with suppress(FarmError, KeyError):
-                stamps["primary"] = (await self._nodes.call(peer, "GET", path, within_s=_ASK_S)).data["stamp"]
+                answer = await self._nodes.call(peer, "GET", path, within_s=_ASK_S)
+                stamps["primary"] = answer.data["stamp"]
+                stamps[_DATA_STAMP] = str(answer.data["has_unreplicated"])
         return stamps
+
+    async def _has_primary_unreplicated_data(self) -> bool:
+        """Have the primary check now for data outside the mirror. Without an answer, its last stamp counts."""
+        path = f"{module_path(self._supervisor.config.name)}/footprint"
+        for peer in set(self._pair.nodes).intersection(self._nodes.others):
+            with suppress(FarmError, KeyError):  # A primary of release 43bfc5d9 lacks the key.
+                return bool((await self._nodes.call(peer, "GET", path, within_s=_FOOTPRINT_S)).data["unreplicated"])
+        return self._record.trying.get(_DATA_STAMP) == str(True)
 
     async def _request_drill(self, backup: BackupJob | None) -> None:
         record = replace(self._record, makes_backup=False, is_drill=True)
@@ -312,6 +329,9 @@ class StandbyTrial(Controller):
         if isinstance(found, TrialOutcome) and stamps.pop("files", None) is not None:
             with suppress(FarmError, OSError):
                 stamps["files"] = await self._stamps.of_files(found.paths)
+        lacks_data = isinstance(found, TrialOutcome) and found.good and await self._has_primary_unreplicated_data()
+        if stamps and isinstance(found, TrialOutcome) and found.good:
+            stamps[_DATA_STAMP] = str(lacks_data)
         self._is_running = False
         before = self._record
         if before.is_automatic and isinstance(found, FarmError) and TRIAL_GAVE_WAY.matches(found):
@@ -320,7 +340,7 @@ class StandbyTrial(Controller):
         if before.is_automatic and isinstance(found, FarmError) and NO_STANDBY_TEST.matches(found):
             self._keep(TrialRecord(began_s=ended_s, stamps=stamps, impossible=found.cause))
             return
-        record = _judged(replace(before.charged(ended_s), stamps=stamps), found, ended_s)
+        record = _judged(replace(before.charged(ended_s), stamps=stamps), found, ended_s, lacks_data=lacks_data)
         self._keep(record)
         about = {"automatic": record.is_automatic}
         if not record.misses:
@@ -334,10 +354,13 @@ class StandbyTrial(Controller):
             self._file.try_write(record)
 
 
-def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float) -> TrialRecord:
+def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool) -> TrialRecord:
     if isinstance(found, FarmError):
         text = f"could not be tried on its standby: {found.subject}: {found.cause}. {found.next_step}"
         return record.missed(now_s, text, is_failure=False)
+    if lacks_data:
+        text = "has not passed its drill: it started on its standby, but without the data that lie outside its mirror"
+        return record.answered_without_data(now_s, text)
     if found.good:
         text = f"started on a clone of its standby's replica and answered after {found.seconds:.1f} s: {found.said}"
         return record.passed(now_s, text)

@@ -11,6 +11,12 @@ BACKUP_FAILED = warning(
     runbook="backup-restore",
     events=("module.backup_failed",),
 )
+BACKUP_HELD = warning(
+    "backup-held",
+    "module {module} makes no backup yet: its mirror is new, and a backup of an empty database would become the latest",
+    "Restore its data, or check that they are the right ones. Then run `farmctl recover --restored {module}`",
+    runbook="backup-restore",
+)
 BACKUP_OVERDUE = error(
     "backup-overdue",
     "module {module} has had no good backup for {age}: {cause}",
@@ -21,6 +27,10 @@ BACKUP_OVERDUE = error(
 BACKUP_WITHOUT_STANDBY = BACKUP_OVERDUE.variant(
     text="module {module} has had no good backup for {age}, as it has no standby that could make one",
     remedy="Bring the standby back. Until then, dump the data on the primary with the application's own tool",
+)
+BACKUP_HELD_TOO_LONG = BACKUP_OVERDUE.variant(
+    text="module {module} has had no backup for {age}, as nobody has confirmed the data of its new mirror",
+    remedy=BACKUP_HELD.remedy,
 )
 BACKUP_UNFINISHED = BACKUP_OVERDUE.variant(
     text="module {module} has had no good backup for {age}: its standby has not finished one",

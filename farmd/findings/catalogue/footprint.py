@@ -19,6 +19,46 @@ WRITES_NOT_MIRRORED = warning(
 )
 LINKED_WRITES_NOT_MIRRORED = WRITES_NOT_MIRRORED.variant(severity=Severity.ERROR)
 """The mirrored data lead to these files by a link, as to a tablespace. So they are no stray files."""
+_MOUNT_IN_MIRROR = (
+    "Copy the data into a folder below {directory}, and mount that folder in its place. If it is no data, mount it "
+    "read-only or as a tmpfs"
+)
+CONTAINER_DATA_NOT_MIRRORED = error(
+    "container-data-not-mirrored",
+    "module {module} keeps data in {places}, and {standby} gets no copy",
+    _MOUNT_IN_MIRROR + ", or add {local:,} to `local` " + _LOCAL,
+    runbook="containers",
+    logged_as="module.unfit",
+)
+CONTAINER_WRITES_NOT_MIRRORED = CONTAINER_DATA_NOT_MIRRORED.variant(
+    severity=Severity.WARNING,
+    text="module {module} has written {places}, which has no volume, and {standby} gets no copy",
+    remedy="If it needs that after a failover, mount a folder below {directory} there. If {standby} can do without, "
+    "add {local:,} to `local` " + _LOCAL,
+    varying=("places", "local"),
+)
+CONTAINERS_NOT_EXAMINED = warning(
+    "containers-not-examined",
+    "farmd cannot tell whether the containers of module {module} keep all their data in the mirror: {cause}",
+    "See that root's `docker ps` or `podman ps` lists them, and give each a `--name` in the unit. Until then, check "
+    "that all their writable mounts lie below {directory}",
+    runbook="containers",
+)
+CONTAINER_DATA_OUTSIDE = refusal(
+    "container-data-outside",
+    "{unit}",
+    "it keeps data in {places}, which would not be replicated, so a failover would start without them",
+    _MOUNT_IN_MIRROR + ". {options:?A folder of this node can also be mirrored where it is: {options}. }"
+    "Then restart {unit}, and add it again",
+    runbook="containers",
+)
+COMMIT_SYNC_UNKNOWN = warning(
+    "commit-sync-unknown",
+    'may lose its last commits in a failover: it has ack = "barrier", and farmd cannot tell whether the database '
+    "syncs each commit",
+    'Let root ask the database on this node without a password prompt, or set ack = "strict" ' + _LOCAL,
+    runbook="change-module",
+)
 FOREIGN_LISTENER = error(
     "foreign-listener",
     "module {module} does not answer at its port {port}: {program} does, and {standby} may get no copy of its data",
@@ -44,8 +84,10 @@ STANDBY_VERSION_DIFFERS = warning(
     runbook="update-application",
     nodes_in="standby",
 )
-LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, FOREIGN_LISTENER)
+LOSES_DATA = (DATA_NOT_MIRRORED, LINKED_WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED, FOREIGN_LISTENER)
 """With one of these errors, a module that moves leaves data behind."""
+WRITES_OUTSIDE = (WRITES_NOT_MIRRORED, CONTAINER_DATA_NOT_MIRRORED)
+"""With one of these no drill passes, even if it is only a warning: the application may start well without its data."""
 STANDBY_LACKS = (*LOSES_DATA, STANDBY_SETTINGS_DIFFER)
 
 STANDBY_LACKS_FILES = refusal("standby-lacks-files", "{action}", "{cause}", "{remedy}", runbook="switchover-refused")

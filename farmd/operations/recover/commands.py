@@ -24,8 +24,8 @@ def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
         case RecoveryVerb.ALONE:
             client.ready(action.node, alone=True)
             yield from wait(lambda: client.status().data["lease"]["valid"], SERVES_S, what="a lease")
-        case RecoveryVerb.START:
-            client.order_module(name, "start")
+        case RecoveryVerb.START | RecoveryVerb.ALLOW_BACKUPS:
+            client.order_module(name, action.verb)
         case RecoveryVerb.STOP:
             client.order_module(name, "stop")
             yield from wait(lambda: has_ended(client.module(name).data), _STOP_S, what=f"{name} to stop")

@@ -31,6 +31,7 @@ class RecoveryVerb(StrEnum):
     PROMOTE = "promote"
     BEGIN_RESTORE = "begin-restore"
     END_RESTORE = "end-restore"
+    ALLOW_BACKUPS = "allow-backups"
 
 
 class LossKind(StrEnum):
@@ -90,6 +91,7 @@ class RecoveryPlan:
 
 
 _Part = RecoveryAction | DataLoss | Finding
+_AFTER_RESTORE = (RecoveryVerb.END_RESTORE, RecoveryVerb.ALLOW_BACKUPS)
 _ACCEPT = {ReplicaContent.MIXED: "inconsistent", ReplicaContent.NEW: "first"}
 _LOSSES = {
     ReplicaContent.REVERTIBLE: LossKind.REVERTED,
@@ -110,7 +112,7 @@ def plan_recovery(health: ClusterDiagnosis, choices: RecoveryChoices, answering:
         parts.append(first)
     for pair in pairs:
         own = list(_for_module(health, pair, choices, goes_alone=goes_alone))
-        if any(isinstance(one, RecoveryAction) and one.verb is not RecoveryVerb.END_RESTORE for one in own):
+        if any(isinstance(one, RecoveryAction) and one.verb not in _AFTER_RESTORE for one in own):
             must_be_off.update(pair.absent)
         if goes_alone and not any(isinstance(one, DataLoss) for one in own):
             own += _loss_by_new_quorum(pair)
@@ -175,6 +177,9 @@ def _for_module(
     if name in choices.restored and pair.primary:
         held = (one for one in pair.replicas if one.mirror.get("restoring"))
         yield from (RecoveryAction(RecoveryVerb.END_RESTORE, one.node, name) for one in held)
+        for replica in pair.replicas:
+            if "backup" in replica.module and replica.module["backup"].get("held"):
+                yield RecoveryAction(RecoveryVerb.ALLOW_BACKUPS, replica.node, name)
     if restores and is_served:
         yield recovery.RESTORE_OF_SERVED_MODULE(module=name)
     elif pair.is_split:

@@ -27,6 +27,7 @@ _ACTIONS = {
     RecoveryVerb.PROMOTE: "Make {node} the primary of {module}",
     RecoveryVerb.BEGIN_RESTORE: "Keep {module} from starting on {node} until you have restored the backup",
     RecoveryVerb.END_RESTORE: "Let {module} use the restored files on {node}",
+    RecoveryVerb.ALLOW_BACKUPS: "Let {node} back {module} up; its present data become the latest backup",
 }
 _LOSSES = {
     LossKind.POSSIBLE: "whatever {other} wrote without {kept}. That is nothing if they were in sync to the end, which "

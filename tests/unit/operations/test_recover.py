@@ -139,6 +139,12 @@ def test_the_application_is_held_before_anything_could_start_it_and_until_the_ba
     assert planned(cluster(None, PRIMARY), restore=["db"]) == ("", "", "")
 
 
+def test_only_the_word_that_the_data_are_restored_lets_a_new_mirror_be_backed_up():
+    held = cluster(None, PRIMARY | {"backup": {"held": True}})
+    assert planned(held) == ("", "", "")
+    assert planned(held, restored=["db"]) == ("allow-backups node2", "", "")
+
+
 @pytest.mark.parametrize(
     ("node1", "node2", "kind"),
     [

@@ -3,9 +3,10 @@
 
 import asyncio
 import json
+import shutil
 from dataclasses import asdict
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -28,18 +29,25 @@ MIDNIGHT_S = 20_000 * 24 * HOUR_S
 class TwoKeepers:
     """Both nodes, two hours east of Greenwich."""
 
-    def __init__(self, folder, monkeypatch):
+    def __init__(self, folder, monkeypatch, *, new=()):
+        """The nodes in `new` have no mirror yet."""
         self.folder, self.now_s, self.events, self.is_cut = folder, MIDNIGHT_S + 10 * HOUR_S, [], False
         clock = SimpleNamespace(time=lambda: self.now_s, localtime=lambda _: Mock(tm_gmtoff=2 * HOUR_S))
         monkeypatch.setattr(backups, "time", clock)
+        for name in {"primary", "standby"}.difference(new):
+            self.make_mirror(name)
         self.start()
+
+    def make_mirror(self, node):
+        (self.folder / node).mkdir()
+        (self.folder / node / "mirror.toml").touch()
 
     def start(self, command="restic", **more):
         self.nodes = {}
         for name, peer in (("primary", "standby"), ("standby", "primary")):
-            (folder := self.folder / name).mkdir(exist_ok=True)
+            folder, hold_mark = self.folder / name, self.folder / f"module-on-{name}" / "held"
             settings = BackupSettings(command, **more)
-            self.nodes[name] = backups.ModuleBackups("db", settings, folder, self, peer, self.emit)
+            self.nodes[name] = backups.ModuleBackups("db", settings, folder, hold_mark, self, peer, self.emit)
 
     def emit(self, kind, *_):
         self.events.append(kind)
@@ -84,6 +92,47 @@ def test_backups_keep_their_schedule_over_restarts_and_switchovers(pair):
     pair.now_s -= 400 * 24 * HOUR_S
     assert pair.run(1) == ["10:00"], "a clock that was set back does not end the backups"
     assert pair.said() == []
+
+
+@pytest.mark.parametrize("confirmed_on", ["primary", "standby"])
+def test_a_new_mirror_makes_no_backup_until_its_data_are_confirmed(tmp_path, monkeypatch, confirmed_on):
+    pair = TwoKeepers(tmp_path, monkeypatch, new=("primary", "standby"))
+    for node in pair.nodes:
+        pair.make_mirror(node)
+    pair.start("another command")
+    assert (pair.run(1), pair.nodes["standby"].due_job(at_once=True)) == ([], None)
+    assert pair.said()[0].startswith("backup-held")
+    pair.now_s += 48 * HOUR_S
+    assert pair.said()[0].startswith("backup-overdue: module db has had no backup for 2d01h, as nobody has confirmed")
+
+    asyncio.run(pair.nodes[confirmed_on].allow())
+    pair.start()
+
+    assert pair.said() == []
+    assert pair.run(1) == ["13:00"]
+
+
+def test_a_new_standby_goes_on_with_the_backups_when_it_has_heard_the_primary(pair):
+    pair.run(1)
+    shutil.rmtree(pair.folder / "standby")
+    pair.start()
+    pair.make_mirror("standby")
+    pair.is_cut = True
+    assert pair.run(1) == []
+    pair.is_cut = False
+    assert pair.run(14) == ["03:00"]
+
+
+def test_no_backup_is_made_of_a_half_restored_replica(pair):
+    (pair.folder / "standby" / "restoring").touch()
+    assert pair.run(1) == []
+
+
+def test_a_record_without_a_hold_has_only_the_keys_of_release_43bfc5d9(pair):
+    pair.call = AsyncMock(return_value=Mock(data={}))
+    asyncio.run(pair.nodes["standby"].share())
+    keys = {"wanted_s", "tries", "command", "tried_s", "good_s", "took_s", "failures", "failure"}
+    assert pair.call.call_args.args[3].keys() == keys
 
 
 def test_a_failure_is_a_warning_until_the_backup_is_overdue(pair):

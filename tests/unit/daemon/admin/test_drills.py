@@ -35,6 +35,7 @@ class ClusterOfThree:
         self.serving, self.refuses = True, ""
         self.problems: dict[str, list[dict[str, str]]] = {}
         self.is_well = True
+        self.unreplicated: list[dict[str, str]] = []
 
     async def call(
         self,
@@ -49,7 +50,7 @@ class ClusterOfThree:
         if path == "/v1/modules/db":
             return Answer({"serving": self.serving and self.states[node] == "PRIM"}, node, "", (), {})
         if path == "/v1/modules/db/footprint":
-            return Answer({"problems": []}, node, "", (), {})
+            return Answer({"problems": [], "unreplicated": self.unreplicated}, node, "", (), {})
         if path == "/v1/status":
             return Answer({"problems": self.problems[node]}, node, "", (), {})
         if node == self.refuses:
@@ -96,6 +97,22 @@ async def test_a_drill_goes_there_and_back_and_tells_both_pauses(tmp_path: Path)
         cluster.is_well, cluster.states["node2"] = True, "WAIT"
         assert (await send(app, "POST", "/v1/drills/db", {}))[0] == 409  # Nobody could take over.
     assert cluster.swapped == ["node1", "node2"]
+
+
+@pytest.mark.parametrize("standby", [False, True])
+async def test_no_drill_passes_with_data_outside_the_mirror(tmp_path: Path, standby: bool) -> None:
+    cluster = ClusterOfThree()
+    cluster.problems["node2"] = []
+    cluster.unreplicated = [{"text": "db has written /srv/other/db", "next_step": "Mirror it"}]
+    events: list[tuple[str, str]] = []
+    drills = Drills(cluster, lambda kind, text, _=None: events.append((kind, text)), tmp_path / "drills.json")
+    app = server.build(FakeFarmd(tmp_path / "farmd"), drills.routes)
+
+    await send(app, "POST", "/v1/drills/db", {"content-type": "application/json"}, b'{"standby": true}' * standby)
+    await drills.step()
+
+    ((kind, text),) = events
+    assert (kind.endswith("_failed"), "/srv/other/db" in text, cluster.swapped) == (True, True, [])
 
 
 @pytest.mark.parametrize(

@@ -74,6 +74,8 @@ class TrialStage(PlainProcesses):
         (config.scripts / "trial").write_text("#!/bin/sh\n")
         self.keeper = Mock(config=config, standing=STANDBY, serving=False, machine=Mock(runs=False))
         self.keeper.scripts.environment = {}
+        self.keeper.first_mark = folder / "first"
+        self.nodes = Mock(others=())
         self.keeper.placement.is_updated = lambda: False
         self.restart()
 
@@ -82,7 +84,7 @@ class TrialStage(PlainProcesses):
             self.events.append(kind.removeprefix("module.trial_"))
 
         cluster = Mock(modules=(), reached=str)
-        self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, Mock(others=()), cluster, emit)
+        self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, self.nodes, cluster, emit)
 
     async def start(self, _):
         if (wanted := self.folder / TRIAL_WANTED).exists():
@@ -151,6 +153,19 @@ async def test_a_failure_is_logged_once_and_stays_until_a_trial_passes(tmp_path,
     stage.result = GOOD
     assert await stage.trials_within(1000) == 1
     assert (stage.findings(), stage.events) == ([], ["failed", "passed"])
+
+
+@in_hurried_loop
+async def test_no_trial_passes_while_the_primary_has_data_outside_the_mirror(tmp_path, monkeypatch):
+    stage = TrialStage(tmp_path, monkeypatch)
+    primary = {"stamp": "1", "has_unreplicated": False, "unreplicated": []}
+    stage.nodes.configure_mock(others=["node1"], call=AsyncMock(return_value=Mock(data=primary)))
+    for problems in ([], [{"code": "writes-not-mirrored"}], []):
+        primary.update(has_unreplicated=bool(problems), unreplicated=problems)
+        assert await stage.trials_within(1000) == 1
+        last = stage.trial.last
+        assert (last["good"], bool(last["passed_at"])) == (not problems, not problems)
+        assert (stage.findings(), await stage.trial.known_failure()) == ([], ""), "the primary reports the cause"
 
 
 @in_hurried_loop

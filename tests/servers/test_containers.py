@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A Docker Compose stack on a mirror: data that the mirror would leave behind. The tests share a cluster, in order."""
+
+import json
+
+import pytest
+
+from farmd.lab.farm import Farm
+from farmd.lab.plan import VIP
+from tests.servers.database import NODES, PAIR, add_module, form_farm, must
+from tests.servers.documents import recipe
+
+pytestmark = pytest.mark.lab
+
+PACKAGES = ("docker.io", "docker-cli", "docker-compose", "iptables", "busybox-static")
+# A server of the lab has no kernel keyrings.
+RUNTIME = {"runtimeType": "io.containerd.runc.v2", "options": {"NoNewKeyring": True, "SystemdCgroup": True}}
+IMAGE = """mkdir -p ~/bb/bin; cp /usr/bin/busybox ~/bb/bin/; chroot ~/bb /bin/busybox --install -s /bin
+tar -C ~/bb -c . | docker import - bb:1"""
+UNIT = """[Unit]
+Requires=docker.service
+After=docker.service
+[Service]
+WorkingDirectory=/srv/shop
+ExecStart=docker compose up --abort-on-container-exit
+ExecStop=docker compose down
+"""
+PORT = 8091
+OPTIONS = f"--service shop --port {PORT}/tcp"
+
+
+def sh(lab, node, script):
+    return must(lab, node, "bash", "-ec", script)
+
+
+def write_stack(lab, *volumes):
+    command = ["sh", "-c", "mkdir -p /data; echo up >/data/index.html; exec httpd -f -h /data"]
+    web = {"image": "bb:1", "init": True, "ports": [f"{PORT}:80"], "volumes": volumes, "command": command}
+    bound = {"driver_opts": {"type": "none", "o": "bind", "device": "/srv/shop/bound"}}
+    stack = {"services": {"web": web}, "volumes": {"data": {}, "bound": bound}}
+    lab.server("node1").path("/srv/shop/compose.yaml").write_text(json.dumps(stack))
+
+
+def start_stack(lab, *volumes):
+    write_stack(lab, *volumes)
+    sh(lab, "node1", "systemctl restart shop")
+    page = ["curl", "-sf", f"127.0.0.1:{PORT}"]
+    Farm(lab).wait("the stack answers", lambda: lab.server("node1").run(page).returncode == 0, seconds=120)
+
+
+def farmctl(lab, words):
+    done = lab.server("node1").run(["farmctl", *words.split()])
+    return done.returncode, " ".join((done.stdout + done.stderr).split())
+
+
+def container_problems(lab):
+    problems = lab.api("node1").status().data["problems"]
+    return [(problem["severity"], problem["text"]) for problem in problems if problem["code"].startswith("container")]
+
+
+@pytest.fixture(scope="module")
+def lab(module_servers, package):
+    lab = module_servers(len(NODES), clients=1, packages=PACKAGES, debian=(13,))
+    for node in PAIR:
+        server = lab.server(node)
+        sh(lab, node, "mkdir -p /etc/docker /srv/shop/bound /srv/uploads; echo nameserver 127.0.0.1 >/etc/resolv.conf")
+        settings = {"default-runtime": "lab", "runtimes": {"lab": RUNTIME}}
+        server.path("/etc/docker/daemon.json").write_text(json.dumps(settings))
+        server.path("/etc/systemd/system/shop.service").write_text(UNIT)
+        sh(lab, node, f"systemctl daemon-reload; systemctl restart docker; {IMAGE}")
+    sh(lab, "node1", "docker run -d --name stranger --init -v strangers:/data bb:1 sleep 9999")
+    form_farm(lab, package)
+    return lab
+
+
+def test_module_add_names_each_writable_mount_outside_the_mirror(lab):
+    harmless = ("/srv/uploads:/seen:ro", "/etc/hostname:/etc/host", "/var/run/docker.sock:/engine", "bound:/bound")
+    start_stack(lab, "data:/data", "/nameless", "/srv/uploads:/uploads", *harmless)
+
+    status, text = farmctl(lab, f"module add mirror --name shop --vip {VIP} --with node2 --yes {OPTIONS}")
+
+    assert status != 0
+    assert "the volume shop_data (/data in shop-web-1)" in text
+    assert "--directory /srv/shop --directory /srv/uploads" in text
+    assert (text.count(" in shop-web-1)"), "stranger" in text) == (3, False), text
+    assert lab.api("node1").modules().data["modules"] == []
+
+
+def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
+    sh(lab, "node1", "docker exec shop-web-1 sh -c 'echo order >/data/order'")
+    moving = recipe("how-to/containers.md", "volume inspect").replace("store", "shop").replace("podman", "docker")
+    sh(lab, "node1", moving)
+    start_stack(lab, "./data:/data", "bound:/bound")
+    add_module(lab, "mirror", "shop", OPTIONS)
+
+    must(lab, "node1", "farmctl", "module", "drill", "shop")
+
+    assert lab.exec("client1", ["curl", "-sf", f"http://{VIP}:{PORT}/order"]).stdout == "order\n"
+    assert container_problems(lab) == []
+
+
+@pytest.mark.parametrize(
+    ("volumes", "severity", "place"),
+    [(["data:/data"], "error", "the volume shop_data"), ([], "warning", "/data/index.html in shop-web-1")],
+)
+def test_a_module_whose_container_keeps_data_elsewhere_has_a_finding_and_passes_no_drill(lab, volumes, severity, place):
+    def is_reported():
+        return [(level, place in text) for level, text in container_problems(lab)] == [(severity, True)]
+
+    write_stack(lab, *volumes)
+    must(lab, "node1", "farmctl", "module", "restart", "shop")
+    Farm(lab).wait(f"status names {place}", is_reported, seconds=180)
+
+    status, text = farmctl(lab, "module drill shop")
+    assert (bool(status), place in text) == (True, True), text
+    if severity == "error":
+        for command in ("switchover shop", "drain node1", "status --check"):
+            status, text = farmctl(lab, command)
+            assert (bool(status), place in text) == (True, True), text
+
+
+def test_a_path_in_a_container_can_be_declared_local(lab):
+    write_stack(lab, "data:/data")
+    sh(lab, "node1", """sed -i '1i local = ["/data"]' /etc/farmd/modules/shop/module.toml; farmctl apply""")
+    must(lab, "node1", "farmctl", "module", "restart", "shop")
+    must(lab, "node1", "farmctl", "status", "--wait")
+
+    must(lab, "node1", "farmctl", "module", "drill", "shop")
+
+    assert container_problems(lab) == []
