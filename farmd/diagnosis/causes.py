@@ -18,7 +18,7 @@ from farmd.model.nodes import SILENT, MemberState
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One cause, which `first` tells of. Its subject has all nodes with the same fault."""
+    """One root cause, described by the finding `first`. Its subject has all nodes with the same fault."""
 
     first: ObservedFinding
     impact: Impact
@@ -27,28 +27,34 @@ class Fault:
 
 
 class CauseFinder:
-    """Knows which of some observations explains another."""
+    """Finds which of a set of findings explains which other, by the declared `links`."""
 
     def __init__(self, observations: Iterable[ObservedFinding], cluster: AskedCluster | None = None) -> None:
+        """Index `observations` as possible causes. `cluster` supplies the nodes and services of mirrors."""
         self._cluster = cluster
         self._outages = []
         self._by_code: dict[str, dict[tuple[Subject, bool], ObservedFinding]] = {}
         for observation in observations:
             if observation.reach:
                 self._outages.append(observation)
-            else:  # All nodes may report the same.
+            else:  # All nodes may report the same finding.
                 alike = self._by_code.setdefault(observation.code, {})
                 alike.setdefault((self._subject(observation), observation.is_error), observation)
 
     def stand_in(self, effect: ObservedFinding) -> ObservedFinding:
-        """Return what says all that `effect` says, and more: an outage, or what it repeats. Else `effect` itself."""
+        """Return the finding that makes `effect` redundant: an outage, or what it only repeats.
+        Else `effect` itself.
+        """
         causes = [self._cause(effect, node, only_repeated=True) for node in self._subject(effect).nodes]
         return self.stand_in(causes[0]) if causes and causes[0] and all(causes) else effect
 
     def faults(
         self, observations: Iterable[ObservedFinding], down: Sequence[str], reasons: Sequence[ObservedFinding]
     ) -> list[Fault]:
-        """Return the causes, the gravest first. Each service that is `down` gets one, and so do the `reasons`."""
+        """Group `observations` under their root causes, and return those, the gravest first.
+
+        Each service that is `down` gets a cause. If only warnings remain, the first of `reasons` is added as a risk.
+        """
         roots: dict[ObservedFinding, Subject] = {}
         following: dict[ObservedFinding, list[ObservedFinding]] = {}
         for observation in observations:
@@ -69,13 +75,17 @@ class CauseFinder:
         return sorted(faults, key=_urgency)
 
     def _root(self, effect: ObservedFinding, node: str) -> ObservedFinding:
+        """Follow the causes of `effect` on `node`, and return the last one, which nothing else explains."""
         while cause := self._cause(effect, node):
             nodes = self._subject(cause).nodes
             effect, node = cause, node if node in nodes or not nodes else nodes[0]
         return effect
 
     def _cause(self, effect: ObservedFinding, node: str, *, only_repeated: bool = False) -> ObservedFinding | None:
-        """Return what explains `effect` on one of its nodes."""
+        """Return the finding that explains `effect` on `node`; None if none does.
+
+        With `only_repeated`, only outages count, and links by which the effect merely repeats its cause.
+        """
         if effect.reach:
             return None
         subject = self._subject(effect)
@@ -93,6 +103,7 @@ class CauseFinder:
         return None
 
     def _is_in_scope(self, link: CausalLink, cause: Subject, effect: Subject, node: str) -> bool:
+        """Return whether `cause` concerns the right services and nodes to explain `effect` on `node` by `link`."""
         if cause.services and not (effect.services and set(effect.services) <= set(cause.services)):
             return False
         if link.scope is LinkScope.PAIR and self._cluster:
@@ -100,13 +111,20 @@ class CauseFinder:
         return link.scope is LinkScope.CLUSTER or node in cause.nodes
 
     def _may_hide(self, cause: ObservedFinding, effect: ObservedFinding, is_left_out: bool) -> bool:
-        """Nothing may look better for being explained. But a node is healthy without clients during its turn."""
+        """Return whether `cause` is grave enough to explain `effect`, so that nothing looks better for being explained.
+
+        `is_left_out`: the effect would not be listed at all. A node's step in a rolling operation may hide errors then,
+        because the node is healthy without clients.
+        """
         if is_left_out:
             return cause.is_error or not effect.is_error or cause.is_a(ROLL_UNDER_WAY)
         return self._impact(cause) is not Impact.WARNING or self._impact(effect) is Impact.WARNING
 
     def _subject(self, observation: ObservedFinding) -> Subject:
-        """Return where the fault is: a node that is away is so for all services, and it is a standby that is behind."""
+        """Return the nodes and services at which the fault behind `observation` really lies.
+
+        A node that is away is so for all services, and a mirror that is out of sync is blamed on its standby.
+        """
         subject, cluster = observation.subject, self._cluster
         if observation.code in links.AWAY:
             return Subject(subject.nodes)
@@ -119,6 +137,7 @@ class CauseFinder:
         return subject
 
     def _impact(self, observation: ObservedFinding) -> Impact:
+        """Classify `observation` as planned, at risk, or only a warning."""
         if observation.code in links.PLANNED:
             return Impact.PLANNED
         if observation.is_error:
@@ -130,10 +149,14 @@ class CauseFinder:
         return Impact.AT_RISK if observation.code in links.RISKS else Impact.WARNING
 
     def _with_outage(self, faults: list[Fault], service: str) -> list[Fault]:
-        """Give the impact `down` to the likeliest cause of a service's outage. The others stay as they are."""
+        """Return `faults` with the impact `down` on the likeliest cause of the outage of `service`.
+
+        If no fault can be the cause, one is added that says only that the service is down.
+        """
         pair = self._cluster.pair_of(Subject(services=(service,))) if self._cluster else []
 
         def may_stop(fault: Fault) -> bool:
+            """Return whether `fault` concerns the service or its nodes in a way that could stop the service."""
             first = fault.first
             if first.reach and not first.subject.services:
                 return True
@@ -143,6 +166,7 @@ class CauseFinder:
             return is_near and (first.code in links.WITHOUT_CLIENTS or not first.code)
 
         def unlikeliness(fault: Fault) -> tuple[bool, ...]:
+            """Return the sort key by which the likeliest cause of the outage comes first."""
             first = fault.first
             is_remote, is_planned = first.code not in links.STOPPING, first.code in links.PLANNED
             is_taking_over = bool(pair) and first.code in links.UNWELL  # So it looks, if the other node is away.
@@ -159,7 +183,7 @@ class CauseFinder:
 
 
 def without_repetitions(findings: Sequence[Finding], me: str) -> list[Finding]:
-    """Return those of a node's own findings that its status lists."""
+    """Return the `findings` of the node `me` without those that only repeat another, for its status."""
     if causes := [finding for finding in findings if finding.kind.explains_all]:
         return causes
     observed = {ObservedFinding.of(finding, me): finding for finding in findings}
@@ -168,7 +192,7 @@ def without_repetitions(findings: Sequence[Finding], me: str) -> list[Finding]:
 
 
 def _joined(faults: Iterable[Fault], key: Callable[[Fault], Hashable]) -> list[Fault]:
-    """Join the faults that have the same code and `key`. The gravest tells of them."""
+    """Merge the `faults` that have the same code and `key`. The gravest of each set describes it."""
     joined: dict[Hashable, Fault] = {}
     for fault in sorted(faults, key=_urgency):
         same = fault.first.code or fault.first.problem.get("node") or fault.first, key(fault)
@@ -181,11 +205,12 @@ def _joined(faults: Iterable[Fault], key: Callable[[Fault], Hashable]) -> list[F
 
 
 def _apart_from_nodes(fault: Fault) -> Hashable:
-    """The same fault on several nodes is one. But each lost node is a fault of its own."""
+    """Return the key by which the same fault on several nodes is merged. Each lost node stays a fault of its own."""
     is_of_member = "node" in fault.first.problem and not fault.subject.services
     return fault.impact, fault.subject if is_of_member else replace(fault.subject, nodes=())
 
 
 def _urgency(fault: Fault) -> tuple[int, bool, bool, str]:
+    """Return the sort key that puts the gravest fault first: by impact, then lost nodes, then errors."""
     first = fault.first
     return list(Impact).index(fault.impact), first.code not in links.AWAY, not first.is_error, first.code

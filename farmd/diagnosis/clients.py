@@ -50,34 +50,37 @@ class ServiceClients:
     """The recent clients of one service, on the nodes that still get new ones."""
 
     def __init__(self, name: str, statuses: Mapping[str, FarmStatus]) -> None:
+        """Collect the traffic and client counts of the service `name` from the nodes' `statuses`."""
         self._name = name
         self._statuses = statuses
         self._traffic = {
-            node: one
+            node: traffic
             for node, status in statuses.items()
-            for one in status.get("traffic", ())
-            if one["service"] == name and _buckets(status, name)
+            for traffic in status.get("traffic", ())
+            if traffic["service"] == name and _buckets(status, name)
         }
         self._votes = {
-            node: [Votes(*one.get("clients", {}).get(symptom.name.lower(), ())) for symptom in Symptom]
-            for node, one in self._traffic.items()
+            node: [Votes(*traffic.get("clients", {}).get(symptom.name.lower(), ())) for symptom in Symptom]
+            for node, traffic in self._traffic.items()
         }
 
     @property
     def are_served(self) -> bool:
-        """Whether there are clients, and most of them get good answers."""
+        """Whether the service has clients, and most of them get good answers."""
         errors = self._errors(self._votes)
         unanswered = pooled(self._votes.values())[Symptom.UNANSWERED]
         return errors.total > 0 and errors.fraction < _MOST and unanswered.fraction < _MOST
 
     @property
     def all_fail(self) -> bool:
-        """Whether many clients get errors, and hardly one gets anything else."""
+        """Whether many clients get errors, and hardly any gets a good answer."""
         errors = self._errors(self._votes)
         return errors.bad >= PROOF.clients and errors.fraction >= _NEARLY_ALL
 
     def findings(self) -> Iterator[Finding]:
-        """Yield what is wrong on the nodes that do not report it themselves."""
+        """Yield findings about the service's clients that no node reports itself: errors, slowness, overload,
+        imbalance.
+        """
         nodes = [node for node in self._votes if self.all_fail or not self._tells_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
         errors = self._errors(failing)
@@ -86,12 +89,14 @@ class ServiceClients:
             kind = CLIENTS_GET_ERRORS if is_sure else FEW_CLIENTS_GET_ERRORS
             yield kind(group=self._name, serving=failing, failed=errors.bad, clients=errors.total)
         for node in nodes:
-            if node not in failing and (found := self._slowness(node)):
-                yield found
+            if node not in failing and (slowness := self._slowness(node)):
+                yield slowness
         yield from filter(None, (self._overload(), self._imbalance()))
 
     def _overload(self) -> Finding | None:
-        """Say so if one client slows any node down, or if all nodes are much slower than they were."""
+        """Return a finding if one client slows a node down, or all serving nodes are much slower
+        than usual; else None.
+        """
         slow = {}
         for node, status in sorted(self._statuses.items()):
             for traffic in status.get("traffic", ()):
@@ -99,10 +104,10 @@ class ServiceClients:
                     slow[node] = traffic["slowdown"]
         if not slow:
             return None
-        worst = max(slow.values(), key=lambda found: (found.get("client_percent", 0), found["now_seconds"]))
+        worst = max(slow.values(), key=lambda slowdown: (slowdown.get("client_percent", 0), slowdown["now_seconds"]))
         times = {"now": time_text(worst["now_seconds"], " "), "usual": time_text(worst["usual_seconds"], " ")}
         if client := worst.get("client"):
-            nodes = [node for node, found in slow.items() if found.get("client") == client]
+            nodes = [node for node, slowdown in slow.items() if slowdown.get("client") == client]
             return GREEDY_CLIENT(
                 group=self._name, address=client, percent=worst["client_percent"], serving=nodes, **times
             )
@@ -113,7 +118,7 @@ class ServiceClients:
         return OVERLOADED(group=self._name, serving=list(slow), **times)
 
     def _imbalance(self) -> Finding | None:
-        """Say so if a few busy addresses keep the requests from following the nodes' shares."""
+        """Return a finding if a few busy addresses keep the requests from following the nodes' shares; else None."""
         answers = {node: sum(traffic["answers_by_time"]) for node, traffic in self._traffic.items()}
         buckets = {node: _buckets(self._statuses[node], self._name) for node in self._statuses}
         clients = sum(votes[Symptom.ERROR].total for votes in self._votes.values())
@@ -131,14 +136,19 @@ class ServiceClients:
         return FEW_ADDRESSES(group=self._name, clients=clients, busiest=busiest, percent=percent, is_module=is_module)
 
     def _slowness(self, node: str) -> Finding | None:
-        lateness = [one if at < Symptom.UNANSWERED else Votes() for at, one in enumerate(self._votes[node])]
+        """Return a finding if `node` answers its clients clearly more slowly than the other nodes; else None."""
+        lateness = [
+            votes if symptom < Symptom.UNANSWERED else Votes() for symptom, votes in enumerate(self._votes[node])
+        ]
         others = pooled(votes for peer, votes in self._votes.items() if peer != node)
         evidence = find_evidence(timeless(lateness), [timeless(others)], RELAPSE)
         if not (cause := evidence.text if evidence else self._slow_for_few(node)):
             return None
         status = self._statuses[node]
-        is_fixed = all(one["group"] != self._name for one in status.get("balancing", ()))
-        has_sessions = any(one["group"] == self._name and one["affinity"] in WITH_SESSIONS for one in status["rules"])
+        is_fixed = all(balancing["group"] != self._name for balancing in status.get("balancing", ()))
+        has_sessions = any(
+            rule["group"] == self._name and rule["affinity"] in WITH_SESSIONS for rule in status["rules"]
+        )
         return NODE_SLOW_WITH_SHARE(
             server=node,
             group=self._name,
@@ -148,11 +158,15 @@ class ServiceClients:
         )
 
     def _slow_for_few(self, node: str) -> str:
-        """Say how slow a node is that has too few clients to count them, as behind proxies; "" unless it is far off."""
+        """Return a phrase on how slow `node` is, if it has too few clients to count them and is far slower than its
+        peers.
+
+        Otherwise return "". Few clients are usual behind proxies.
+        """
         clients = self._votes[node][Symptom.LATE_32_MS]
         own = [self._traffic[node]]
-        others = [one for peer, one in self._traffic.items() if peer != node]
-        answers = min(sum(sum(one["answers_by_time"]) for one in side) for side in (own, others))
+        others = [traffic for peer, traffic in self._traffic.items() if peer != node]
+        answers = min(sum(sum(traffic["answers_by_time"]) for traffic in side) for side in (own, others))
         are_late = clients.bad > 1 or clients.fraction >= _MOST
         if not (1 < clients.total < PROOF.clients and are_late) or answers < _LEAST_ANSWERS:
             return ""
@@ -166,16 +180,21 @@ class ServiceClients:
         return f"its few clients wait {times}"
 
     def _errors(self, nodes: Iterable[str]) -> Votes:
-        """Under TLS the kernel takes every answer for a good one, so the log counts if it shows more errors."""
+        """Return how many clients of `nodes` got errors, by the kernel or by the access log, whichever shows more.
+
+        Under TLS the kernel takes every answer for a good one.
+        """
         votes = pooled(self._votes[node] for node in nodes)
         return max(votes[Symptom.ERROR], votes[Symptom.LOGGED_ERROR])
 
     def _tells_itself(self, node: str) -> bool:
-        own = (one for one in self._statuses[node]["problems"] if one.get("module") == self._name)
+        """Return whether `node` already reports in its own status that it is slow or fails this service's clients."""
+        problems = (problem for problem in self._statuses[node]["problems"] if problem.get("module") == self._name)
         kinds = (NODE_SLOW, NODE_FAILS_CLIENTS, SHARE_RETURNING, MOST_REQUESTS_FAIL)
-        return any(kind.matches(one) for one in own for kind in kinds)
+        return any(kind.matches(problem) for problem in problems for kind in kinds)
 
 
 def _buckets(status: FarmStatus, group: str) -> int:
+    """Return how many buckets of `group` the node with this `status` owns; 0 if it has no lease."""
     shares = (share for member in status["members"] if member["self"] for share in member["groups"])
     return sum(share["buckets"] for share in shares if share["group"] == group) if status["lease"]["valid"] else 0

@@ -30,27 +30,27 @@ class ObservedFinding:
 
     @classmethod
     def of(cls, finding: Finding, *nodes: str, reach: Subject | None = None) -> ObservedFinding:
-        """Return what a rule has found. It is about `nodes`, unless the finding names others."""
+        """Wrap a `finding` that a diagnosis rule has made. It is about `nodes`, unless it names nodes itself."""
         subject = finding.subject
         return cls(finding.as_problem(), replace(subject, nodes=subject.nodes or nodes), reach=reach)
 
     @property
     def code(self) -> str:
-        """That of its kind. Release 80bd2e1d sends none."""
+        """The finding's code; empty for a problem from release 80bd2e1d, which sends none."""
         return self.problem.get("code", "")
 
     @property
     def values(self) -> Mapping[str, Any]:
-        """What its sentences are made from."""
+        """The values from which the finding's sentences are made."""
         return self.problem.get("values", {})
 
     @property
     def is_error(self) -> bool:
-        """Whether its reporter takes it for an error."""
+        """Whether the finding's severity is error, and not warning."""
         return self.problem["severity"] == Severity.ERROR
 
     def is_a(self, *kinds: FindingKind) -> bool:
-        """Return whether it has the code of one of `kinds`."""
+        """Return whether the finding has the code of one of `kinds`."""
         return any(kind.code == self.code for kind in kinds)
 
 
@@ -65,21 +65,23 @@ class AskedCluster:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all nodes that can answer have done so. If not, the word of its peers stands for a node."""
+        """Whether all nodes that can answer have done so. If not, a missing node is judged by what its peers say."""
         return self.statuses.keys() >= set(nodes_to_ask(self.view))
 
     @property
     def unserved(self) -> list[Serving]:
-        """The services that nobody serves. A node without a lease may only be cut off, so it knows of none."""
+        """The services that no node serves. Empty if the view's node has no lease, since it may only be cut off."""
         return [service for service in self.services.values() if not service.nodes and self.view["lease"]["valid"]]
 
     def pair_of(self, subject: Subject) -> list[str]:
-        """Return the nodes with a replica of the subject's mirror; none if it is about no mirror."""
+        """Return the nodes with a replica of the mirror that `subject` names; empty if it is about no mirror."""
         service = self.services.get(subject.services[0]) if subject.services else None
         return list(self.view.get("pairs", {}).get(service.name, service.replicas)) if service else []
 
     def reported(self) -> Iterator[ObservedFinding]:
-        """Yield the problems in all statuses. One that names no node is about its reporter."""
+        """Yield the problems from all nodes' statuses. A problem that names no node is about the
+        node that reports it.
+        """
         for node, status in self.statuses.items():
             for problem in status["problems"]:
                 subject = subject_of(problem)
@@ -89,7 +91,10 @@ class AskedCluster:
 
 
 def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> AskedCluster:
-    """Return the cluster as one node's status and those of the `others` show it."""
+    """Combine one node's `status` and those of the `others` into one picture of the cluster and its services.
+
+    A text in `others` stands for a node that gave no status.
+    """
     statuses = {next((member["name"] for member in status["members"] if member["self"]), ""): status}
     if is_explained(status):
         return AskedCluster(statuses, status, {})
@@ -100,22 +105,28 @@ def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> 
 
 
 def view_of(statuses: Mapping[str, FarmStatus]) -> FarmStatus:
-    """Return the status whose members and shares count."""
+    """Return the most authoritative of `statuses`, whose members and shares count: with a lease and the newest view."""
     return max(statuses.values(), key=_authority)
 
 
 def nodes_to_ask(status: FarmStatus) -> list[str]:
-    """Return the other members whose status a diagnosis needs. Nobody waits for a node or a farmd that is gone."""
+    """Return the other members whose status a diagnosis needs, without silent nodes and those that lack a farmd."""
     heard = (member for member in status["members"] if not member["self"] and member["state"] not in SILENT)
     gone = Unavailability.UNATTENDED.word
     return [member["name"] for member in heard if all(share.get("hindrance") != gone for share in member["groups"])]
 
 
 def is_explained(status: FarmStatus) -> bool:
-    """Return whether one problem causes all the rest. A removed server hears nobody, but the others have not failed."""
+    """Return whether `status` has a problem that explains all others, such as that the node was removed.
+
+    A removed node hears nobody, but the others have not failed.
+    """
     return any(problem.get("explains_all") for problem in status["problems"])
 
 
 def _authority(status: FarmStatus) -> tuple[bool, int, bool]:
-    """Rank a status by how much its view counts. Release 80bd2e1d makes no forecast."""
+    """Return the sort key for how much the view in `status` counts: lease, then epoch, then having a forecast.
+
+    Nodes of release 80bd2e1d make no forecast.
+    """
     return status["lease"]["valid"], status["view"]["epoch"] if status["view"] else 0, "if_fails" in status

@@ -33,29 +33,35 @@ class ServiceFate(StrEnum):
 
     @property
     def goes_on(self) -> bool:
-        """Whether the service needs no person to go on, and nothing known speaks against that."""
+        """Whether the service would go on without an administrator, and nothing known speaks against that."""
         return self not in (ServiceFate.QUORUM_LOST, ServiceFate.NEEDS_PERSON, ServiceFate.MAY_STOP, ServiceFate.STOPS)
 
 
 def needed_voters(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
     """Return the members whose failure would stop all nodes. A store counts only if every node reaches it."""
-    is_store_reached = all(one["answers"] for status in statuses.values() for one in status.get("third_vote", ()))
+    is_store_reached = all(
+        tiebreaker["answers"] for status in statuses.values() for tiebreaker in status.get("third_vote", ())
+    )
     fatal = (Quorum.LOST,) if is_store_reached else (Quorum.LOST, Quorum.TIEBREAKER)
     return [name for name, forecast in view.get("if_fails", {}).items() if forecast["quorum"] in fatal]
 
 
 def takes_over(module: ModuleData | None) -> bool:
-    """Return whether a standby's module would become primary without a command."""
+    """Return whether the standby with this `module` status would become primary without a command."""
     return module is not None and module["wanted"] and module.get("takeover") != "manual"
 
 
 def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: bool) -> dict[str, ServiceFate]:
-    """Return the fate for each node that serves or is ready to. `voters` are the `needed_voters`."""
-    living = [one for one in view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
-    up = {one["name"] for one in living if one["state"] == MemberState.UP}
+    """Predict what happens to `service` if a node fails, for each node that serves it or is ready to.
+
+    `voters` are the `needed_voters`. `has_fault`: the service already has a problem that makes a takeover doubtful.
+    """
+    living = [member for member in view["members"] if member["role"] == Role.NODE and member["state"] not in SILENT]
+    up = {member["name"] for member in living if member["state"] == MemberState.UP}
     needs_lease = bool(service.modules) or not service.replicas
 
     def fate(node: str, has_group: bool) -> ServiceFate:
+        """Return what the failure of `node` does to the service. `has_group`: the node has a share of its clients."""
         if node in voters and needs_lease and len(living) > 1:
             return ServiceFate.QUORUM_LOST
         if service.replicas or service.name in view.get("pairs", ()):
@@ -69,19 +75,23 @@ def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: b
         return ServiceFate.OTHER_RUNS if up.intersection(service.standbys) else ServiceFate.STOPS
 
     return {
-        one["name"]: fate(one["name"], any(share["group"] == service.name for share in one["groups"]))
-        for one in living
-        if one["name"] in (*service.nodes, *service.standbys)
+        member["name"]: fate(member["name"], any(share["group"] == service.name for share in member["groups"]))
+        for member in living
+        if member["name"] in (*service.nodes, *service.standbys)
     }
 
 
 def _of_pair(service: Serving, node: str, up: set[str], *, is_doubtful: bool) -> ServiceFate:
+    """Return what the failure of `node` does to the mirrored `service`. `up` are the nodes that are up.
+
+    `is_doubtful`: a known problem may keep one replica from going on without the other.
+    """
     if node in service.standbys:
         return ServiceFate.STAYS_ALONE if service.nodes and not is_doubtful else ServiceFate.MAY_STOP
     if not (service.standbys and node in service.replicas and service.replicas[node]["in_sync"]):
         return ServiceFate.STOPS
     standby = service.standbys[0]
-    lacks_tiebreaker = any(one.get("arbiter") == "operator" for one in service.replicas.values())
+    lacks_tiebreaker = any(replica.get("arbiter") == "operator" for replica in service.replicas.values())
     if lacks_tiebreaker or not takes_over(service.modules.get(standby)):
         return ServiceFate.NEEDS_PERSON
     return ServiceFate.STANDBY_TAKES if standby in up and not is_doubtful else ServiceFate.MAY_STOP
@@ -89,7 +99,11 @@ def _of_pair(service: Serving, node: str, up: set[str], *, is_doubtful: bool) ->
 
 def _has_trouble(service: Serving) -> bool:
     """Return whether a node knows of something that may keep one replica from going on without the other."""
-    if any(one.get("has_failover_trouble") or one.get("has_disk_trouble") for one in service.replicas.values()):
+    if any(
+        replica.get("has_failover_trouble") or replica.get("has_disk_trouble") for replica in service.replicas.values()
+    ):
         return True
-    trials = (one["trial"] for one in service.modules.values() if one["state"] == "SECOND" and "trial" in one)
+    trials = (
+        module["trial"] for module in service.modules.values() if module["state"] == "SECOND" and "trial" in module
+    )
     return any(map(failure_of, trials))

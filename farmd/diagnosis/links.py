@@ -206,5 +206,5 @@ OF_AN_OUTAGE = UNWELL | _UNREPLICATED | codes(
 
 @cache
 def links_to(code: str) -> list[CausalLink]:
-    """Return the links that may explain a finding with this code."""
+    """Return the causal links by which another finding may explain a finding with this `code`."""
     return [link for link in LINKS if code in link.effects]

@@ -28,7 +28,7 @@ def silent_voters(view: FarmStatus) -> list[str]:
 
 
 def lacks_quorum(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
-    """Return whether nobody has a lease, nor will get one while the silent voters stay away."""
+    """Return whether no node has a lease, nor will get one while the silent voters stay away."""
     away = silent_voters(view)
     if view["lease"]["valid"] or not away or any(vote["answers"] for vote in view.get("third_vote", ())):
         return False
@@ -37,14 +37,16 @@ def lacks_quorum(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
 
 
 def record_needs_all(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
-    """Return whether too few voters remember the registers, and one that a new record needs is away."""
+    """Return whether too few voters remember the registers, while a voter that a new record needs is away."""
     new = sum(any(map(VOTER_IS_NEW.matches, status["problems"])) for status in statuses.values())
     away = len(silent_voters(view))
     return bool(new and away) and 2 * (new + away) >= sum(member["voter"] for member in view["members"])
 
 
 def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) -> Iterator[ObservedFinding]:
-    """Yield the outages that wait for a person. `problems` are those of all nodes."""
+    """Yield the outages that only an administrator can end, such as a lost quorum. `problems` are
+    those of all nodes.
+    """
     view, statuses = cluster.view, cluster.statuses
     away = silent_voters(view)
     everything = Subject((*statuses, *away), tuple(view.get("pairs", ())))
@@ -55,8 +57,8 @@ def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) 
                 yield replace(unstarted, reach=everything)
         elif all(problem.code for problem in problems):  # Release 80bd2e1d sends no codes.
             action = next((problem.problem.get("order", "") for problem in problems if problem.is_a(NO_LEASE)), "")
-            found = recovery.NO_QUORUM.variant(action=action)(left=list(statuses), away=away)
-            yield ObservedFinding.of(found, *statuses, reach=everything)
+            no_quorum = recovery.NO_QUORUM.variant(action=action)(left=list(statuses), away=away)
+            yield ObservedFinding.of(no_quorum, *statuses, reach=everything)
     elif voters := _voters_without_records(view, statuses):
         yield ObservedFinding.of(recovery.VOTES_LOST(voters=voters, absent=away), *voters, reach=everything)
     else:
@@ -65,6 +67,10 @@ def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) 
 
 
 def _of_pair(pair: PairLeft, cluster: AskedCluster, problems: Sequence[ObservedFinding]) -> Iterator[ObservedFinding]:
+    """Yield the outage of the mirror module `pair` that needs an administrator, if it has one.
+
+    That is a split brain, an unfinished restore, lost records, or no replica that may become primary.
+    """
     holders = [replica.node for replica in pair.replicas]
     reach = Subject(tuple(pair.absent), (pair.name,))
     if pair.is_split:
@@ -83,7 +89,7 @@ def _of_pair(pair: PairLeft, cluster: AskedCluster, problems: Sequence[ObservedF
 
 
 def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
-    """Return the voters that take a cluster for new although it has run, if the others are no majority."""
+    """Return the voters that have lost their state and take the cluster for new, if they block a quorum; else none."""
     unstarted = [node for node, status in statuses.items() if any(map(FARM_NOT_STARTED.matches, status["problems"]))]
     voters = [member["name"] for member in view["members"] if member["voter"]]
     new = [node for node in voters if node in unstarted]
@@ -92,7 +98,7 @@ def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]
 
 
 def _why_no_primary(pair: PairLeft) -> FindingKind | None:
-    """Return the cause; None if the nodes' own problems say it better."""
+    """Return the kind of finding that says why `pair` has no primary; None if the nodes' own problems say it better."""
     contents = {replica.content for replica in pair.replicas}
     is_unsettled = any(replica.is_connected == bool(pair.absent) for replica in pair.replicas)
     if ReplicaContent.UNKNOWN in contents or is_unsettled:

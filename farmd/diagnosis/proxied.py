@@ -20,9 +20,10 @@ _LEAST_FAILED = 10
 
 
 class ProxiedRequests:
-    """The last seconds of one application. It answers the same questions as `ServiceClients`."""
+    """The recent requests of one application behind the proxies. It answers the same questions as `ServiceClients`."""
 
     def __init__(self, name: str, statuses: Mapping[str, FarmStatus]) -> None:
+        """Collect what each node's proxy has counted for the application `name`, from the nodes' `statuses`."""
         self._name = name
         self._seen: dict[str, list[tuple[str, float, ProxiedNodeData]]] = {}
         """By node, what each proxy says of it: the proxy's node, its seconds, and the data."""
@@ -35,16 +36,18 @@ class ProxiedRequests:
 
     @property
     def are_served(self) -> bool:
-        """Whether there are requests, and most of them get good answers."""
+        """Whether the application has requests, and most of them get good answers."""
         return self._whole.answered > self._whole.lost
 
     @property
     def all_fail(self) -> bool:
-        """Whether many requests fail, and hardly one gets anything else."""
+        """Whether many requests fail, and hardly any gets a good answer."""
         return self._fail(_NEARLY_ALL)
 
     def findings(self) -> Iterator[Finding]:
-        """Yield what is wrong with the application on each node, and on all."""
+        """Yield findings for an application whose requests fail overall, or that is unreachable or
+        failing on a node.
+        """
         if self._fail(_MOST):
             serving = [node for node in self._seen if self._counts([node]).failed]
             requests = self._whole.answered + self._whole.lost
@@ -63,11 +66,11 @@ class ProxiedRequests:
 
     @property
     def nodes(self) -> list[str]:
-        """Those that a proxy knows."""
+        """The application's nodes that at least one proxy reports on."""
         return list(self._seen)
 
     def rates(self, nodes: Sequence[str]) -> TrafficRates:
-        """Return the traffic of these nodes. Their errors include those that a repeat has hidden."""
+        """Return the application's traffic rates on `nodes`, over all proxies. Errors that a retry hid count too."""
         requests = errors = bytes_in = bytes_out = waited_s = 0.0
         waiting = 0
         for node in nodes:
@@ -93,8 +96,10 @@ class ProxiedRequests:
         )
 
     def _counts(self, nodes: Sequence[str]) -> RequestCounts:
+        """Return the sum of the recent request counts that all proxies have for `nodes`."""
         return sum((RequestCounts(**data["recent"]) for node in nodes for _, _, data in self._seen[node]), NO_REQUESTS)
 
     def _fail(self, part: float) -> bool:
+        """Return whether at least `_LEAST_FAILED` requests were lost, and those are at least `part` of all."""
         lost = self._whole.lost
         return lost >= _LEAST_FAILED and lost >= part * (lost + self._whole.answered)

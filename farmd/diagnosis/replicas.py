@@ -42,7 +42,7 @@ class ReplicaLeft:
 
     @property
     def content(self) -> ReplicaContent:
-        """What its files are good for."""
+        """What the replica's files are good for: consistent, revertible, half-synced, new, or unknown."""
         if "generation" not in self.mirror:
             return ReplicaContent.UNKNOWN
         if self.mirror.get("half_synced"):
@@ -51,28 +51,28 @@ class ReplicaLeft:
 
     @property
     def is_primary(self) -> bool:
-        """Whether its directories are mounted."""
+        """Whether this replica is the primary, whose directories are mounted."""
         return self.mirror["role"] == "primary"
 
     @property
     def is_connected(self) -> bool:
-        """Whether the other replica answers it."""
+        """Whether this replica's agent is connected to that of the other replica."""
         return bool(self.mirror.get("peer", {}).get("connected"))
 
     @property
     def is_stale(self) -> bool:
-        """Whether the register names newer data."""
+        """Whether this replica may not be promoted because the register names newer data."""
         return self.mirror.get("promotion_refused") == REPLICA_STALE.code
 
     @property
     def lacks_record(self) -> bool:
-        """Whether the register is blank, or older than this replica."""
+        """Whether this replica may not be promoted because the register is blank, or older than the replica."""
         return self.mirror.get("promotion_refused") == ARBITER_IS_NEW.code
 
     @property
     def lacks_arbiter(self) -> bool:
-        """Whether its promotion waits for a register that does not answer."""
-        codes = (one["code"] for one in self.mirror.get("findings", ()))
+        """Whether this replica's promotion waits for a register that does not answer."""
+        codes = (finding["code"] for finding in self.mirror.get("findings", ()))
         return self.mirror["role"] == "claiming" and ARBITER_FAILED.code in codes
 
 
@@ -87,30 +87,30 @@ class PairLeft:
 
     @property
     def unasked(self) -> list[str]:
-        """The nodes that are on, and whose replica is unknown."""
-        return [node for node in self.nodes if node not in (*self.absent, *(one.node for one in self.replicas))]
+        """The module's nodes that are running but gave no status, so that their replica is unknown."""
+        return [node for node in self.nodes if node not in (*self.absent, *(replica.node for replica in self.replicas))]
 
     @property
     def primary(self) -> ReplicaLeft | None:
-        """The replica that programs can use."""
-        return next((one for one in self.replicas if one.is_primary), None)
+        """The replica that is primary; None if no node that answered has one."""
+        return next((replica for replica in self.replicas if replica.is_primary), None)
 
     @property
     def is_split(self) -> bool:
         """Whether both replicas are there, and each may have writes that the other lacks."""
-        return sum(bool(one.mirror.get("split")) for one in self.replicas) == len(self.nodes)
+        return sum(bool(replica.mirror.get("split")) for replica in self.replicas) == len(self.nodes)
 
     @property
     def waits_for_person(self) -> bool:
-        """Whether it should run, and no node will become its primary by itself."""
-        wanted = [one for one in self.replicas if one.module["wanted"]]
-        is_stuck = all(one.has_lease and one.module.get("way_out") for one in wanted)
+        """Whether the module should run, but no node will become its primary without an administrator."""
+        wanted = [replica for replica in self.replicas if replica.module["wanted"]]
+        is_stuck = all(replica.has_lease and replica.module.get("way_out") for replica in wanted)
         return bool(wanted) and is_stuck and not (self.primary or self.unasked)
 
 
 def pairs_left(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[PairLeft]:
-    """Yield each mirror module. `view` is the one of `statuses` whose members count."""
-    silent = {one["name"] for one in view["members"] if one["state"] in SILENT} - statuses.keys()
+    """Yield the replicas and absent nodes of each mirror module. `view` is the status whose members count."""
+    silent = {member["name"] for member in view["members"] if member["state"] in SILENT} - statuses.keys()
     for name, nodes in sorted(view.get("pairs", {}).items()):
         replicas = [
             ReplicaLeft(node, cast("AgentStatus", mirror), module, status["lease"]["valid"])

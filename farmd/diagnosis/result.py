@@ -34,26 +34,26 @@ class ClusterDiagnosis:
     needed_voters: Sequence[str] = ()
     """The members whose failure would stop all nodes."""
     statuses: Mapping[str, FarmStatus] = field(default_factory=dict, compare=False)
-    """What it was made from, by node."""
+    """The statuses from which the diagnosis was made, by node."""
 
     @property
     def is_healthy(self) -> bool:
-        """Whether there is no reason to say otherwise."""
+        """Whether the cluster is healthy, that is, there are no `reasons` against it."""
         return not self.reasons
 
     @property
     def text(self) -> str:
-        """All reasons."""
+        """The texts of all reasons why the cluster is not healthy, joined by semicolons."""
         return "; ".join(reason["text"] for reason in self.reasons)
 
     @property
     def summary(self) -> str:
-        """The first reasons, on one line."""
+        """The first reasons why the cluster is not healthy, shortened to one line."""
         return summary(self.reasons)
 
     @property
     def view(self) -> FarmStatus:
-        """The status whose members and shares count."""
+        """The most authoritative node's status, whose members and shares count."""
         return view_of(self.statuses)
 
     @property
@@ -62,7 +62,7 @@ class ClusterDiagnosis:
         return service_table(self.statuses, self.services, self.causes)
 
     def of(self, name: str) -> ServiceVerdict:
-        """Return the verdict on a service. One that no node knows is down."""
+        """Return the verdict on the service `name`. A service that no node knows is down."""
         named = (service for service in self.services if service.name == name)
         return next(named, ServiceVerdict(name, ServiceState.DOWN))
 
@@ -71,7 +71,7 @@ class ClusterDiagnosis:
         return [service.name for service in self.services if service.state is state]
 
     def updated(self, story: StoryData) -> StoryData:
-        """Return a story without its sentence that a service has not recovered yet, if it has by now."""
+        """Return `story` without its sentence that a service has not recovered yet, if the service has by now."""
         whole = completed_story(story)
         if whole["present"] and (self.is_healthy or story["nodes"][0] in self.of(story["about"]).nodes):
             kept = [sentence for place, sentence in enumerate(whole["sentences"]) if place != whole["lasting"]]
@@ -79,7 +79,7 @@ class ClusterDiagnosis:
         return story
 
     def as_data(self) -> dict[str, object]:
-        """Return its keys in a `FarmStatus`."""
+        """Return the diagnosis as the keys `healthy`, `unhealthy_because` and `verdicts` of a `FarmStatus`."""
         # Release f4aa1ade undoes its upgrade if the new status has one more `"state": "failed"`, wherever that is.
         reasons = [{key: value for key, value in reason.items() if key != "values"} for reason in self.reasons]
         keys = ("name", "state", "nodes", "why", "code")
@@ -88,7 +88,10 @@ class ClusterDiagnosis:
 
 
 def diagnose(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None = None) -> ClusterDiagnosis:
-    """Judge the cluster by one node's status and those of the `others`. A text stands for a node that gave none."""
+    """Diagnose the cluster from one node's `status` and those of the `others`: verdicts, problems and causes.
+
+    A text in `others` stands for a node that gave no status.
+    """
     cluster = read_cluster(status, others or {})
     observed = rules.all_problems(cluster)
     suspects = [*observed, *rules.stopped_modules(cluster)]
@@ -118,6 +121,7 @@ def diagnose(status: FarmStatus, others: Mapping[str, FarmStatus | str] | None =
 
 
 def _cause_finder(suspects: Sequence[ObservedFinding], cluster: AskedCluster) -> CauseFinder:
+    """Return a `CauseFinder` for the findings `suspects`, importing its module only when it is needed."""
     from farmd.diagnosis.causes import CauseFinder  # Loads much of the catalogue: a calm cluster needs none of it.
 
     return CauseFinder(suspects, cluster)

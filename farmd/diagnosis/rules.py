@@ -23,26 +23,28 @@ _GOOD_STATES = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 
 def all_problems(cluster: AskedCluster) -> list[ObservedFinding]:
     """Return the problems of all nodes, and those that only the cluster shows. Outages and errors are first."""
-    found = [*cluster.reported(), *_assumed_turns(cluster)]
+    problems = [*cluster.reported(), *_assumed_turns(cluster)]
     for service in cluster.services.values():
-        found += map(ObservedFinding.of, service.client_findings)
+        problems += map(ObservedFinding.of, service.client_findings)
     for service in cluster.unserved if cluster.is_complete else ():
-        own = [problem for problem in found if service.name in problem.subject.services]
+        service_problems = [problem for problem in problems if service.name in problem.subject.services]
         if not service.is_stopped:
-            closed = [problem for problem in own if problem.is_a(NO_LISTENER) and "since" in problem.values]
-            found = [_with_all_nodes(problem, closed) if problem in closed else problem for problem in found]
-        elif service.modules and any(problem.is_error for problem in own):
-            found.append(ObservedFinding.of(health.SERVICE_STOPPED(module=service.name), *service.modules))
-    found.sort(key=lambda problem: not problem.is_error)
-    if not found or is_explained(cluster.view):
-        return found
+            closed = [
+                problem for problem in service_problems if problem.is_a(NO_LISTENER) and "since" in problem.values
+            ]
+            problems = [_with_all_nodes(problem, closed) if problem in closed else problem for problem in problems]
+        elif service.modules and any(problem.is_error for problem in service_problems):
+            problems.append(ObservedFinding.of(health.SERVICE_STOPPED(module=service.name), *service.modules))
+    problems.sort(key=lambda problem: not problem.is_error)
+    if not problems or is_explained(cluster.view):
+        return problems
     from farmd.diagnosis.outages import lasting_outages  # Seldom needed.
 
-    return [*lasting_outages(cluster, found), *found]
+    return [*lasting_outages(cluster, problems), *problems]
 
 
 def stopped_modules(cluster: AskedCluster) -> Iterator[ObservedFinding]:
-    """Yield the modules that a person has stopped on a node."""
+    """Yield a finding for each module that an administrator has stopped on a node."""
     for service in cluster.services.values():
         for node, module in service.modules.items():
             if not module["wanted"] and not module["trouble"]:
@@ -50,20 +52,26 @@ def stopped_modules(cluster: AskedCluster) -> Iterator[ObservedFinding]:
 
 
 def not_serving(cluster: AskedCluster) -> Iterator[ObservedFinding]:
-    """Yield the mirrors, rules and nodes that do not serve. This goes by fields, which every release has."""
+    """Yield a finding for each mirror, rule and node that does not serve.
+
+    This goes by the fields of the statuses, which every release has.
+    """
     for node, status in () if is_explained(cluster.view) else cluster.statuses.items():
         yield from (replace(ObservedFinding.of(finding, node), reporter=node) for finding in _not_serving(status))
 
 
 def single_replicas(cluster: AskedCluster) -> Iterator[ObservedFinding]:
-    """Yield the mirrors that a reboot of their primary would take down."""
+    """Yield a finding for each mirror that is not in sync, so that a reboot of its primary would take it down."""
     for service in cluster.services.values():
         if nodes := [node for node, replica in service.replicas.items() if not replica["in_sync"]]:
             yield ObservedFinding.of(NOT_IN_SYNC(mirror=service.name), *nodes)
 
 
 def _assumed_turns(cluster: AskedCluster) -> Iterator[ObservedFinding]:
-    """Yield the turn of a node that was not asked: it is the only one without clients during a rolling operation."""
+    """Yield a finding that a node which was not asked is being updated by a rolling operation.
+
+    That is assumed if it is the only node without clients during the operation.
+    """
     for status in cluster.statuses.values():
         for roll in status.get("rolling", ()):
             away = set()
@@ -76,7 +84,10 @@ def _assumed_turns(cluster: AskedCluster) -> Iterator[ObservedFinding]:
 
 
 def _with_all_nodes(problem: ObservedFinding, closed: Sequence[ObservedFinding]) -> ObservedFinding:
-    """Name all nodes that lack the same listener of a service that is down. Each knows only of itself."""
+    """Return the missing-listener `problem` reworded to name all nodes in `closed` that lack the same listener.
+
+    Each node reports only on itself.
+    """
     alike = (other for other in closed if other.subject.resource == problem.subject.resource)
     since = {other.reporter: other.values["since"] for other in alike}
     finding = NO_LISTENER_ANYWHERE(**{**problem.values, "serving": list(since), "since": max(since.values())})
@@ -84,6 +95,7 @@ def _with_all_nodes(problem: ObservedFinding, closed: Sequence[ObservedFinding])
 
 
 def _not_serving(status: FarmStatus) -> Iterator[Finding]:
+    """Yield a finding for each mirror, rule and member that one node's `status` shows as not serving."""
     for mirror in status.get("mirrors", ()):
         if mirror["wanted"] and not mirror["serving"]:
             yield health.MIRROR_UNUSABLE(mirror=mirror["name"], why=mirror["why"])
@@ -104,6 +116,7 @@ def _not_serving(status: FarmStatus) -> Iterator[Finding]:
 
 
 def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
+    """Yield findings if the node with this `status` is in no started view, or has no lease."""
     nodes = [member for member in status["members"] if member["role"] == Role.NODE]
     if status["view"] is None or not status["view"]["started"]:
         others_serve = any(member["state"] == MemberState.UP for member in nodes)
@@ -114,6 +127,7 @@ def _of_this_node(status: FarmStatus) -> Iterator[Finding]:
 
 
 def _of_member(member: MemberData) -> Iterator[Finding]:
+    """Yield findings if `member` is not up, or is unavailable in one of its groups."""
     name, state = member["name"], member["state"]
     if member["role"] == Role.NODE and state not in _GOOD_STATES:
         yield health.NODE_GONE(node=name) if state == MemberState.LEFT else health.NODE_NOT_UP(node=name, state=state)

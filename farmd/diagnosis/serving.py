@@ -44,16 +44,16 @@ class Serving:
 
 
 def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Serving]:
-    """Yield each service, by name. `view` is the one of `statuses` whose members count."""
-    names = {one["name"] for status in statuses.values() for one in status.get("modules", ())}
+    """Yield which nodes serve each service, in the order of the names. `view` is the status whose members count."""
+    names = {module["name"] for status in statuses.values() for module in status.get("modules", ())}
     names.update(view.get("pairs", ()), (rule["group"] for rule in view["rules"]))
-    mirrors = [(node, one) for node, status in statuses.items() for one in status.get("mirrors", ())]
-    for name in sorted(names.union(one["name"] for _, one in mirrors)):
-        replicas = {node: one for node, one in mirrors if one["name"] == name and one["wanted"]}
+    mirrors = [(node, mirror) for node, status in statuses.items() for mirror in status.get("mirrors", ())]
+    for name in sorted(names.union(mirror["name"] for _, mirror in mirrors)):
+        replicas = {node: mirror for node, mirror in mirrors if mirror["name"] == name and mirror["wanted"]}
         if name in names:
             yield _of_group(name, view, statuses, replicas)
         else:
-            usable = [node for node, one in replicas.items() if one["serving"]]
+            usable = [node for node, replica in replicas.items() if replica["serving"]]
             # A standby speaks for a primary that was not asked.
             primaries = [node for node in usable if replicas[node]["role"] == "primary" or len(replicas) == 1]
             standbys = [node for node in usable if node not in primaries and replicas[node]["in_sync"]]
@@ -61,7 +61,7 @@ def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Se
 
 
 def proxied_requests(name: str, statuses: Mapping[str, FarmStatus]) -> ProxiedRequests | None:
-    """Return what the proxies have counted for a service; None if it is behind none."""
+    """Return what the proxies have counted for the service `name`; None if it is behind no proxy."""
     if not any(proxy["application"] == name for status in statuses.values() for proxy in status.get("proxies", ())):
         return None
     from farmd.diagnosis.proxied import ProxiedRequests  # Most clusters have no proxy.
@@ -78,46 +78,61 @@ def is_about_rule(problem: ProblemData, rule: RuleData) -> bool:
 def _of_group(
     name: str, view: FarmStatus, statuses: Mapping[str, FarmStatus], replicas: Mapping[str, MirrorData]
 ) -> Serving:
-    modules = {node: one for node, own in statuses.items() for one in own.get("modules", ()) if one["name"] == name}
-    ready = (node for node, one in modules.items() if one["state"] == "SECOND" and one["readiness"] == "Ready")
+    """Work out which nodes serve the module or group `name`, which are its standbys, and which ports are dead."""
+    modules = {
+        node: module
+        for node, status in statuses.items()
+        for module in status.get("modules", ())
+        if module["name"] == name
+    }
+    ready = (node for node, module in modules.items() if module["state"] == "SECOND" and module["readiness"] == "Ready")
     pair = view.get("pairs", {}).get(name)
-    members = [one for one in view["members"] if one["role"] == Role.NODE and (not pair or one["name"] in pair)]
-    running = [one for one in members if _runs(name, one, view, statuses.get(one["name"]))]
+    members = [
+        member for member in view["members"] if member["role"] == Role.NODE and (not pair or member["name"] in pair)
+    ]
+    running = [member for member in members if _runs(name, member, view, statuses.get(member["name"]))]
     clients = proxied_requests(name, statuses) or ServiceClients(name, statuses)
     if not running and clients.are_served:
-        running = [one for one in members if _is_last_resort(name, one, modules.get(one["name"]))]
-    elif clients.all_fail and all("traffic" in statuses.get(one["name"], ()) for one in running):
+        running = [member for member in members if _is_last_resort(name, member, modules.get(member["name"]))]
+    elif clients.all_fail and all("traffic" in statuses.get(member["name"], ()) for member in running):
         running = []
     rules = [rule for rule in view["rules"] if rule["group"] == name]
-    dead = [rule for rule in rules if not any(_answers(rule, one, view, statuses.get(one["name"])) for one in running)]
-    is_wanted = not modules or any(one["wanted"] or one["trouble"] for one in modules.values())
+    dead = [
+        rule
+        for rule in rules
+        if not any(_answers(rule, member, view, statuses.get(member["name"])) for member in running)
+    ]
+    is_wanted = not modules or any(module["wanted"] or module["trouble"] for module in modules.values())
     return Serving(
         name,
-        nodes=[] if dead else [one["name"] for one in running],
-        is_stopped=not (is_wanted or (pair and any(one["state"] in SILENT for one in members))),
+        nodes=[] if dead else [member["name"] for member in running],
+        is_stopped=not (is_wanted or (pair and any(member["state"] in SILENT for member in members))),
         standbys=[node for node in ready if statuses[node]["lease"]["valid"]],
         modules=modules,
         replicas=replicas,
-        dead_ports=[] if dead == rules else list(dict.fromkeys(f"{one['ports']}/{one['protocol']}" for one in dead)),
+        dead_ports=[] if dead == rules else list(dict.fromkeys(f"{rule['ports']}/{rule['protocol']}" for rule in dead)),
         client_findings=list(clients.findings()),
     )
 
 
 def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:
-    """Return whether a node gets the service's clients and runs its application."""
-    share = next((one for one in member["groups"] if one["group"] == name), None)
+    """Return whether `member` gets the clients of the service `name` and runs its application.
+
+    `own` is that node's own status; with None it is judged by `view` alone.
+    """
+    share = next((entry for entry in member["groups"] if entry["group"] == name), None)
     is_idle = (
         share and view["view"] and (not share["buckets"] or share.get("hindrance") == Unavailability.NOT_WELL.word)
     )
     if is_idle or member["state"] not in _IN_VIEW:
         return False
     if own is None:
-        heard = [one["state"] not in SILENT for one in view["members"] if one["voter"]]
+        heard = [voter["state"] not in SILENT for voter in view["members"] if voter["voter"]]
         return view["lease"]["valid"] or 2 * sum(heard) > len(heard)
-    mirrors = (one for one in own.get("mirrors", ()) if one["name"] == name)
-    if not own["lease"]["valid"] or any(one["role"] == "primary" and not one["serving"] for one in mirrors):
+    mirrors = (mirror for mirror in own.get("mirrors", ()) if mirror["name"] == name)
+    if not own["lease"]["valid"] or any(mirror["role"] == "primary" and not mirror["serving"] for mirror in mirrors):
         return False
-    if any(one.get("module") == name and _has_ended(one) for one in own["problems"]):
+    if any(problem.get("module") == name and _has_ended(problem) for problem in own["problems"]):
         return False
     # After a restart of farmd, a module is ready but not `serving` until its first check has ended.
     for module in own.get("modules", ()):
@@ -127,23 +142,30 @@ def _runs(name: str, member: MemberData, view: FarmStatus, own: FarmStatus | Non
 
 
 def _has_ended(problem: ProblemData) -> bool:
+    """Return whether `problem` says that the service on a floating VIP has ended."""
     from farmd.findings.catalogue.probes import FLOATING_SERVICE_ENDED  # Seldom needed.
 
     return FLOATING_SERVICE_ENDED.matches(problem)
 
 
 def _is_last_resort(name: str, member: MemberData, module: ModuleData | None) -> bool:
-    """Return whether a node is not healthy, but keeps its clients because no other node is."""
-    shares = (one for one in member["groups"] if one["group"] == name and one["buckets"])
+    """Return whether `member` is not healthy for the service `name`, but keeps its clients as no other node is."""
+    shares = (share for share in member["groups"] if share["group"] == name and share["buckets"])
     runs = member["state"] in _IN_VIEW and (module is None or module["state"] == "UP")
-    return runs and any(one.get("hindrance") == Unavailability.NOT_WELL.word for one in shares)
+    return runs and any(share.get("hindrance") == Unavailability.NOT_WELL.word for share in shares)
 
 
 def _answers(rule: RuleData, member: MemberData, view: FarmStatus, own: FarmStatus | None) -> bool:
-    """Return whether a node listens for a rule, and the probes of its peers get through."""
-    if any(is_about_rule(one, rule) and one["values"]["server"] == member["name"] for one in (own or view)["problems"]):
+    """Return whether `member` listens for `rule`, and the probes of its peers get through.
+
+    `own` is that node's own status; with None it is judged by `view` alone.
+    """
+    if any(
+        is_about_rule(problem, rule) and problem["values"]["server"] == member["name"]
+        for problem in (own or view)["problems"]
+    ):
         return False
     if own is None or any(map(VIP_CLAIMED.matches, own["problems"])):  # That host takes only some clients.
-        shares = (one for one in member["groups"] if one["group"] == rule["group"])
-        return all(one.get("hindrance") != Unavailability.NO_LISTENER.word for one in shares)
-    return all(one["served"] for one in own.get("services", ()) if one["rule"] == rule["name"])
+        shares = (share for share in member["groups"] if share["group"] == rule["group"])
+        return all(share.get("hindrance") != Unavailability.NO_LISTENER.word for share in shares)
+    return all(service["served"] for service in own.get("services", ()) if service["rule"] == rule["name"])

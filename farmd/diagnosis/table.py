@@ -66,16 +66,16 @@ class ServiceRow:
 def service_table(
     statuses: Mapping[str, FarmStatus], services: Sequence[ServiceVerdict], causes: Sequence[ProblemCause]
 ) -> list[ServiceRow]:
-    """Return a row for each service."""
+    """Return a table row for each service, with its state, gravest cause, and traffic by node."""
     groups = {rule["group"] for rule in view_of(statuses)["rules"]}
     rows = []
     for service in services:
         measured, whole = _traffic(statuses, service.name, has_rules=service.name in groups)
-        own = [cause for cause in causes if service.name in cause.services]
-        own += [cause for cause in causes if not cause.services and cause.impact is not Impact.WARNING]
-        faults = (cause.code for cause in own if cause.impact in (Impact.DOWN, Impact.AT_RISK))
+        related = [cause for cause in causes if service.name in cause.services]
+        related += [cause for cause in causes if not cause.services and cause.impact is not Impact.WARNING]
+        faults = (cause.code for cause in related if cause.impact in (Impact.DOWN, Impact.AT_RISK))
         code = "" if service.state is ServiceState.SERVED else next(faults, service.code)
-        nodes = list(_node_rows(statuses, service, own, measured, whole))
+        nodes = list(_node_rows(statuses, service, related, measured, whole))
         rows.append(ServiceRow(service.name, service.state, code, whole, nodes))
     return rows
 
@@ -90,8 +90,8 @@ def _traffic(
     for node, status in statuses.items():
         if "traffic" in status and has_rules:
             parts[node] = [traffic for traffic in status["traffic"] if traffic["service"] == service]
-    whole = rates_of([part for own in parts.values() for part in own]) if parts else None
-    return {node: rates_of(own) for node, own in parts.items()}, whole
+    whole = rates_of([part for node_parts in parts.values() for part in node_parts]) if parts else None
+    return {node: rates_of(node_parts) for node, node_parts in parts.items()}, whole
 
 
 def _node_rows(
@@ -101,23 +101,37 @@ def _node_rows(
     measured: Mapping[str, TrafficRates],
     whole: TrafficRates | None,
 ) -> Iterator[NodeRow]:
+    """Yield a row for each node that can run `service`, with its state, shares and traffic.
+
+    `measured` has the traffic by node, and `whole` its sum.
+    """
     view = view_of(statuses)
     pair = view.get("pairs", {}).get(service.name) or [
-        node for node, own in statuses.items() for mirror in own.get("mirrors", ()) if mirror["name"] == service.name
+        node
+        for node, status in statuses.items()
+        for mirror in status.get("mirrors", ())
+        if mirror["name"] == service.name
     ]
-    members = [each for each in view["members"] if each["role"] == Role.NODE and (not pair or each["name"] in pair)]
+    members = [
+        candidate
+        for candidate in view["members"]
+        if candidate["role"] == Role.NODE and (not pair or candidate["name"] in pair)
+    ]
     shares = {
-        each["name"]: part["share"] for each in members for part in each["groups"] if part["group"] == service.name
+        candidate["name"]: part["share"]
+        for candidate in members
+        for part in candidate["groups"]
+        if part["group"] == service.name
     }
     is_whole = service.nodes and all(node in measured for node, share in shares.items() if share)
     for member in members:
         node = member["name"]
-        own = [cause for cause in causes if node in cause.nodes]
+        node_causes = [cause for cause in causes if node in cause.nodes]
         rates = measured.get(node)
         yield NodeRow(
             node,
-            _standing(statuses.get(node), service, member, own, is_pair=bool(pair)),
-            own[0].code if own else "",
+            _standing(statuses.get(node), service, member, node_causes, is_pair=bool(pair)),
+            node_causes[0].code if node_causes else "",
             shares.get(node),
             rates.share_of(whole) if rates and whole and is_whole else None,
             rates,
@@ -132,6 +146,10 @@ def _standing(
     *,
     is_pair: bool,
 ) -> NodeStanding | MemberState:
+    """Return the state to show for `member` in the row of `service`, such as serving, standby or faulty.
+
+    `status` is that node's own, or None if it gave none. `causes` are those that concern the node.
+    """
     node = member["name"]
     if member["state"] != MemberState.UP:
         return MemberState(member["state"])
@@ -150,6 +168,7 @@ def _standing(
 
 
 def _marked(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:
+    """Return the state that `cause` gives a node in the table, such as slow or faulty; None if it changes nothing."""
     from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
 
     if cause.code in STANDBY_BEHIND:

@@ -51,7 +51,10 @@ class ServiceVerdict:
 
 
 class HealthJudge:
-    """Weighs all that was observed, whatever explains it. Only a node's turn in a rolling operation is excused."""
+    """Judges the cluster and its services by all findings, explained or not.
+
+    Only a node's step in a rolling operation is excused.
+    """
 
     def __init__(
         self,
@@ -60,8 +63,15 @@ class HealthJudge:
         not_serving: Sequence[ObservedFinding],
         stand_in: Callable[[ObservedFinding], ObservedFinding],
     ) -> None:
+        """Sort the findings into errors, risks and warnings. `stand_in` maps a finding to the one that replaces it."""
+
         def told(observations: Iterable[ObservedFinding]) -> list[ObservedFinding]:
-            return [each for each in dict.fromkeys(map(stand_in, observations)) if not each.is_a(ROLL_UNDER_WAY)]
+            """Return `observations` replaced by their stand-ins, each once, without steps of rolling operations."""
+            return [
+                observation
+                for observation in dict.fromkeys(map(stand_in, observations))
+                if not observation.is_a(ROLL_UNDER_WAY)
+            ]
 
         self._cluster = cluster
         self._errors = told(problem for problem in problems if problem.is_error or problem.problem.get("is_departure"))
@@ -73,17 +83,17 @@ class HealthJudge:
         self.needed_voters = needed_voters(cluster.view, cluster.statuses)
 
     def reasons(self) -> list[ObservedFinding]:
-        """Return why the cluster is not healthy, the gravest first; nothing if it is."""
+        """Return the findings that make the cluster unhealthy, the gravest first; empty if it is healthy."""
         has_outage = any(error.reach for error in self._errors)
         reasons = self._errors if has_outage else self._not_serving or self._errors or self._risks
         down = [service for service in self._cluster.unserved if not service.is_stopped]
         whole = [ObservedFinding.of(SERVICE_DOWN(group=service.name, ports=service.dead_ports)) for service in down]
         whole += (error for error in self._errors if error.is_a(SERVICE_STOPPED))
-        said = {reason.subject.services for reason in whole if self._cluster.is_complete}
+        covered = {reason.subject.services for reason in whole if self._cluster.is_complete}
         parts = (NODE_UNAVAILABLE, SERVICE_STOPPED)
         return [
             *whole,
-            *(reason for reason in reasons if not (reason.is_a(*parts) and reason.subject.services in said)),
+            *(reason for reason in reasons if not (reason.is_a(*parts) and reason.subject.services in covered)),
         ]
 
     def judge(self, service: Serving) -> tuple[ServiceState, ObservedFinding | None, Mapping[str, ServiceFate]]:
@@ -103,6 +113,7 @@ class HealthJudge:
         return (ServiceState.AT_RISK, faults[0], if_fails) if faults else (ServiceState.SERVED, None, if_fails)
 
     def _affects(self, fault: ObservedFinding, service: Serving) -> bool:
+        """Return whether `fault` puts `service` at risk. One that names no service usually concerns all."""
         if fault.subject.services:
             return service.name in fault.subject.services
         if "node" in fault.problem:  # A node that is away matters only if no other is spare.

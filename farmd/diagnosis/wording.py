@@ -32,44 +32,48 @@ class ProblemCause:
 
     @property
     def code(self) -> str:
-        """That of the problem. Release 80bd2e1d sends none."""
+        """The problem's code; empty for a problem from release 80bd2e1d, which sends none."""
         return self.problem.get("code", "")
 
     @property
     def identity(self) -> tuple[str, Subject]:
-        """Equal for as long as it is the same fault, whatever its text says."""
+        """The code and subject, which stay equal for as long as it is the same fault, whatever its text says."""
         return self.code, self.subject
 
     @property
     def nodes(self) -> tuple[str, ...]:
-        """Those on which something is wrong."""
+        """The nodes on which something is wrong."""
         return self.subject.nodes
 
     @property
     def services(self) -> tuple[str, ...]:
-        """Without any, it concerns all that its nodes do."""
+        """The services that the problem concerns. If empty, it concerns all that its nodes do."""
         return self.subject.services
 
     @property
     def text(self) -> str:
-        """What is wrong."""
+        """The sentence that says what is wrong."""
         return self.problem["text"]
 
     @property
     def remedy(self) -> str:
-        """What to do."""
+        """The sentence that says what to do about the problem."""
         return self.problem["next_step"]
 
 
 class Wording:
-    """Remembers the problem that tells of each observation. Those that differ only in their server share one."""
+    """Turns findings into the problems that are shown. Findings that differ only in their server share one."""
 
     def __init__(self, node_count: int) -> None:
+        """Prepare to word the findings of a diagnosis for which `node_count` nodes have answered."""
         self._node_count = node_count
         self._problems: dict[ObservedFinding, ProblemData] = {}
 
     def merge(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
-        """Return the problems that tell of `observations`, each once, and say which nodes report them."""
+        """Merge the equal findings of several nodes, and return one problem for each, which names its reporters.
+
+        The result is remembered for `of` and `of_all`.
+        """
         observations = list(observations)
         # A node may say of itself what another says of it.
         of_peers = {self._text(observation) for observation in observations if not _server(observation)}
@@ -87,20 +91,23 @@ class Wording:
         return self.of_all(observations)
 
     def of(self, observation: ObservedFinding) -> ProblemData:
-        """Return the problem that tells of an observation."""
+        """Return the problem to show for `observation`: the merged one if `merge` has seen it, else its own."""
         return self._problems.get(observation) or _worded(
             self._text(observation), observation.problem["next_step"], [observation]
         )
 
     def of_all(self, observations: Iterable[ObservedFinding]) -> list[ProblemData]:
-        """Return the problems that tell of `observations`, each once."""
+        """Return the problems to show for `observations`, without duplicates."""
         problems: dict[tuple[object, ...], ProblemData] = {}
         for problem in map(self.of, observations):
             problems.setdefault((problem.get("code"), problem["text"], problem["next_step"]), problem)
         return list(problems.values())
 
     def remedy(self, reason: ObservedFinding, problems: Sequence[ProblemData]) -> str:
-        """Return the remedy of the problem that is closest to `reason`. Else errors come before warnings."""
+        """Return the next step of the problem in `problems` that is closest to `reason`.
+
+        The same text counts most, then the same node or module, then being an error.
+        """
         own = self.of(reason)
 
         def distance(problem: ProblemData) -> tuple[bool, bool, bool]:
@@ -110,11 +117,12 @@ class Wording:
         return min(problems, key=distance, default=own)["next_step"]
 
     def _text(self, observation: ObservedFinding) -> str:
+        """Return the text of `observation`, with its reporter's name for "this node" if there are several nodes."""
         text = observation.problem["text"]
         return with_node_name(observation.reporter, text) if observation.reporter and self._node_count > 1 else text
 
     def _as_one(self, alike: Mapping[ObservedFinding, str]) -> ProblemData:
-        """Word equal problems as one. `alike` has the server that the text of each is about."""
+        """Word the equal findings `alike` as one problem. `alike` maps each to the server that its text is about."""
         first = min(alike, key=alike.__getitem__)
         text, step = self._text(first), first.problem["next_step"]
         reporters = sorted({observation.reporter for observation in alike} - {""})
@@ -132,7 +140,7 @@ class Wording:
 
 
 def summary(problems: Sequence[ProblemData]) -> str:
-    """Return the first texts, in at most `SUMMARY_CHARACTERS`, and how many more there are."""
+    """Join the first texts of `problems` into at most `SUMMARY_CHARACTERS`, and say how many more there are."""
     texts = [problem["text"] for problem in problems]
     for count in range(len(texts), 0, -1):
         shown, more = "; ".join(texts[:count]), f"; and {len(texts) - count} more" * (count < len(texts))
@@ -145,14 +153,17 @@ def summary(problems: Sequence[ProblemData]) -> str:
 
 
 def _server(observation: ObservedFinding) -> str:
-    """Return the server that "this node" means in a text; "" if the text names its nodes, whoever reports it."""
+    """Return the server that "this node" means in the text of `observation`; "" if the text names its nodes."""
     if not observation.reporter or "node" in observation.problem or {"peer", "serving"} & observation.values.keys():
         return ""
     return str(observation.values.get("server", observation.reporter))
 
 
 def _worded(text: str, step: str, alike: Sequence[ObservedFinding]) -> ProblemData:
-    """Texts hold what people and programs have written, such as the note of a deployment."""
+    """Return one problem for the findings `alike`, with `text`, the next `step`, and all their nodes.
+
+    Both texts are made printable: they hold what people and programs have written, such as a deployment's note.
+    """
     about = sorted({node for observation in alike for node in observation.subject.nodes})
     reporters = sorted({observation.reporter for observation in alike} - {""})
     problem = alike[0].problem | {"text": printable(text), "next_step": printable(step)}

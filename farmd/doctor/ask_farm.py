@@ -38,29 +38,35 @@ _LARGEST_KEY = 65536
 
 
 def vips(config: FarmConfig, links: Sequence[InterfaceFacts]) -> list[VipFacts]:
-    """Every VIP with its places and who else claims it on `links`. Raises KernelError."""
+    """Return, for each VIP, the local interfaces that have it and the foreign MACs that claim it on `links`.
+
+    Raises KernelError.
+    """
     holders = setup.vip_places(config)
     claimed, peers = claims.rivals(config, links), peer_macs(config)
     return [VipFacts(vip, holders[vip], tuple(sorted(claimed[vip] - peers))) for vip in config.vips]
 
 
 def gateway_answers(config: FarmConfig, link: InterfaceFacts) -> bool:
-    """Whether the gateway answers the question that farmd asks. Raises KernelError."""
+    """Return whether the gateway answers on `link` to the probe that farmd uses. Raises KernelError."""
     return asyncio.run(gateway.gateway_answers(config, link, _PEER_TIMEOUT_S))
 
 
 def ports(config: ClusterConfig) -> list[PortFacts]:
-    """Whether the membership port is free on each of this member's addresses."""
-    found = []
+    """Return, for each of this node's addresses, whether the heartbeat port can be bound, and who holds it."""
+    facts = []
     for address in config.me.addresses:
         error = port_owner.bind_error(str(address), config.port) if address in places() else errno.EADDRNOTAVAIL
         holder = port_owner.find(address, config.port) if error else None
-        found.append(PortFacts(address, config.port, error, holder))
-    return found
+        facts.append(PortFacts(address, config.port, error, holder))
+    return facts
 
 
 def key_file(path: Path) -> KeyFacts:
-    """Mode and usability of the key file. Raises KernelError if it cannot be read: the key may be good then."""
+    """Return the mode of the key file `path`, and why it cannot be used, if so.
+
+    Raises KernelError if it cannot be read: the key may be good then.
+    """
     try:
         mode = stat.S_IMODE(os.stat(path).st_mode)
         KeyRing.parse(decode_anyhow(path.read_bytes()[:_LARGEST_KEY]), path)
@@ -74,7 +80,7 @@ def key_file(path: Path) -> KeyFacts:
 
 
 def daemon_states(config: ClusterConfig) -> dict[str, str]:
-    """The state of each member, as farmd here sees it; empty if farmd does not answer."""
+    """Return the state of each member by name, as the local farmd sees it; empty if farmd does not answer."""
     try:
         status = Client(config.api_socket, _API_TIMEOUT_S).status().data
     except FarmError:
@@ -83,7 +89,7 @@ def daemon_states(config: ClusterConfig) -> dict[str, str]:
 
 
 def cluster_verdict(socket: Path) -> ClusterDiagnosis:
-    """Return the verdict of `farmctl status`; an empty one without a farmd."""
+    """Ask the farmd at `socket` and its peers, and return the cluster's diagnosis; an empty one without a farmd."""
     client = Client(socket, _API_TIMEOUT_S)
     try:
         status = client.status().data
@@ -93,20 +99,24 @@ def cluster_verdict(socket: Path) -> ClusterDiagnosis:
 
 
 def mirrors(socket: Path) -> list[MirrorData]:
-    """This server's mirrors, but no idle one of a stopped module. Raises FarmError if farmd does not answer.
+    """Return the status of this server's mirrors, except idle ones of stopped modules.
+
+    Raises FarmError if farmd does not answer.
 
     A mirror is `wanted` only once it has started. Here the mirror of a module that should run is `wanted`, too.
     """
     status = Client(socket).status().data
     modules = {module["name"]: module["wanted"] for module in status.get("modules", [])}
-    found = status.get("mirrors", [])
-    for each in found:
-        each["wanted"] |= modules.get(each["name"], False)
-    return [each for each in found if each["wanted"] or each["name"] not in modules or "cover_trouble" in each]
+    statuses = status.get("mirrors", [])
+    for listed in statuses:
+        listed["wanted"] |= modules.get(listed["name"], False)
+    return [
+        mirror for mirror in statuses if mirror["wanted"] or mirror["name"] not in modules or "cover_trouble" in mirror
+    ]
 
 
 def mirror_error(state_dir: Path, name: str) -> ConfigError | None:
-    """What is wrong in a mirror's mirror.toml. None also if this user may not read the file."""
+    """Return the error in the mirror.toml of the mirror `name`; None if it is valid or this user may not read it."""
     folder = state_dir / "mirrors" / name
     try:
         if os.access(folder / FILE, os.R_OK):
@@ -117,34 +127,42 @@ def mirror_error(state_dir: Path, name: str) -> ConfigError | None:
 
 
 def mirror_names(state_dir: Path) -> list[str]:
-    """The mirrors that this server has, by their folders."""
+    """Return the names of this server's mirrors from their folders; empty if this user may not read them."""
     with suppress(OSError):  # A user other than root may not read them.
         return reader.mirror_names(state_dir / "mirrors")
     return []
 
 
 def has_run(state_dir: Path) -> bool:
-    """Whether farmd has ever run here: it makes its event log when it starts."""
+    """Return whether farmd has ever run on this server, by the event log that it creates at its start."""
     return os.path.exists(state_dir / EVENTS_FILE)
 
 
 def running(config: FarmConfig) -> bool:
-    """Whether farmd runs here as a member. While `init` examines a server, its farmd is in no cluster yet."""
+    """Return whether farmd runs on this server as a member of a cluster.
+
+    While `init` examines a server, its farmd is in no cluster yet.
+    """
     return bool(daemon_states(config))
 
 
 def peers(config: FarmConfig) -> list[PeerFacts]:
-    """Every other member. Those that farmd hears are not asked again."""
+    """Return the state and reachability of every other member. Those that farmd hears are not probed."""
     states = daemon_states(config)
     others = [member for member in config.members if member.id != config.me.id]
     return asyncio.run(_ask_peers(config, others, states))
 
 
 async def _ask_peers(config: FarmConfig, others: list[Member], states: dict[str, str]) -> list[PeerFacts]:
+    """Probe all `others` at the same time, and return their facts. `states` is what farmd says of them."""
     return list(await asyncio.gather(*(_ask_peer(config, other, states) for other in others)))
 
 
 async def _ask_peer(config: ClusterConfig, peer: Member, states: dict[str, str]) -> PeerFacts:
+    """Return which addresses of `peer` do not answer, and which are on no local link and so cannot be probed.
+
+    A peer that farmd hears, by `states`, is not probed.
+    """
     state = states.get(peer.name)
     if state in HEARD:
         return PeerFacts(peer.name, state, ())

@@ -16,7 +16,7 @@ _LONGEST = 200
 
 
 def ask(place: Listen) -> HealthFacts:
-    """Ask the health URL that this node serves at `place`."""
+    """Request this node's health URL at `place`, and return the status and text, or the errno of the failure."""
     loopback = ip_address("127.0.0.1" if place.address.version == 4 else "::1")
     address = loopback if place.address.is_unspecified else place.address
     url = f"http://{at_port(address, place.port)}/health"

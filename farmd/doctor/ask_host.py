@@ -24,7 +24,9 @@ _CLOCK = Path("/sys/devices/system/clocksource/clocksource0/current_clocksource"
 
 
 def ask(pin_dir: Path) -> HostFacts:
-    """Facts about this machine. Raises KernelError."""
+    """Gather the facts about this machine's kernel, clock and rights, by loading the filter once.
+    Raises KernelError.
+    """
     realtime, memory = _try_engine_rights()
     refusal, advice = _try_loading({control.xdp_object(): control.PROGRAMS, control.TC_OBJECT: control.TC_PROGRAMS})
     fence_refusal, _ = _try_loading({control.OBJECT: control.FENCE_PROGRAMS})
@@ -47,18 +49,20 @@ def ask(pin_dir: Path) -> HostFacts:
 
 
 def bpffs_of(folder: Path, mounts: MountTable) -> str | None:
-    """The mount point of the bpffs that `folder` is on; None if it is on none."""
-    return next((str(each.path) for each in mounts.way_to(folder)[-1:] if each.mount.kind == "bpf"), None)
+    """Return the mount point of the bpffs that `folder` is on; None if it is on none."""
+    return next((str(entry.path) for entry in mounts.way_to(folder)[-1:] if entry.mount.kind == "bpf"), None)
 
 
 def unlabelled_mirrors(mounts: MountTable) -> tuple[str, ...]:
-    """The mounts of mirrors that have no option `context`."""
-    mirrors = (each for each in mounts.entries if each.mount.kind == "fuse.farmd-mirror")
-    return tuple(str(each.path) for each in mirrors if not any(one.startswith("context=") for one in each.options))
+    """Return the mount points of the mirrors that lack the SELinux mount option `context`."""
+    mirrors = (entry for entry in mounts.entries if entry.mount.kind == "fuse.farmd-mirror")
+    return tuple(
+        str(entry.path) for entry in mirrors if not any(option.startswith("context=") for option in entry.options)
+    )
 
 
 def _lines(path: Path) -> list[str]:
-    """The lines of a file of the kernel; none if it has no such file. Raises KernelError if it cannot be read."""
+    """Return the lines of the kernel's file `path`; empty if it does not exist. Raises KernelError if unreadable."""
     try:
         return path.read_text().splitlines()
     except FileNotFoundError:
@@ -68,7 +72,7 @@ def _lines(path: Path) -> list[str]:
 
 
 def _try_loading(programs: dict[Path, tuple[str, ...]]) -> tuple[str | None, str]:
-    """Return why farmd.service could not load these programs, and the next step; None if it could.
+    """Load `programs` as a test, and return the kernel's refusal and the next step; (None, "") if they load.
 
     Root may load what the unit may not, so the trial has only the unit's capabilities.
     """
@@ -82,7 +86,10 @@ def _try_loading(programs: dict[Path, tuple[str, ...]]) -> tuple[str | None, str
 
 
 def _try_engine_rights() -> tuple[str | None, str | None]:
-    """Whether a process may be what the engine wants to be; tried in a child, so that we stay what we are."""
+    """Return why real-time priority and locked memory are refused; None for each that is granted.
+
+    A child process tries both, so that this process stays unchanged.
+    """
     reader, writer = os.pipe()
     child = os.fork()
     if child == 0:

@@ -16,7 +16,7 @@ from farmd.model.interfaces import InterfaceFacts
 
 
 def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:
-    """Facts about one interface. Raises KernelError."""
+    """Gather the state, attached programs, offloads and sysctls of `interface`. Raises KernelError."""
     state = link_state.states()[interface.name]
     return LinkFacts(
         interface=interface,
@@ -33,19 +33,20 @@ def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:
 
 
 def _programs(ifindex: int, pin_dir: Path) -> tuple[XdpProgram, ...]:
+    """Return the XDP programs on an interface, and farmd's filter at tc if it is there. farmd's own are marked."""
     present = xdp_presence(ifindex)
     ours = _own_number(pin_dir)
     modes = {"native": present.native, "generic": present.generic, "offloaded": present.offloaded}
-    found = [
+    programs = [
         XdpProgram(number, program_name(number), mode, ours=number == ours) for mode, number in modes.items() if number
     ]
     if number := ingress.program_on(ifindex, pin_dir):
-        found.append(XdpProgram(number, program_name(number), "tc", ours=True))
-    return tuple(found)
+        programs.append(XdpProgram(number, program_name(number), "tc", ours=True))
+    return tuple(programs)
 
 
 def _own_number(pin_dir: Path) -> int:
-    """The number of the pinned filter, 0 if none is pinned."""
+    """Return the kernel's id of the filter that is pinned in `pin_dir`; 0 if none is pinned."""
     try:
         with Program.get(pin_dir / "filter") as program:
             return program.identity()[0]

@@ -24,7 +24,7 @@ from farmd.host.vips.setup import QUIET
 
 
 def fence(is_in_place: bool, running: bool) -> Diagnosis:
-    """A node with a database needs the kernel's fence."""
+    """Judge whether the fence, which a node with a database needs, is in place. `running`: farmd runs here."""
     if is_in_place:
         return ok("fence", "in place: if this node loses its lease, the kernel drops what its databases send")
     if not running:
@@ -35,7 +35,10 @@ def fence(is_in_place: bool, running: bool) -> Diagnosis:
 
 
 def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
-    """Findings about the interface that clients come by; `on_host`: the balancer leaves an IPv4 VIP in the packets."""
+    """Yield diagnoses of the clients' interface: its state, a leftover filter, and with `on_host` its ARP settings.
+
+    `on_host`: the load balancer leaves an IPv4 VIP in the packets.
+    """
     yield state(facts)
     if facts.ours is not None:
         yield found("leftover-filter", LEFTOVER_FILTER(interface=facts.name, number=facts.ours.number))
@@ -49,7 +52,7 @@ def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
 
 
 def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
-    """A VIP that arrives as a packet's destination must be an address of this host, on whatever interface."""
+    """Judge whether this host has a VIP on some interface, as it must if packets arrive for that VIP (`on_host`)."""
     where = ", ".join(facts.on)
     if facts.on:
         return ok("vip-place", f"{facts.address} is on {where}, so the kernel takes packets for it")
@@ -61,7 +64,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
 
 
 def health(facts: HealthFacts, running: bool) -> Diagnosis:
-    """What the health URL reports to a load balancer now."""
+    """Judge the answer that this node's health URL gives a load balancer now. `running`: farmd runs here."""
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")
     if facts.status is not None:

@@ -45,7 +45,10 @@ PINS = Path("/sys/fs/bpf/farmd")
 
 
 def examine(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Every finding about this node. Changes nothing; takes a few seconds, most of it waiting for answers."""
+    """Run all checks of this node, and yield their diagnoses.
+
+    Changes nothing. Takes a few seconds, most of it waiting for answers.
+    """
     if config.delivery is Delivery.EXTERNAL and config.me.role is Role.NODE:
         yield from _guarded("host", lambda: host.diagnose_external(ask_host.ask(config.pin_dir)))
         yield from _behind_balancer(config)
@@ -65,23 +68,23 @@ def examine(config: FarmConfig) -> Iterator[Diagnosis]:
 
 
 def bare() -> Iterator[Diagnosis]:
-    """Findings about a server that is in no farm yet."""
+    """Yield the diagnoses of the host checks, for a server that is in no cluster yet."""
     yield from _guarded("host", lambda: host.diagnose(ask_host.ask(PINS), PINS))
 
 
 def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Diagnosis]:
-    """Findings for this server's mirrors, or that farmd is needed and does not answer."""
+    """Yield diagnoses of this server's mirrors, or that farmd does not answer although it is needed."""
     try:
-        for each in ask_farm.mirrors(server.api_socket):
-            yield farm.mirror(each)
-            yield from farm.mirror_link(each)
-            if folders := each.get("outside"):
-                yield found("mirror", LINK_LEAVES_MIRROR(mirror=each["name"], folders=folders))
-            if each["role"] != "stopped" and (
-                validation_error := ask_farm.mirror_error(server.state_dir, each["name"])
+        for mirror in ask_farm.mirrors(server.api_socket):
+            yield farm.mirror(mirror)
+            yield from farm.mirror_link(mirror)
+            if folders := mirror.get("outside"):
+                yield found("mirror", LINK_LEAVES_MIRROR(mirror=mirror["name"], folders=folders))
+            if mirror["role"] != "stopped" and (
+                validation_error := ask_farm.mirror_error(server.state_dir, mirror["name"])
             ):
                 # The mirror runs on, so nobody would notice before the next boot.
-                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=each["name"], **parts_of(validation_error)))
+                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=mirror["name"], **parts_of(validation_error)))
     except FarmError as error:
         names = ask_farm.mirror_names(server.state_dir)
         if is_in_farm or names:
@@ -90,14 +93,19 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
 
 
 def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]:
-    """Yield the cluster's verdict. If a check `has_failed`, leave out the errors that may only repeat it."""
+    """Yield the cluster's verdict on each service, and its notable problems, as diagnoses.
+
+    If a check `has_failed`, errors that may only repeat it are left out.
+    """
     health = ask_farm.cluster_verdict(server.api_socket)
-    yield from (of_problem("service", one) for one in health.reasons if SERVICE_DOWN.matches(one) and not has_failed)
-    for one in health.services:
-        if one.state is ServiceState.SERVED:
-            yield ok("service", f"service {one.name} is served")
-        elif one.state is ServiceState.AT_RISK:
-            yield found("service", SERVICE_AT_RISK(group=one.name, why=one.why))
+    yield from (
+        of_problem("service", reason) for reason in health.reasons if SERVICE_DOWN.matches(reason) and not has_failed
+    )
+    for service in health.services:
+        if service.state is ServiceState.SERVED:
+            yield ok("service", f"service {service.name} is served")
+        elif service.state is ServiceState.AT_RISK:
+            yield found("service", SERVICE_AT_RISK(group=service.name, why=service.why))
     for problem in health.problems:
         is_error = problem["severity"] == Severity.ERROR
         if PORT_CLOSED.matches(problem) or MIRROR_PORT_CLOSED.matches(problem):
@@ -111,7 +119,7 @@ def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]
 
 
 def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
-    """The flooding test on every interface of the filter, one after another."""
+    """Run the flooding test for `seconds` on each of the filter's interfaces in turn, and yield its diagnoses."""
     if config.delivery is Delivery.EXTERNAL:
         raise FLOOD_TEST_NOT_NEEDED.error()
     if config.delivery is Delivery.DIRECTED:
@@ -127,7 +135,7 @@ def flooding(config: FarmConfig, seconds: float) -> Iterator[Diagnosis]:
 
 
 def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Interfaces and VIPs."""
+    """Yield diagnoses of the interfaces, the VIPs and NAT, for a node that has a filter."""
     links, failures = _interfaces(config)
     yield from failures
     yield from _guarded("link", lambda: [of_error("link", error) for error in unfiltered.unfiltered(config).values()])
@@ -148,7 +156,7 @@ def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
 
 
 def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
-    """Interfaces and VIPs where nothing is filtered."""
+    """Yield diagnoses of the interfaces, the fence and the VIPs, for a node behind a load balancer."""
     yield ok("delivery", "external: a load balancer or router chooses the node, so there is no filter to check")
     links, failures = _interfaces(config)
     yield from failures
@@ -171,19 +179,21 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
 
 
 def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Diagnosis]:
+    """Yield for each VIP whether it is in the right place, and whether another host on `links` claims it."""
     for facts in ask_farm.vips(config, links):
         yield farm.vip_place(facts, attached)
         yield farm.vip_conflict(facts)
 
 
 def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
+    """Yield whether the gateway answers, if the profile `available` depends on it."""
     if config.profile is Profile.AVAILABLE and config.gateway is not None:
-        for each in _interfaces(config)[0][:1]:  # farmd asks on the first.
-            yield farm.gateway(config.gateway, each.name, ask_farm.gateway_answers(config, each))
+        for interface in _interfaces(config)[0][:1]:  # farmd asks on the first.
+            yield farm.gateway(config.gateway, interface.name, ask_farm.gateway_answers(config, interface))
 
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:
-    """The filter's interfaces."""
+    """Return the facts of the clients' interfaces, and no diagnoses; or no facts, and the failure to find them."""
     try:
         return interfaces.facts(interfaces.for_clients(config)), []
     except FarmError as error:
@@ -191,7 +201,7 @@ def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list
 
 
 def _guarded(check: str, findings: Callable[[], Iterable[Diagnosis]]) -> Iterator[Diagnosis]:
-    """The findings. If the check itself fails, that is a finding too."""
+    """Yield the diagnoses that `findings()` gives. If it raises FarmError, yield that as a failure of `check`."""
     try:
         yield from findings()
     except FarmError as error:

@@ -74,7 +74,9 @@ class LinkFacts:
 
     @property
     def ours(self) -> XdpProgram | None:
-        """The farm's filter, if it is attached: then farmd has set this interface up, and what is wrong stays so."""
+        """farmd's filter, if it is attached. farmd has then set this interface up, so a wrong
+        setting will stay wrong.
+        """
         return next((program for program in self.programs if program.ours), None)
 
 

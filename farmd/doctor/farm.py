@@ -50,7 +50,7 @@ _PAGE_BYTES = 8192
 
 
 def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
-    """A VIP belongs on lo alone; `attached`: the filter is there, so farmd has put it there."""
+    """Judge whether a VIP is on lo alone, as it should be. `attached`: the filter is there, so farmd has started."""
     elsewhere = [name for name in facts.on if name not in VIP_HOMES]
     if elsewhere:
         name = elsewhere[0]
@@ -68,14 +68,14 @@ def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
 
 
 def nat(ipvs_untracked: bool) -> Diagnosis:
-    """farmd knows connections that NAT forwards from the kernel's connection tracking. IPVS may run without that."""
+    """Judge whether farmd can see the connections that NAT forwards. IPVS may run without connection tracking."""
     if ipvs_untracked:
         return found("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 
 
 def vip_conflict(facts: VipFacts) -> Diagnosis:
-    """Nobody but the farm may answer for a VIP, and the farm answers with its virtual MAC."""
+    """Judge whether another host answers for a VIP, which only the cluster may do."""
     if facts.claimed_by:
         macs = ", ".join(sorted(mac.hex(":") for mac in facts.claimed_by))
         return found("vip-conflict", VIP_ON_OTHER_HOST(address=facts.address, macs=macs))
@@ -83,14 +83,14 @@ def vip_conflict(facts: VipFacts) -> Diagnosis:
 
 
 def gateway(address: Address, interface: str, answers: bool) -> Diagnosis:
-    """In profile `available` a node goes on without its peer only if the gateway answers."""
+    """Judge whether the gateway answers. In the profile `available` a node goes on without its peer only then."""
     if answers:
         return ok("gateway", f"{address} answers on {interface}")
     return found("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
 
 
 def port(facts: PortFacts) -> Diagnosis:
-    """Heartbeats need their UDP port on every address of this member."""
+    """Judge whether the heartbeats' UDP port on one of this node's addresses is free, or held by farmd's engine."""
     place = f"{facts.address} UDP port {facts.port}"
     if facts.error == 0:
         return ok("port", f"{place} is free")
@@ -106,7 +106,10 @@ def port(facts: PortFacts) -> Diagnosis:
 
 
 def firewall(data: FirewallData) -> Diagnosis:
-    """By the rules that farmd can read. Only another server sees what really gets through."""
+    """Judge whether the firewall's rules open the ports that this node needs.
+
+    Only another server sees what really gets through.
+    """
     if data["closed"]:
         return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
     if data["firewall"]:
@@ -115,7 +118,7 @@ def firewall(data: FirewallData) -> Diagnosis:
 
 
 def key_file(facts: KeyFacts) -> Diagnosis:
-    """A process that can read the key can speak as any member."""
+    """Judge whether the key file exists, is private, and can be used. Whoever reads it can speak as any member."""
     if facts.mode is None:
         return found("key-file", KEY_FILE_MISSING(path=facts.path))
     if facts.mode & 0o077:
@@ -126,7 +129,7 @@ def key_file(facts: KeyFacts) -> Diagnosis:
 
 
 def peer(facts: PeerFacts) -> Diagnosis:
-    """Whether farmd hears the peer. If farmd does not run: whether the peer's addresses answer."""
+    """Judge whether farmd hears a peer or, if farmd does not run, whether the peer's addresses answer."""
     addresses = ", ".join(map(str, facts.silent))
     if facts.state in HEARD:
         return ok("peer", f"{facts.name} is {facts.state}")
@@ -143,7 +146,10 @@ def peer(facts: PeerFacts) -> Diagnosis:
 
 
 def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
-    """farmd is needed here, and asking it ended with `error`. Before its first start that is not a failure."""
+    """Return the diagnosis for a farmd that is needed, but whose call ended with `error`.
+
+    Before its first start that is not a failure.
+    """
     if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
     if not has_run:
@@ -152,7 +158,7 @@ def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
 
 
 def mirror(status: MirrorData) -> Diagnosis:
-    """Whether applications can use a mirror, and whether a failover would lose nothing."""
+    """Judge whether applications can use a mirror, and whether a failover would lose nothing."""
     name = status["name"]
     if cause := status.get("cover_trouble"):
         return found("mirror", MIRROR_GUARD_MOUNT_FAILED(mirror=name, trouble=cause, why=status["why"]))
@@ -166,7 +172,7 @@ def mirror(status: MirrorData) -> Diagnosis:
 
 
 def mirror_link(status: MirrorData) -> Iterator[Diagnosis]:
-    """What the round trip to the other node costs the application. Nothing if it is not measured."""
+    """Yield a note on what a mirror's round trip costs the application; nothing if it is unmeasured or async."""
     agent = cast(AgentStatus, status)
     round_trip_ms = agent.get("peer", {}).get("round_trip_ms")
     if not round_trip_ms or agent.get("ack") == "async":

@@ -13,7 +13,7 @@ from farmd.model.answers import ProblemData
 
 
 class Level(StrEnum):
-    """How bad it is."""
+    """The severity of a diagnosis."""
 
     OK = "ok"
     WARN = "warn"
@@ -24,8 +24,10 @@ class Level(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Diagnosis:
-    """`check` names the question and stays the same over releases; `text` is what was found, `fix` what to do (one
-    sentence; "" if there is nothing to do)."""
+    """The result of one check. `check` is its name, which stays the same over releases.
+
+    `text` says what was found, and `fix` what to do, in one sentence; "" if there is nothing to do.
+    """
 
     check: str
     level: Level
@@ -37,17 +39,17 @@ class Diagnosis:
 
 
 def ok(check: str, text: str) -> Diagnosis:
-    """Everything is fine."""
+    """Return the diagnosis that `check` has passed, with the explanation `text`."""
     return Diagnosis(check, Level.OK, text)
 
 
 def found(check: str, what: catalogue.Finding) -> Diagnosis:
-    """Something is wrong."""
+    """Return the diagnosis that `check` has ended in the finding `what`, as a warning or failure by its severity."""
     return of_problem(check, what.as_problem())
 
 
 def of_problem(check: str, problem: ProblemData) -> Diagnosis:
-    """Something is wrong, in the form that `status` has."""
+    """Convert a `problem` from a status to a diagnosis of `check`, as a warning or failure by its severity."""
     level = Level.WARN if problem["severity"] == catalogue.Severity.WARNING else Level.FAIL
     return Diagnosis(
         check, level, problem["text"], problem["next_step"], problem.get("code", ""), problem.get("runbook", "")
@@ -55,10 +57,10 @@ def of_problem(check: str, problem: ProblemData) -> Diagnosis:
 
 
 def of_error(check: str, error: FarmError) -> Diagnosis:
-    """A check that could not even be made."""
+    """Return the failed diagnosis for a `check` that could not be carried out because of `error`."""
     return Diagnosis(check, Level.FAIL, f"{error.subject}: {error.cause}", error.next_step, error.finding or "")
 
 
 def worst(findings: Iterable[Diagnosis]) -> Level:
-    """The worst level among `findings`; OK if there are none."""
+    """Return the worst level among `findings`; OK if there are none."""
     return max((finding.level for finding in findings), key=list(Level).index, default=Level.OK)

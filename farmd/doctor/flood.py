@@ -57,14 +57,14 @@ class Hail:
 
 
 def encode(config: FarmConfig, mac: bytes, hail: Hail) -> bytes:
-    """The frame on the wire, from `mac`."""
+    """Build the Ethernet frame of the flooding test that carries `hail`, sent from `mac`."""
     target = BROADCAST if hail.kind is FrameTarget.BROADCAST else config.virtual_mac
     fields = (_MAGIC, _farm(config), hail.kind, hail.sender, hail.heard_broadcast, hail.heard_virtual)
     return _FRAME.pack(target, mac, ETH_P_FARM, *fields).ljust(_SHORTEST, b"\0")
 
 
 def decode(config: FarmConfig, frame: bytes) -> Hail | None:
-    """The test frame in `frame`; None if it is another farm's, our own, or none."""
+    """Parse `frame` as a frame of the flooding test; None if it is another cluster's, this node's own, or none."""
     if len(frame) < _FRAME.size:
         return None
     target, _source, ethertype, magic, farm, kind, sender, broadcast, virtual = _FRAME.unpack_from(frame)
@@ -75,6 +75,7 @@ def decode(config: FarmConfig, frame: bytes) -> Hail | None:
 
 
 def _farm(config: ClusterConfig) -> int:
+    """Return the checksum of the cluster's name, by which test frames of other clusters are told apart."""
     return zlib.crc32(config.farm.encode())
 
 
@@ -87,19 +88,19 @@ class FloodTally:
     heard_me: dict[FrameTarget, int] = field(default_factory=lambda: dict.fromkeys(FrameTarget, 0))
 
     def take(self, hail: Hail) -> None:
-        """Count a frame in."""
+        """Record a received test frame: who sent it, and which of this node's frames the sender has heard."""
         self.heard[hail.kind] |= 1 << hail.sender
         for kind, theirs in ((FrameTarget.BROADCAST, hail.heard_broadcast), (FrameTarget.VIRTUAL, hail.heard_virtual)):
             if theirs >> self.me & 1:
                 self.heard_me[kind] |= 1 << hail.sender
 
     def hail(self, kind: FrameTarget) -> Hail:
-        """The next frame to send."""
+        """Return the content of this node's next test frame of `kind`, which lists the nodes that it has heard."""
         return Hail(kind, self.me, self.heard[FrameTarget.BROADCAST], self.heard[FrameTarget.VIRTUAL])
 
 
 def diagnose(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterator[Diagnosis]:
-    """One finding for each other node."""
+    """Yield for each other node whether frames to the virtual MAC pass both ways on `interface`."""
     fix = _MULTICAST_FIX if config.delivery is Delivery.MULTICAST else _FIX
     for member in config.nodes:
         if member.id != config.me.id:
@@ -107,7 +108,13 @@ def diagnose(config: ClusterConfig, interface: str, tally: FloodTally) -> Iterat
 
 
 def _diagnose_peer(interface: str, name: str, number: int, tally: FloodTally, fix: str) -> Diagnosis:
+    """Judge from `tally` whether frames to the virtual MAC pass both ways between this node and the peer `name`.
+
+    `number` is the peer's node number, and `fix` the remedy if they do not.
+    """
+
     def among(who: dict[FrameTarget, int], kind: FrameTarget) -> bool:
+        """Return whether the peer's bit is set in the mask for frames of `kind`."""
         return bool(who[kind] >> number & 1)
 
     if not among(tally.heard, FrameTarget.BROADCAST) and not among(tally.heard, FrameTarget.VIRTUAL):

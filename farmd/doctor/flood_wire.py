@@ -17,7 +17,7 @@ _EVERY_S = 0.2
 
 
 def run(config: FarmConfig, link: InterfaceFacts, seconds: float) -> FloodTally:
-    """Send and listen on `link` for `seconds`. Raises KernelError."""
+    """Send and receive the flooding test's frames on `link` for `seconds`, and return the tally. Raises KernelError."""
     tally = FloodTally(config.me.id)
     try:
         with PacketSocket() as wire:

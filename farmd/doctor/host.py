@@ -35,7 +35,7 @@ _CLOCK_SLOW = ("acpi_pm", "hpet", "jiffies", "refined-jiffies")
 
 
 def diagnose(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
-    """Every finding about the host."""
+    """Yield the diagnoses of all checks of the host, for a node that has a filter."""
     yield kernel(facts)
     yield jit(facts)
     yield btf(facts)
@@ -46,13 +46,13 @@ def diagnose(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
 
 
 def diagnose_external(facts: HostFacts) -> Iterator[Diagnosis]:
-    """The findings that concern a node whose clients a load balancer or a router brings."""
+    """Yield the diagnoses of the host, for a node whose clients a load balancer or a router brings."""
     yield lone_fence(facts)
     yield from diagnose_without_filter(facts)
 
 
 def diagnose_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
-    """The findings that concern a witness, which only votes."""
+    """Yield the diagnoses of the host that concern every node, even a witness: clock, priority, memory, SELinux."""
     yield clock(facts)
     yield realtime(facts)
     yield memory_lock(facts)
@@ -61,7 +61,7 @@ def diagnose_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
 
 
 def kernel(facts: HostFacts) -> Diagnosis:
-    """What counts is whether it takes the filter: vendors backport. The number only explains a refusal."""
+    """Judge the kernel's version. An old one fails only if it also refuses the filter, because vendors backport."""
     match = re.match(r"(\d+)\.(\d+)", facts.release)
     version = (int(match[1]), int(match[2])) if match else (0, 0)
     oldest = ".".join(map(str, OLDEST_KERNEL))
@@ -72,7 +72,7 @@ def kernel(facts: HostFacts) -> Diagnosis:
 
 
 def jit(facts: HostFacts) -> Diagnosis:
-    """If the kernel interprets BPF programs, each packet costs several times as much."""
+    """Judge whether the kernel compiles BPF programs. Interpreted, each packet costs several times as much."""
     if facts.jit == 0:
         return found("bpf-jit", BPF_JIT_OFF())
     if facts.jit is None:
@@ -81,14 +81,14 @@ def jit(facts: HostFacts) -> Diagnosis:
 
 
 def btf(facts: HostFacts) -> Diagnosis:
-    """The filter's maps are described by BTF."""
+    """Judge whether the kernel has BTF type information, which the filter's maps need."""
     if not facts.btf:
         return found("kernel-btf", BTF_MISSING())
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
 
 def capabilities(facts: HostFacts) -> Diagnosis:
-    """Which rights farmd would lack if it ran as the doctor does."""
+    """Judge whether this process has the capabilities that farmd needs."""
     missing = [name for name, number in NEEDED.items() if not facts.capabilities >> number & 1]
     if missing:
         return found("capabilities", CAPABILITIES_MISSING(missing=", ".join(missing)))
@@ -96,7 +96,7 @@ def capabilities(facts: HostFacts) -> Diagnosis:
 
 
 def program(facts: HostFacts) -> Diagnosis:
-    """The kernel's verifier has the last word on the filter."""
+    """Judge whether the kernel's verifier accepts the filter and the fence."""
     if facts.object_refusal is not None:
         return found("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
     return ok("filter-loads", "the kernel accepts filter and fence with the capabilities of farmd.service")
@@ -110,7 +110,10 @@ def lone_fence(facts: HostFacts) -> Diagnosis:
 
 
 def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
-    """The filter outlives farmd because it is pinned in a bpffs. farmd mounts the usual one itself."""
+    """Judge whether `pin_dir` is on a bpffs, or below /sys/fs/bpf, which farmd mounts itself.
+
+    The filter outlives farmd only because it is pinned there.
+    """
     if facts.bpffs_at is not None:
         return ok("bpffs", f"the filter is kept in {pin_dir}, on the bpffs at {facts.bpffs_at}")
     if pin_dir.is_relative_to(_BPFFS):
@@ -119,7 +122,7 @@ def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
 
 
 def clock(facts: HostFacts) -> Diagnosis:
-    """The lease needs a clock that goes on while the machine is paused, and that is quick to read."""
+    """Judge the kernel's clock source. The lease needs one that runs on during a pause, and is quick to read."""
     if facts.clock_source is None:
         return found("clock-source", CLOCK_UNKNOWN())
     if facts.clock_source in _CLOCK_STOPS:
@@ -130,21 +133,21 @@ def clock(facts: HostFacts) -> Diagnosis:
 
 
 def realtime(facts: HostFacts) -> Diagnosis:
-    """Without real-time scheduling, a busy machine wakes the engine up to a tenth of a second late."""
+    """Judge whether the engine may have real-time priority. Without it, a busy machine wakes it up to 0.1 s late."""
     if facts.realtime_refusal is not None:
         return found("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
     return ok("real-time", "the engine may run with real-time priority")
 
 
 def selinux(facts: HostFacts) -> Diagnosis:
-    """A confined service may use a mirror only if the mount has the label of the directory below it."""
+    """Judge whether all mirrors are mounted with an SELinux label, without which a confined service cannot use them."""
     if facts.unlabelled_mirrors:
         return found("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
     return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
 def memory_lock(facts: HostFacts) -> Diagnosis:
-    """Reading memory back from a slow disk can take longer than a lease lasts."""
+    """Judge whether the engine may lock its memory. Swapping in from a slow disk can outlast a lease."""
     if facts.memory_lock_refusal is not None:
         return found("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))
     return ok("memory-lock", "the engine's memory is never swapped out")

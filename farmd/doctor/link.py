@@ -57,7 +57,7 @@ _SETTING_WHY = {
 def diagnose(
     facts: LinkFacts, wanted: AttachMode, virtual_mac: bytes, ipv4: bool, delivery: Delivery = Delivery.FLOOD
 ) -> Iterator[Diagnosis]:
-    """Every finding about one interface; `ipv4`: the farm has an IPv4 VIP."""
+    """Yield the diagnoses of all checks of one interface for the attach mode `wanted`. `ipv4`: there is an IPv4 VIP."""
     directed = delivery is Delivery.DIRECTED
     yield state(facts)
     yield programs(facts, wanted)
@@ -74,14 +74,14 @@ def diagnose(
 
 
 def state(facts: LinkFacts) -> Diagnosis:
-    """Nothing arrives on a link without carrier."""
+    """Judge whether the interface is up."""
     if not facts.up:
         return found("link", INTERFACE_DOWN(interface=facts.name))
     return ok("link", f"{facts.name} is up")
 
 
 def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
-    """An interface takes one XDP program."""
+    """Judge whether a foreign XDP program is in the filter's way. An interface takes only one."""
     foreign = [program for program in facts.programs if not program.ours]
     if foreign and wanted is AttachMode.TC:
         return ok("foreign-xdp", f"{facts.name}: the filter gets what {foreign[0].name} lets pass")
@@ -96,7 +96,10 @@ def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 
 def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
-    """Native is in the driver and drops fastest; tc and generic are behind it, and work everywhere."""
+    """Judge the mode in which the filter is or would be attached to the interface, and explain it.
+
+    Native mode is in the driver and drops fastest; tc and generic are behind the driver, and work everywhere.
+    """
     kind = facts.interface.kind
     driver = facts.interface.driver or kind or "an unknown driver"
     native = _is_native(facts, wanted)
@@ -132,13 +135,13 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
 
 
 def attach_interrupts(interface: InterfaceFacts, wanted: AttachMode) -> bool:
-    """Whether the link may go down for a moment when the filter is first attached."""
+    """Return whether the link of `interface` may go down for a moment when the filter is first attached."""
     is_tried = wanted is AttachMode.NATIVE or (wanted is AttachMode.AUTO and not interface.against_native)
     return is_tried and interface.driver in NATIVE_DRIVERS - _ATTACH_UNNOTICED
 
 
 def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
-    """Large frames need several buffers: the filter takes them, but not every driver does."""
+    """Judge whether the interface's MTU suits native XDP. Not every driver handles frames of several buffers."""
     size = facts.interface.mtu
     if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _avoids_native(facts, wanted):
         return ok("mtu", f"{facts.name}: {size}")
@@ -146,7 +149,7 @@ def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 
 def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
-    """Most drivers refuse native XDP while the NIC joins the segments that it receives."""
+    """Judge whether LRO or hardware GRO is on while native XDP is wanted. Most drivers refuse it then."""
     on = [name for name in ("large-receive-offload", "rx-gro-hw") if facts.features.get(name)]
     if not on:
         return ok("receive-offloads", f"{facts.name}: LRO and GRO-HW are off")
@@ -157,25 +160,27 @@ def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
 
 
 def _avoids_native(facts: LinkFacts, wanted: AttachMode) -> bool:
+    """Return whether the attach mode `wanted` rules out native XDP on this interface."""
     return bool(facts.interface.against_native) if wanted is AttachMode.AUTO else wanted is not AttachMode.NATIVE
 
 
 def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
+    """Return whether the filter is attached in native mode, or farm.toml demands that mode."""
     return wanted is AttachMode.NATIVE or bool(facts.ours and facts.ours.mode == "native")
 
 
 def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
-    """With delivery `directed` the filter sends packets on to other nodes, through this interface."""
+    """Judge whether the interface can forward packets to other nodes, as delivery `directed` needs."""
     if facts.interface.driver in _WIRELESS or facts.interface.kind in _NO_FOREIGN_SOURCE:
-        what = facts.interface.kind or facts.interface.driver
-        return found("sending-on", INTERFACE_CANNOT_FORWARD(interface=facts.name, what=what))
+        link_kind = facts.interface.kind or facts.interface.driver
+        return found("sending-on", INTERFACE_CANNOT_FORWARD(interface=facts.name, what=link_kind))
     if facts.interface.kind == "veth" and _is_native(facts, wanted):
         return found("sending-on", VETH_FORWARDING_LOSSY(interface=facts.name))
     return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
 def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
-    """If the NIC removes VLAN tags, the native filter does not see them, and its answers have none."""
+    """Judge whether the NIC strips VLAN tags before a native filter sees them, so that its answers would have none."""
     behind = facts.interface.kind == "veth" or _avoids_native(facts, wanted)
     behind = facts.ours.mode != "native" if facts.ours else behind
     if not facts.features.get("rx-vlan-hw-parse") or behind:
@@ -184,7 +189,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
 
 
 def queues(facts: LinkFacts) -> Diagnosis:
-    """One CPU at a time works on a receive queue."""
+    """Judge whether the NIC has only one receive queue for several CPUs. One CPU at a time works on a queue."""
     if facts.queues is None or facts.interface.kind:
         return ok("queues", f"{facts.name}: no hardware queues to set")
     if facts.queues == 1 < facts.cpus:
@@ -193,7 +198,7 @@ def queues(facts: LinkFacts) -> Diagnosis:
 
 
 def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
-    """A NIC drops frames for another MAC than its own, unless it is told to take them."""
+    """Judge whether the NIC accepts frames for `virtual_mac`. It drops them unless it is told to take them."""
     mac = virtual_mac.hex(":")
     if facts.interface.mac == virtual_mac:
         return found("virtual-mac", VIRTUAL_MAC_IS_OWN(interface=facts.name, mac=mac))
@@ -209,7 +214,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
 
 
 def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
-    """The kernel must keep quiet about VIPs: the filter answers for them."""
+    """Judge whether the ARP sysctl `name` keeps the kernel quiet about VIPs, for which the filter answers."""
     check, value, least = name.replace("_", "-"), facts.settings.get(name), QUIET[name]
     if value is None or value >= least:
         return ok(check, f"{facts.name}: {name} is {'not needed here' if value is None else value}")
@@ -229,14 +234,17 @@ def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
 
 
 def link_local(facts: LinkFacts) -> Diagnosis:
-    """Linux asks for IPv6 neighbours from this address; the VIPs, on lo, are no substitute."""
+    """Judge whether the interface has an IPv6 link-local address, from which Linux asks for neighbours.
+
+    The VIPs, on lo, are no substitute.
+    """
     if facts.has_link_local:
         return ok("link-local", f"{facts.name} has an IPv6 link-local address")
     return found("link-local", LINK_LOCAL_MISSING(interface=facts.name))
 
 
 def reverse_path(facts: LinkFacts) -> Diagnosis:
-    """With strict filtering the kernel drops clients whom it would answer through another interface."""
+    """Judge whether rp_filter is strict, so that the kernel drops clients whom it would answer by another interface."""
     value = facts.settings.get("rp_filter")
     if value != RP_STRICT:
         return ok("rp-filter", f"{facts.name}: rp_filter is {value or 0}")

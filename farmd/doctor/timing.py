@@ -17,30 +17,33 @@ _UNITS = (("days", 86400), ("hours", 3600), ("minutes", 60))
 
 
 def ask(config: ClusterConfig) -> dict[str, TimingData | None]:
-    """Each member's record; None if it does not answer."""
+    """Return each member's record of engine pauses and late heartbeats; None for a member that gives none."""
     statuses = cluster_verdict(config.api_socket).statuses
     records = {node: record for node, status in statuses.items() for record in status.get("timing", ())}
     return {member.name: records.get(member.name) for member in config.members}
 
 
 def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
-    """Nothing without a record. Late heartbeats are no warning: a cable that was pulled for a test makes them, too."""
-    known = {name: one for name, one in records.items() if one is not None}
-    if not known:
+    """Yield whether the cluster's timing outlasts the longest recorded pause, with the fastest timing that would.
+
+    Yields nothing without a record. Late heartbeats are no warning: a cable that was pulled for a test makes them too.
+    """
+    available = {name: record for name, record in records.items() if record is not None}
+    if not available:
         return
-    paused = max(known, key=lambda name: known[name]["engine_pause"]["milliseconds"])
-    waited = max(known, key=lambda name: known[name]["heartbeat_delay"]["milliseconds"])
-    pause, delay = known[paused]["engine_pause"], known[waited]["heartbeat_delay"]
+    paused = max(available, key=lambda name: available[name]["engine_pause"]["milliseconds"])
+    waited = max(available, key=lambda name: available[name]["heartbeat_delay"]["milliseconds"])
+    pause, delay = available[paused]["engine_pause"], available[waited]["heartbeat_delay"]
     fastest = Timing.fastest_for(max(pause["milliseconds"], delay["milliseconds"]) * 1_000_000)
-    observed_s = min(one["observed_seconds"] for one in known.values())
+    observed_s = min(record["observed_seconds"] for record in available.values())
     advice = f"Over {_span(observed_s)}, " + (
         f"the fastest timing that would have held is {_setting(fastest)}" if fastest else "no timing would have held"
     )
     if observed_s < _ENOUGH_S:
         advice += "; wait for a record of a busy day before you go by that"
-    if silent := [name for name in records if name not in known]:
+    if silent := [name for name in records if name not in available]:
         advice += f"; there is no record from {listed(silent)}"
-    timing = Timing.of_ms(known[paused]["heartbeat_ms"], known[paused]["lease_ms"])
+    timing = Timing.of_ms(available[paused]["heartbeat_ms"], available[paused]["lease_ms"])
     if not timing.keeps(pause["milliseconds"] * 1_000_000):
         kept_ms = timing.longest_pause_ns // 1_000_000
         yield found(
@@ -58,6 +61,7 @@ def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
 
 
 def _setting(timing: Timing) -> str:
+    """Return the farm.toml setting that selects `timing`: a preset's name, or its heartbeat and lease."""
     for name, preset in TIMINGS.items():
         if preset == timing:
             return f'`timing = "{name}"`'
@@ -65,5 +69,6 @@ def _setting(timing: Timing) -> str:
 
 
 def _span(seconds: int) -> str:
-    unit, length_s = next((one for one in _UNITS if seconds >= 2 * one[1]), ("seconds", 1))
+    """Format `seconds` in the largest unit of which there are at least two, such as "3 hours"."""
+    unit, length_s = next((candidate for candidate in _UNITS if seconds >= 2 * candidate[1]), ("seconds", 1))
     return f"{seconds // length_s} {unit}"
