@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from farmd.findings.catalogue import proxy as found
+from farmd.findings.catalogue import proxy as proxy_findings
 from farmd.findings.finding import Finding
 from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, RequestCounts
 from farmd.traffic.rates import TrafficRates
@@ -51,17 +51,21 @@ class ProxiedRequests:
         if self._fail(_MOST):
             serving = [node for node in self._seen if self._counts([node]).failed]
             requests = self._whole.answered + self._whole.lost
-            yield found.REQUESTS_FAIL(group=self._name, serving=serving, failed=self._whole.lost, requests=requests)
+            yield proxy_findings.REQUESTS_FAIL(
+                group=self._name, serving=serving, failed=self._whole.lost, requests=requests
+            )
         for node, seen in self._seen.items():
             states = {data["standing"] for _, _, data in seen}
             about = {"group": self._name, "server": node}
             if proxies := [reporter for reporter, _, data in seen if data["standing"] == ProxiedState.UNREACHABLE]:
-                yield found.APPLICATION_UNREACHABLE(**about, proxies=proxies, many=proxies[1:], one=not proxies[1:])
+                yield proxy_findings.APPLICATION_UNREACHABLE(
+                    **about, proxies=proxies, many=proxies[1:], one=not proxies[1:]
+                )
             elif ProxiedState.HANGS in states:
-                yield found.APPLICATION_HANGS(**about)
+                yield proxy_findings.APPLICATION_HANGS(**about)
             elif states & {ProxiedState.FAILS, ProxiedState.FLAKY}:
                 is_out = ProxiedState.FAILS in states
-                kind = found.REQUESTS_REPEATED if is_out else found.FEW_REQUESTS_REPEATED
+                kind = proxy_findings.REQUESTS_REPEATED if is_out else proxy_findings.FEW_REQUESTS_REPEATED
                 yield kind(**about, repeated=self._counts([node]).repeated, is_out=is_out)
 
     @property

@@ -65,7 +65,7 @@ class HealthJudge:
     ) -> None:
         """Sort the findings into errors, risks and warnings. `stand_in` maps a finding to the one that replaces it."""
 
-        def told(observations: Iterable[ObservedFinding]) -> list[ObservedFinding]:
+        def without_repeats(observations: Iterable[ObservedFinding]) -> list[ObservedFinding]:
             """Return `observations` replaced by their stand-ins, each once, without steps of rolling operations."""
             return [
                 observation
@@ -74,8 +74,10 @@ class HealthJudge:
             ]
 
         self._cluster = cluster
-        self._errors = told(problem for problem in problems if problem.is_error or problem.problem.get("is_departure"))
-        self._not_serving = told(not_serving)
+        self._errors = without_repeats(
+            problem for problem in problems if problem.is_error or problem.problem.get("is_departure")
+        )
+        self._not_serving = without_repeats(not_serving)
         # A takeover may need the vote of a new voter.
         lacking_votes = (problem for problem in problems if problem.is_a(NO_SPARE_VOTE, VOTER_IS_NEW))
         self._risks = [*single_replicas(cluster), *lacking_votes]
