@@ -14,6 +14,8 @@ SYNC_PORT = 4809
 """TCP port on which the nodes' sync agents call each other."""
 MAX_SHARED = 64
 RELEASE_TIMEOUT_S = 600.0
+PROXY_SETTINGS_FILE = "farmd-proxy.conf"
+"""Each node writes a file of this name among the settings of the web server behind a proxy. It is never shared."""
 _SYSTEM = ("/proc", "/sys", "/dev")
 
 

@@ -52,6 +52,7 @@ from farmd.daemon.network.limit_refusals import LimitRefusals
 from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
+from farmd.daemon.network.proxied_servers import ProxiedServers
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
@@ -133,6 +134,7 @@ class LocalFarm:
             ledger = traffic.ledger
             daemon.add(LimitRefusals(config, filter_.limits, emit))
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
+        daemon.add(ProxiedServers(config, self._eligibility, emit))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None

@@ -45,6 +45,7 @@ from farmd.daemon.membership.join import ClusterAdmission
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.mirrors.orphans import OrphanedMirrors
 from farmd.daemon.mirrors.status import ServerNames
+from farmd.daemon.network.proxied_servers import FormerProxiedServers
 from farmd.daemon.network.setup import clear_host, purge_host, purge_or_log, set_up, set_up_unfiltered
 from farmd.daemon.network.survey import SurveyRoutes
 from farmd.daemon.runtime.configs import LocalConfigs, with_interfaces
@@ -215,6 +216,7 @@ def _daemon(
     daemon.add(mirrors)
     if nodes is None:
         daemon.add(OrphanedMirrors(server, mirrors))
+        daemon.add(FormerProxiedServers(server.state_dir, daemon.emit))
     return daemon
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from farmd.base.files.links import open_folder, real_path
 from farmd.base.files.mount_table import MountTable
-from farmd.config.shared_paths import SharedPath
+from farmd.config.shared_paths import PROXY_SETTINGS_FILE, SharedPath
 from farmd.sync import trees
 from farmd.sync.changes import (
     ChangeKind,
@@ -37,7 +37,9 @@ class LiveDirectory:
         self.config = config
         self.place = place
         own = ("/lost+found", f"/{STAGE}", *(["/.certbot.lock"] if config.certbot else []))
-        self.patterns = (*config.exclude, *own)
+        self.kept_patterns = (*config.exclude, f"{PROXY_SETTINGS_FILE}*")
+        """The patterns of the entries that stay on this node when a version replaces their directory."""
+        self.patterns = (*self.kept_patterns, *own)
         self.real = place
         """`place` without symbolic links, as `locate` has found it."""
         self.local: Changes = {}

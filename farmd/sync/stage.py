@@ -215,8 +215,8 @@ class VersionStage:
     def _put_back(self, displaced: Path, renamed: Callable[[str], str] = lambda _: "") -> list[str]:
         """Move displaced excluded entries into their directories, durably. Returns those that have no place."""
         real = self._live.real
-        exclude = self._live.config.exclude
-        entries = trees.walk(displaced, "", exclude) if exclude else ()
+        exclude = self._live.kept_patterns
+        entries = trees.walk(displaced, "", exclude)
         if not (names := [name for name, _ in entries if trees.is_excluded(exclude, name)]):
             return []
         places = {name: name for name in names}

@@ -27,7 +27,7 @@ def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = 
 
     `environment` is the server's: Debian names the folder of the logs there.
     """
-    outline = WebOutline()
+    outline = WebOutline(includes=[str(root / file)])
     files = _ApacheFiles(root, environment or {})
     main = site = VirtualHost()
     global_logs: list[SiteLog] = []
@@ -59,6 +59,11 @@ def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = 
             case "customlog" | "transferlog" | "globallog", [target, *rest]:
                 log = SiteLog(_log_target(target, files.root), is_conditional=len(rest) > 1)
                 (global_logs if name == "globallog" else site.logs).append(log)
+            case "include", [pattern]:
+                outline.includes.append(pattern)
+                outline.common_includes += [pattern] if site is main else []
+            case "remoteipheader", [header]:
+                outline.address_headers.append(header)
             case "bufferedlogs", [switch]:
                 is_buffered = switch.lower() == "on"
             case "sslcertificatefile", [path]:
@@ -105,11 +110,15 @@ class _ApacheFiles:
         self._defined = dict(environment)
 
     def directives(self, pattern: Path, parents: tuple[str, ...]) -> Iterator[tuple[str, list[str]]]:
-        """Yield the name of each other directive in lower case, with its arguments."""
+        """Yield the name of each other directive in lower case, with its arguments.
+
+        Before the directives of included files comes `include`, with their absolute pattern.
+        """
         for path, text in included(self.root / pattern, parents):
             for line in text.replace("\\\n", "").split("\n"):
                 match self._words(line.strip()):
                     case ["include" | "includeoptional", inner]:
+                        yield "include", [str(self.root / inner / ("*" if (self.root / inner).is_dir() else ""))]
                         yield from self.directives(Path(inner), (*parents, path))
                     case ["define", name, value]:
                         self._defined[name] = value

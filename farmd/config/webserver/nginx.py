@@ -17,6 +17,8 @@ _LUA_TOKEN = re.compile(rf"(?:--)?\[(=*)\[.*?\]\1\]|--[^\n]*|{_QUOTED}|[{{}}]", 
 _VARIABLE = re.compile(r"\$\{?(\w+)\}?")
 _PASSES = ("fastcgi_pass", "proxy_pass", "uwsgi_pass", "scgi_pass", "grpc_pass")
 _NO_FILES = ("syslog:", "memory:")
+_INCLUDED = "(included)"
+"""The name of a directive that marks an `include`, and has its absolute pattern."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,11 +42,13 @@ _Block = list[_NginxDirective]
 def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
     """Return the outline of the configuration that begins in `file`. Raises OSError."""
     build = build or NginxBuild()
-    http = [inner for outer in _read(file, file.parent, ()) if outer.name == "http" for inner in outer.block]
+    main = list(_read(file, file.parent, ()))
+    http = [inner for outer in main if outer.name == "http" for inner in outer.block]
     main_logs = _own(http, "access_log") or [[build.access_log]]
     outline = WebOutline(logs=[log for log in _logs(main_logs, {}, build.prefix) if "$" not in log.target])
     for server in _blocks(http, "server"):
         outline.sites.append(_site(server.block, main_logs, _own(http, "root"), build.prefix))
+        outline.sites[-1].tells_own_scheme = _tells_own_scheme(server.block, http)
     upstreams = {name: upstream.block for upstream in _blocks(http, "upstream") for name in upstream.words}
     for target, *_ in _values(http, *_PASSES):
         upstream = upstreams.get(re.split("[/$]", target.split("://", 1)[-1])[0], [])
@@ -52,7 +56,23 @@ def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
             outline.add_backend(address)
     outline.certificates = [absolute(path, file.parent) for path, *_ in _values(http, "ssl_certificate")]
     outline.caches_files = any(words != ["off"] for words in _values(http, "open_file_cache"))
+    outline.includes = [str(file), *dict.fromkeys(pattern for (pattern,) in _values(main, _INCLUDED))]
+    outline.common_includes = [pattern for (pattern,) in _own(http, _INCLUDED)]
+    outline.address_headers = [header for header, *_ in _values(http, "real_ip_header")]
     return outline
+
+
+def _tells_own_scheme(server: _Block, http: _Block) -> bool:
+    """Return the value of `VirtualHost.tells_own_scheme`."""
+    for header, *value in _values(server, "proxy_set_header") or _own(http, "proxy_set_header"):
+        if header.lower() == "x-forwarded-proto" and value == ["$scheme"]:
+            return True
+    for gateway in ("fastcgi", "uwsgi", "scgi"):
+        parameters = _values(server, f"{gateway}_param") or _own(http, f"{gateway}_param")
+        is_told = any(name == "HTTPS" and value[:1] != ["$https"] for name, *value in parameters)
+        if _values(server, f"{gateway}_pass") and not is_told:
+            return True
+    return False
 
 
 def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]], prefix: Path) -> VirtualHost:
@@ -171,6 +191,7 @@ def _block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Ite
         block = list(_block(tokens, folder, parents)) if token == "{" else []
         match words:
             case ["include", pattern]:
+                yield _NginxDirective(_INCLUDED, [str(folder / pattern)], [])
                 yield from _read(folder / pattern, folder, parents)
             case [name, *rest]:
                 yield _NginxDirective(name, rest, block)

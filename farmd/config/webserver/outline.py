@@ -63,6 +63,8 @@ class VirtualHost:
     """The beginnings of the URL paths that it passes to an application. "/" if the page / may be among them."""
     validates_alone: bool = False
     """The server gets the certificate by itself, and no other node can answer the authority for it."""
+    tells_own_scheme: bool = False
+    """It tells its application the scheme of its own port, which behind a proxy is not the visitor's."""
 
     @property
     def askable_names(self) -> list[str]:
@@ -103,6 +105,12 @@ class WebOutline:
     certificates: list[str] = field(default_factory=list)
     caches_files: bool = False
     """Its own workers keep code or open files, so they need a reload when the site changes."""
+    includes: list[str] = field(default_factory=list)
+    """The absolute patterns of all its files."""
+    common_includes: list[str] = field(default_factory=list)
+    """Those of `includes` whose settings hold for all sites."""
+    address_headers: list[str] = field(default_factory=list)
+    """The headers that it is told to read a client's address from."""
 
     def add_backend(self, target: str) -> None:
         """Add the socket of an address or URL, if that is on this node."""

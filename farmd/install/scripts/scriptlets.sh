@@ -86,6 +86,9 @@ before_removal() {
     if [ -e /etc/farmd/farm.toml ]; then
         farmd --purge || echo "farmd: virtual IPs may still be on this server: look at 'ip address show lo'" >&2
     fi
+    if [ -e /var/lib/farmd/web-servers.json ]; then
+        "$python" -I -B -m farmd.proxy.web_server /var/lib/farmd/web-servers.json >/dev/null || true
+    fi
     # `after_removal` takes the mirrors' guard mounts away, and can no longer read their records.
     mirrors warn
     drop_bytecode
