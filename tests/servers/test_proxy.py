@@ -7,6 +7,7 @@ This is Debian 13 with HAProxy 3.0. The unit tests and `make acceptance` have De
 import itertools
 import json
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from dataclasses import replace
 
@@ -142,6 +143,30 @@ def test_a_page_that_fails_everywhere_takes_no_node_out(site):
         assert causes(site) == set()
     assert {view.kind for view in failed(views)} == {RequestKind.ASSET}
     assert {view.node for view in views[-200:] if view.is_served} == set(site.nodes)
+
+
+def test_a_report_that_blocks_a_nodes_checks_runs_once_and_restarts_nothing(site):
+    def with_one_worker(code):
+        assert "(PAGE, ARTICLE, FORM)" in code
+        return code.replace("WORKERS = 4", "WORKERS = 1").replace("(PAGE, ARTICLE, FORM)", '("/", PAGE, ARTICLE, FORM)')
+
+    def web_servers():
+        return [site.run(node, "systemctl show --property=InvocationID nginx") for node in site.nodes]
+
+    site.run("node1", stage(site, app=with_one_worker)[1])
+    try:
+        wait_proxied(site)
+        before = web_servers()
+        ask = ["curl", "-fksS", "--resolve", f"{SITE_NAME}:443:{VIP}", f"https://{SITE_NAME}{pool.PAGE}?work_s=20"]
+        with ThreadPoolExecutor() as threads:
+            report = threads.submit(site.lab.exec, "client1", ask, timeout=90)
+            site.farm.wait("its node is named", lambda: causes(site), seconds=60)
+            assert report.result().returncode == 0
+        wait_proxied(site)
+        assert web_servers() == before
+        assert sum(site.run(node, f"cat {SITE_LOG}").count("work_s=20 ") for node in site.nodes) == 1
+    finally:
+        site.run("node1", stage(site)[1])
 
 
 def orders(rate):

@@ -111,10 +111,12 @@ def test_a_certificate_is_reported_once_its_renewal_is_overdue(issue, certificat
     assert [(f.kind.severity, f.values["site"], f.values["days"], f.values["more"]) for f in findings] == expected
 
 
-async def test_a_thousand_certificates_are_served_and_a_new_view_does_not_wait_for_their_check(issue, monkeypatch):
-    serials = [issue(f"site{number}", 60, f"site{number}.test") for number in range(1000)]
+@pytest.mark.parametrize("count", [70, pytest.param(1000, marks=[pytest.mark.long, pytest.mark.timeout(300)])])
+async def test_many_certificates_are_served_and_a_new_view_does_not_wait_for_their_check(issue, monkeypatch, count):
+    serials = [issue(f"site{number}", 60, f"site{number}.test") for number in range(count)]
     async with proxy_rig() as rig, rig.farmd(ports=BOTH_PORTS):
-        assert [await served(f"site{number}.test") for number in (0, 30, 999)] == [serials[n] for n in (0, 30, 999)]
+        for number in (0, 30, count - 1):
+            assert await served(f"site{number}.test") == serials[number]
         monkeypatch.setattr(files, "HAPROXY", "/nowhere/haproxy")
         await rig.give((0, 100, 0))
         assert ((await rig.ask()).node, rig.proxies._proxies["proxy"].outdated) == ("node2", "")
