@@ -62,7 +62,7 @@ def test_the_configuration_is_the_same_one_for_the_protocol(loaded, state, said)
 def test_all_revisions_are_there_and_the_files_are_the_newest(loaded, state, said):
     archive = RevisionArchive(state)
 
-    found = [archive.summary(one.revision) for one in archive.all()]
+    found = archive.summaries()
 
     released = said["/v1/configuration/revisions"]["revisions"]
     assert [{key: one[key] for key in old} for one, old in zip(found, released, strict=True)] == released
