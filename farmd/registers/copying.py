@@ -21,6 +21,9 @@ class CopyRegisters:
     def __init__(
         self, random_bits: Callable[[], int], settled: Ballot = NO_BALLOT, needed: frozenset[NodeId] = NOBODY
     ) -> None:
+        """Prepare to copy all registers. `random_bits` returns 64 random bits; see the class for `settled` and
+        `needed`.
+        """
         self.done = False
         self._random_bits, self._settled, self._needed = random_bits, settled, needed
         self._seen: dict[NodeId, VoterAnswer] = {}
@@ -30,24 +33,24 @@ class CopyRegisters:
         self._changes: dict[str, Change] = {}
 
     def restart(self) -> None:
-        """Begin again with what is not done yet."""
+        """Start a new attempt for the registers that are not copied yet."""
         self._seen = {}
         for change in self._left():
             change.restart()
 
     def asks(self) -> Iterator[VoterAsk]:
-        """What to send to all voters now."""
+        """Yield the questions to send to all voters now: first for the registers' names, then one for each register."""
         if self._voter_set is None:
             yield VoterAsk("")
         yield from (change.ask for change in self._left())
 
     @property
     def is_outbid(self) -> bool:
-        """A higher ballot blocks the copying of some register: call `restart`."""
+        """Whether a higher ballot blocks the copying of some register, so that `restart` must be called."""
         return any(change.is_outbid for change in self._left())
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
-        """Handle one voter's answer."""
+        """Process the `answer` of `voter`, and set `done` once all registers are copied."""
         if self._settled > NO_BALLOT and answer.voter_set.settled >= self._settled:
             self.done = True  # That voter copied all registers before it wrote its voter set.
         elif answer.ask.name:
@@ -59,17 +62,21 @@ class CopyRegisters:
         self.done |= self._voter_set is not None and not self._left()
 
     def _left(self) -> list[Change]:
+        """Return the reads of registers that are not done yet."""
         return [change for change in self._changes.values() if not change.done]
 
     def _find_names(self) -> None:
-        """A register that was ever written is on a quorum, so a quorum knows all names."""
+        """Start a read of every register once a quorum has named its registers.
+
+        A register that was ever written is on a quorum, so a quorum knows all names.
+        """
         voter_set = voter_set_in_force(self._seen)
         if voter_set is None or voter_set.since < self._settled:
             return
-        there = {
+        agreeing = {
             voter: answer for voter, answer in self._seen.items() if needs_same_quorum(voter_set, answer.voter_set)
         }
-        if majority_remembers(voter_set, there) or there.keys() >= voter_set.voters:
+        if majority_remembers(voter_set, agreeing) or agreeing.keys() >= voter_set.voters:
             self._voter_set = voter_set
             names = frozenset[str]().union(*(answer.names for answer in self._seen.values()))
             self._changes = {name: Change(name, None, b"", self._random_bits, self._needed) for name in sorted(names)}

@@ -44,12 +44,15 @@ class FolderStore:
         """An NFS client replaces a file in two steps if it has that file open. So no read runs beside a swap."""
 
     def read(self, name: str) -> StoredValue:
-        """See `RegisterStore`."""
+        """Return the current value of the register `name`. Raises PeerError if the folder cannot be used."""
         with self._asking():
             return _stored(self._folder / name)
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
-        """See `RegisterStore`. The value is on the disk on return."""
+        """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None.
+
+        The value is on the disk on return.
+        """
         path = self._folder / name
         with self._asking():
             held, began_s = _stored(path), time.monotonic()
@@ -67,6 +70,7 @@ class FolderStore:
 
     @contextmanager
     def _asking(self) -> Iterator[None]:
+        """Hold this store's lock for one request, and turn an OSError or a long wait for the lock into PeerError."""
         place = f"file:{self._folder}"
         if not self._turn.acquire(timeout=ANSWER_S):
             raise no_answer(place, "an earlier request still waits")
@@ -79,7 +83,10 @@ class FolderStore:
 
 
 def _replace(path: Path, old: StoredValue, new: bytes) -> bool:
-    """One try at the four steps. False: another swap was in the way. Raises OSError."""
+    """Try once to replace the value `old` of the register file `path` by `new`, in the module's four steps.
+
+    Returns False if another swap was in the way. Raises OSError.
+    """
     prefix = f"{path.name}.new."
     proposal = path.with_name(prefix + secrets.token_hex(8))
     try:
@@ -106,7 +113,7 @@ def _replace(path: Path, old: StoredValue, new: bytes) -> bool:
 
 
 def _stored(path: Path) -> StoredValue:
-    """What the register holds now. Raises OSError."""
+    """Return the value of the register file `path`, reading once more if it was just replaced. Raises OSError."""
     try:
         return _read(path)
     except OSError as error:
@@ -116,6 +123,7 @@ def _stored(path: Path) -> StoredValue:
 
 
 def _read(path: Path) -> StoredValue:
+    """Read the register file `path` past the NFS client's cache, creating it empty if it is missing."""
     # NFS clients remember for a minute which file has a name, or that none has. An exclusive create asks the server.
     with suppress(FileExistsError):
         os.close(_open(path, _NEW))
@@ -124,7 +132,7 @@ def _read(path: Path) -> StoredValue:
 
 
 def _open(path: Path, flags: int = 0) -> int:
-    """Open a file so that no NFS client keeps a delegation for it: a dead client's would block a rename for its lease.
+    """Open `path` so that no NFS client keeps a delegation for it: a dead client's would block a rename.
 
     With O_DIRECT, Linux asks for none (NFS 4.1 and later). O_RDWR recalls those that other readers have got.
     """

@@ -69,7 +69,9 @@ class Change:
         random_bits: Callable[[], int],
         needed: frozenset[NodeId] = NOBODY,
     ) -> None:
-        """`new` must differ from every value that the register ever had. `random_bits` returns 64 random bits.
+        """Prepare to change the register `name` from `expected` to `new`, or with `expected` None only to read it.
+
+        `new` must differ from every value that the register ever had. `random_bits` returns 64 random bits.
 
         `needed`: these voters' disks must have the value, besides a quorum.
         """
@@ -84,7 +86,7 @@ class Change:
         self.restart()
 
     def restart(self) -> None:
-        """Begin again with the first round. The next ballot is higher than any that a voter has reported."""
+        """Begin again with the first round. The next ballot will be higher than any that a voter has reported."""
         self.ask = VoterAsk(self._name)
         self._answers: dict[NodeId, VoterAnswer] = {}
         """The voters' answers to `self.ask`."""
@@ -92,30 +94,30 @@ class Change:
         """These voters must have the value, besides a quorum."""
 
     def asks(self) -> Iterator[VoterAsk]:
-        """What to send to all voters now."""
+        """Yield the question to send to all voters in the current round."""
         yield self.ask
 
     @property
     def done(self) -> bool:
-        """`value` is known."""
+        """Whether the change has finished, so that `value` is known."""
         return self.value is not None
 
     @property
     def granted(self) -> bool | None:
-        """Whether the register got the new value. None: unknown; it may have got the value and changed again."""
+        """Whether the register got the new value. None means unknown: it may have got the value and changed again."""
         if self.done and self.value == self._new:
             return True
         return None if self._was_sent or not self.done else False
 
     @property
     def is_outbid(self) -> bool:
-        """Too many voters have refused: only `restart` helps."""
+        """Whether so many voters have refused this attempt that only `restart` helps."""
         voter_set = self.ask.voter_set
         refused = {voter for voter, answer in self._answers.items() if not answer.granted}
         return voter_set is not None and bool(refused) and not voter_set.quorum(voter_set.voters - refused)
 
     def take_answer(self, voter: NodeId, answer: VoterAnswer) -> None:
-        """Handle one voter's answer.
+        """Process the `answer` of `voter`.
 
         Then the change is `done`, or goes on with the next round, or waits for more answers.
         """
@@ -123,7 +125,10 @@ class Change:
             return
         self._answers[voter] = answer
         self._highest = max(self._highest, answer.cell.promised.counter)
-        voter_set, granted = self.ask.voter_set, {each: one for each, one in self._answers.items() if one.granted}
+        voter_set, granted = (
+            self.ask.voter_set,
+            {answerer: reply for answerer, reply in self._answers.items() if reply.granted},
+        )
         if voter_set is None:
             self._after_poll()
         elif self.ask.value is None:
@@ -132,20 +137,20 @@ class Change:
             self.value = self.ask.value
 
     def _after_poll(self) -> None:
-        """Ask for promises. A caller that only reads is done already if a quorum has accepted the same ballot.
+        """Evaluate the first round: finish a read if a quorum has accepted the same ballot, else ask for promises.
 
         In that case no newer change was complete before these voters were asked, so the reader need not write.
         """
         if (voter_set := voter_set_in_force(self._answers)) is None:
             return
         if self._expected is None:
-            there = {
+            agreeing = {
                 voter: answer
                 for voter, answer in self._answers.items()
                 if needs_same_quorum(voter_set, answer.voter_set)
             }
-            for cell in dict.fromkeys(answer.cell for answer in there.values()):
-                same = {voter: answer for voter, answer in there.items() if answer.cell.accepted == cell.accepted}
+            for cell in dict.fromkeys(answer.cell for answer in agreeing.values()):
+                same = {voter: answer for voter, answer in agreeing.items() if answer.cell.accepted == cell.accepted}
                 if self._is_settled(voter_set, same):
                     self.value = cell.value
                     return
@@ -167,22 +172,23 @@ class Change:
         self._next_round(replace(self.ask, value=proposed))
 
     def _next_round(self, ask: VoterAsk) -> None:
+        """Make `ask` the question of the next round, and forget the answers to the last."""
         self.ask, self._answers = ask, {}
 
     def _is_settled(self, voter_set: VoterSet, having: Answers) -> bool:
-        """Whether enough voters have a value on disk. `having` holds the answers of the voters that have it."""
+        """Return whether enough voters have a value on disk. `having` holds the answers of those that have it."""
         return having.keys() >= voter_set.voters or (
             having.keys() >= self._must_have and majority_remembers(voter_set, having)
         )
 
 
 def voter_set_in_force(answers: Answers) -> VoterSet | None:
-    """The newest set for which a quorum of its voters has the same lists on disk.
+    """Return the newest voter set whose lists a quorum of its voters has on disk; None if `answers` show none.
 
     At most one set of lists can be in force.
     """
-    known = dict.fromkeys(answer.voter_set for answer in answers.values())
-    for voter_set in sorted(known, key=lambda voter_set: voter_set.since, reverse=True):
+    candidates = dict.fromkeys(answer.voter_set for answer in answers.values())
+    for voter_set in sorted(candidates, key=lambda voter_set: voter_set.since, reverse=True):
         if voter_set.quorum(
             {voter for voter, answer in answers.items() if needs_same_quorum(voter_set, answer.voter_set)}
         ):
@@ -191,9 +197,13 @@ def voter_set_in_force(answers: Answers) -> VoterSet | None:
 
 
 def majority_remembers(voter_set: VoterSet, answers: Answers) -> bool:
-    """Whether the answering voters are a majority of each list. Voters that lost their disk do not count (rule 5)."""
+    """Return whether the voters in `answers` are a majority of each list of `voter_set`.
+
+    Voters that have lost their disk do not count (rule 5).
+    """
 
     def count(voters: Voters) -> int:
+        """Return how many of `voters` have answered and have not lost their disk."""
         return sum(voter in voters and voters not in answer.forgot for voter, answer in answers.items())
 
     return all(2 * count(voters) > len(voters) for voters in voter_set.lists)

@@ -28,6 +28,7 @@ class ObjectStore:
     """Implements `farmd.registers.store.RegisterStore`. A register is one object."""
 
     def __init__(self, place: str, credentials: Mapping[str, str]) -> None:
+        """Prepare requests to the bucket at the URL `place`."""
         self._place, self._credentials = place, credentials
         url = urlsplit(place)
         self._host, self._path = url.netloc, url.path.rstrip("/")
@@ -36,12 +37,15 @@ class ObjectStore:
         """Some releases of Ceph match an ETag only without its quotes."""
 
     def read(self, name: str) -> StoredValue:
-        """See `RegisterStore`."""
+        """Return the current value of the register `name`, tagged with its ETag; empty if there is no such object."""
         answer = self._ask("GET", name, {}, b"")
         return StoredValue() if _is_missing(answer) else StoredValue(answer.body, self._tag_of(answer))
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
-        """See `RegisterStore`. It is one conditional write."""
+        """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None.
+
+        This is one conditional PUT.
+        """
         bare = old.tag.strip('"')
         tag = bare if self._wants_bare_tags else old.tag
         answer = self._ask("PUT", name, {"If-Match": tag} if tag else {"If-None-Match": "*"}, new)
@@ -54,18 +58,21 @@ class ObjectStore:
         return StoredValue(new, self._tag_of(answer))
 
     def _tag_of(self, answer: StoreAnswer) -> str:
-        """Raises PeerError unless the store has given or taken an object."""
+        """Return the ETag of a successful `answer`. Raises PeerError for any other answer."""
         if answer.status != 200 or not answer.etag:
             raise no_answer(self._place, _why(answer))
         return answer.etag
 
     def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> StoreAnswer:
+        """Send a signed request for the object `name`, and return the answer. Retries if the store
+        asks to slow down.
+        """
         path = f"{self._path}/{quote(name)}"
-        known = sign(method, path, {"Host": self._host, **headers}, body, self._credentials, datetime.now(UTC))
+        signed_headers = sign(method, path, {"Host": self._host, **headers}, body, self._credentials, datetime.now(UTC))
         pauses_s = iter(_PAUSES_S)
         while True:
             try:
-                answer = self._client.request(self._host, method, path, known, body)
+                answer = self._client.request(self._host, method, path, signed_headers, body)
             except OSError as error:
                 raise no_answer(self._place, error) from error
             if not (answer.status == 429 or _code(answer) == "SlowDown") or (pause_s := next(pauses_s, None)) is None:
@@ -74,18 +81,21 @@ class ObjectStore:
 
 
 def _code(answer: StoreAnswer) -> str:
-    """The store's name for its refusal; "" if there is none."""
+    """Return the S3 error code in `answer`, such as NoSuchKey; "" if there is none."""
     code = re.search(rb"<Code>(\w{1,64})</Code>", answer.body)
     return code[1].decode() if code and answer.status != 200 else ""
 
 
 def _is_missing(answer: StoreAnswer) -> bool:
-    """Whether the store itself says that there is no such object. A proxy also says 404 while the store is away."""
+    """Return whether the store itself says that there is no such object. A proxy also says 404 while it is away."""
     return answer.status == 404 and _code(answer) == "NoSuchKey"
 
 
 def _why(answer: StoreAnswer) -> str:
-    """Status 403 may mean a wrong secret, a wrong clock, or too few rights."""
+    """Describe a failed `answer` by its status and S3 error code, with the needed rights if access was denied.
+
+    Status 403 alone may mean a wrong secret, a wrong clock, or too few rights.
+    """
     code = _code(answer)
     rights = ": farmd needs s3:GetObject, s3:PutObject and s3:ListBucket" if code == "AccessDenied" else ""
     return f"status {answer.status}, {code or 'but not from an S3 server'}{rights}"
@@ -94,7 +104,7 @@ def _why(answer: StoreAnswer) -> str:
 def sign(
     method: str, path: str, headers: Mapping[str, str], body: bytes, credentials: Mapping[str, str], at: datetime
 ) -> dict[str, str]:
-    """Return `headers` with a signature, or as they are if there are no credentials. `path` has no query."""
+    """Return `headers` with an AWS Signature Version 4, or unchanged without credentials. `path` has no query."""
     if "id" not in credentials:
         return dict(headers)
     moment, day = at.strftime("%Y%m%dT%H%M%SZ"), at.strftime("%Y%m%d")
@@ -107,11 +117,11 @@ def sign(
     lines = "".join(f"{name}:{signed[name].strip()}\n" for name in sorted(signed))
     request = "\n".join((method, path, "", lines, names, digest))
     scope = f"{day}/{credentials.get('region', 'us-east-1')}/s3/aws4_request"
-    said = "\n".join(("AWS4-HMAC-SHA256", moment, scope, hashlib.sha256(request.encode()).hexdigest()))
+    string_to_sign = "\n".join(("AWS4-HMAC-SHA256", moment, scope, hashlib.sha256(request.encode()).hexdigest()))
     key = f"AWS4{credentials.get('secret', '')}".encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")
-    seal = hmac.digest(key, said.encode(), "sha256").hex()
+    seal = hmac.digest(key, string_to_sign.encode(), "sha256").hex()
     signed["authorization"] = (
         f"AWS4-HMAC-SHA256 Credential={credentials['id']}/{scope}, SignedHeaders={names}, Signature={seal}"
     )

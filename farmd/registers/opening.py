@@ -35,7 +35,7 @@ def open_store(place: str, credentials: Mapping[str, str]) -> RegisterStore:
 
 
 def with_included(credentials: Mapping[str, str]) -> Mapping[str, str]:
-    """`credentials` with the lines of the file that `include` names. Raises BadRequest.
+    """Return `credentials` plus those in the file that their key `include` names, if any. Raises BadRequest.
 
     That file is each server's own, so that another program can renew temporary credentials in it.
     """
@@ -52,7 +52,10 @@ class RenewingStore:
     """Implements `RegisterStore` for a process that outlives its credentials: it reads them anew after a failure."""
 
     def __init__(self, place: str, credentials_file: Path) -> None:
-        """Raises BadRequest or OSError. A file that `include` names may come later."""
+        """Open the store `place` with the credentials in `credentials_file`. Raises BadRequest or OSError.
+
+        A file that `include` names may still be missing.
+        """
         self._place, self._file = place, credentials_file
         self._credentials = read_credentials(credentials_file)
         with suppress(BadRequest):
@@ -60,14 +63,18 @@ class RenewingStore:
         self._store = open_store(place, self._credentials)
 
     def read(self, name: str) -> StoredValue:
-        """See `RegisterStore`."""
+        """Return the current value of the register `name`, retrying with renewed credentials after a failure."""
         return self._ask(lambda: self._store.read(name))
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
-        """See `RegisterStore`."""
+        """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None.
+
+        Retries with renewed credentials after a failure.
+        """
         return self._ask(lambda: self._store.swap(name, old, new))
 
     def _ask(self, request: Callable[[], T]) -> T:
+        """Return the result of `request`. After a PeerError, reread the credentials, and retry once if they changed."""
         try:
             return request()
         except PeerError:

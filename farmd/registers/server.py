@@ -48,10 +48,13 @@ _HANGS_S = 5.0
 
 
 class RegisterServer:
-    """Answers questions, one at a time."""
+    """Answers the questions of callers about the registers on this voter's disk, one at a time."""
 
     def __init__(self, disk: VoterDisk, *, only_nodes: bool = False) -> None:
-        """`only_nodes`: refuse a certificate that names no node of the mirror. Voters of a farm also ask each other."""
+        """Serve the registers on `disk`. With `only_nodes`, refuse a certificate that names no node of the mirror.
+
+        A cluster's voters do not set it, because they also ask each other.
+        """
         self._disk, self._only_nodes = disk, only_nodes
         self._callers: set[asyncio.StreamWriter] = set()
         self._disk_failure = ""
@@ -59,7 +62,10 @@ class RegisterServer:
         """Rises when the keys change. A caller that connected with the old keys is not served any more."""
 
     async def watch_disk(self) -> None:
-        """Try a write now and then, until cancelled. The result decides only the answer to `CAN_VOTE`, never a vote."""
+        """Test the disk with a write now and then, until cancelled.
+
+        The result decides only the answer to `CAN_VOTE`, never a vote.
+        """
         while True:
             before, write = self._disk_failure, asyncio.create_task(asyncio.to_thread(self._disk.try_write))
             await asyncio.wait([write], timeout=_HANGS_S)
@@ -67,13 +73,13 @@ class RegisterServer:
                 self._disk_failure = f"its disk hangs: a write has taken more than {_HANGS_S:g} s"
             self._disk_failure = await write
             if self._disk_failure != before:
-                news = f"cannot vote: {self._disk_failure}" if self._disk_failure else "can vote again"
+                change = f"cannot vote: {self._disk_failure}" if self._disk_failure else "can vote again"
                 with contextlib.suppress(OSError):  # The log may lie on that disk.
-                    sys.stderr.write(f"registers: this node {news}\n")
+                    sys.stderr.write(f"registers: this node {change}\n")
             await asyncio.sleep(_PROBE_S)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, era: int = 0) -> None:
-        """Answer the questions of a connection that was accepted in `era`.
+        """Answer the questions on one connection, unless the keys have changed since it was accepted in `era`.
 
         A question that fails ends the connection.
         """
@@ -96,7 +102,7 @@ class RegisterServer:
         writer.close()
 
     def _answer(self, line: bytes, tls: ssl.SSLObject) -> tuple[int, Message | FarmError]:
-        """The number of the request in `line`, or 0 if it has none; and its answer or refusal."""
+        """Carry out the request in `line`, and return its number (0 if it has none) with the answer or refusal."""
         number = 0
         try:
             request = json.loads(line)
@@ -140,7 +146,7 @@ async def _wait_for_new_keys(keys: Keys, written_ns: int) -> None:
 
 
 async def _let_in(server: RegisterServer, tls: ssl.SSLContext, caller: socket.socket) -> None:
-    """Begin TLS with a caller. From then on the server answers it."""
+    """Perform the TLS handshake with `caller`, and then let `server` answer its questions."""
     reader = asyncio.StreamReader(limit=_LINE)
     protocol = asyncio.StreamReaderProtocol(reader, partial(server.serve, era=server.era))
     await asyncio.get_running_loop().connect_accepted_socket(
@@ -149,6 +155,7 @@ async def _let_in(server: RegisterServer, tls: ssl.SSLContext, caller: socket.so
 
 
 async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> None:
+    """Serve registers over TLS at the address `listen` for ever. New `keys` end all connections of the old ones."""
     family = socket.AF_INET6 if ":" in listen[0] else socket.AF_INET
     with socket.create_server(listen, family=family, backlog=BACKLOG) as listener:
         listener.setblocking(False)
@@ -167,7 +174,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
 
 
 def _usable_keys(folder: Path, *, is_alone: bool) -> Keys:
-    """The keys in `folder`. Raises BadRequest if TLS cannot use them, or if a lone witness has got a node's keys."""
+    """Return the TLS keys in `folder`. Raises BadRequest if they are unusable, or a lone witness has a node's."""
     try:
         Keys(folder).server()
     except OSError as error:
@@ -178,7 +185,7 @@ def _usable_keys(folder: Path, *, is_alone: bool) -> Keys:
 
 
 def main() -> None:
-    """Run until a signal ends the process."""
+    """Run the register server with the command line's options, until a signal ends the process."""
     parser = argparse.ArgumentParser("farmd.registers.server", description="Keeps the registers of mirrors.")
     parser.add_argument("--listen", required=True, metavar="HOST:PORT")
     parser.add_argument("--folder", required=True, type=Path)

@@ -27,7 +27,7 @@ class StoredValue:
 
 
 def hashed(data: bytes) -> StoredValue:
-    """Tag a value with its hash, for a store that has no tags of its own."""
+    """Return `data` as a stored value whose tag is its hash, for a store that has no tags of its own."""
     return StoredValue(data, sha256(data).hexdigest()) if data else StoredValue()
 
 
@@ -41,19 +41,20 @@ class RegisterStore(Protocol):
     """
 
     def read(self, name: str) -> StoredValue:
-        """Return what the register holds now."""
+        """Return the current value and tag of the register `name`; both are empty if it was never written."""
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
-        """Replace `old` by `new`, and return it with its tag. None: the register holds something else than `old`."""
+        """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None."""
 
 
 def honours_conditions(store: RegisterStore, name: str) -> bool:
-    """Whether the store makes a right swap and refuses wrong ones. Some S3 servers ignore a condition, and write.
+    """Test whether `store` carries out a right swap and refuses wrong ones. Some S3 servers ignore conditions.
 
     It overwrites the register `name`, which nobody else may use. Raises PeerError.
     """
 
     def swap(old: StoredValue) -> StoredValue | None:
+        """Try to replace `old` in the test register with a random value."""
         return store.swap(name, old, secrets.token_hex().encode())
 
     first = swap(store.read(name))
@@ -61,7 +62,9 @@ def honours_conditions(store: RegisterStore, name: str) -> bool:
 
 
 def read_credentials(path: Path) -> Mapping[str, str]:
-    """Read a file's lines `name: value`. `docs/how-to/tiebreaker.md` lists the names.
+    """Read a store's credentials from the lines `name: value` of the file `path`.
+
+    `docs/how-to/tiebreaker.md` lists the names.
 
     A file that does not exist gives no credentials. Raises BadRequest, OSError.
     """
@@ -72,18 +75,18 @@ def read_credentials(path: Path) -> Mapping[str, str]:
 
 
 def parse_credentials(text: str, path: Path) -> Mapping[str, str]:
-    """As `read_credentials`, from the file's text. Raises BadRequest."""
-    found = {}
+    """Parse a store's credentials from the lines `name: value` in `text`. Raises BadRequest, which names `path`."""
+    credentials = {}
     for number, line in enumerate(map(str.strip, text.splitlines()), start=1):
         name, colon, value = line.partition(":")
         if not line or line.startswith("#"):
             continue
         if not colon:
             raise CREDENTIALS_MALFORMED.error(path=path, line=number)
-        found[name.strip()] = value.strip()
-    return found
+        credentials[name.strip()] = value.strip()
+    return credentials
 
 
 def no_answer(place: str, why: object) -> FarmError:
-    """The error to raise if the store did not answer as it should."""
+    """Return the PeerError which says that the store at `place` did not answer properly, because of `why`."""
     return STORE_SILENT.error(place=place, cause=reason(why))

@@ -53,12 +53,12 @@ class VoterAnswer:
 
     @property
     def granted(self) -> bool:
-        """The voter did what it was asked."""
+        """Whether the voter has done what it was asked: promised the ballot, or accepted the value."""
         return needs_same_quorum(self.ask.voter_set, self.voter_set) and self.cell.promised == self.ask.ballot
 
 
 def needs_same_quorum(voter_set: VoterSet | None, other: VoterSet) -> bool:
-    """Whether two sets have the same lists.
+    """Return whether two voter sets have the same lists of voters; False if `voter_set` is None.
 
     Their numbers may differ: an abandoned change of voters leaves the same lists under another number.
     """
@@ -82,7 +82,10 @@ class Voter:
         self._write = write
 
     def answer(self, ask: VoterAsk) -> VoterAnswer:
-        """Promise or accept, unless a higher ballot was promised or the question is for another set."""
+        """Promise the ballot or accept the value in `ask`, and return the register's state afterwards.
+
+        Nothing changes if a higher ballot was promised, or the question is for another voter set.
+        """
         cell = self.cells.get(ask.name, Cell())
         if needs_same_quorum(ask.voter_set, self.voter_set) and ask.ballot >= cell.promised:
             value = ask.value

@@ -40,11 +40,14 @@ class VoterDisk:
     """
 
     def __init__(self, folder: Path, voter_set: VoterSet | None = None) -> None:
-        """Without `voter_set`, the voter set is read from its file for each question."""
+        """Keep the registers in `folder`. Without `voter_set`, that is read from its file for each question."""
         self._folder, self._voter_set = folder, voter_set
 
     def answer(self, ask: VoterAsk) -> VoterAnswer:
-        """Promise or accept; durable on return. Raises OSError or ValueError if the disk cannot do its part."""
+        """Answer `ask` from the files on disk; a promise or accepted value is durable on return.
+
+        Raises OSError or ValueError if the disk cannot do its part.
+        """
         if ask.name and not _NAME.fullmatch(ask.name):
             raise ValueError("not the name of a register")
         cells = {path.name: _read(path) for path in self._folder.glob("cells/*") if _NAME.fullmatch(path.name)}
@@ -62,7 +65,7 @@ class VoterDisk:
                 sync_folder(self._folder)
 
     def try_write(self) -> str:
-        """Write `FOLDER/probe` in place, as a vote is written. Returns why that failed; "" if it did not."""
+        """Test the disk by writing `FOLDER/probe` as a vote is written. Returns why that failed; "" if it did not."""
         path = self._folder / "probe"
         try:
             self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -74,7 +77,10 @@ class VoterDisk:
         return ""
 
     def forgot(self) -> frozenset[Voters]:
-        """The lists in which this server voted with a disk that is lost. Raises OSError or ValueError."""
+        """Return the lists of voters in which this server does not count, as it lost its disk; empty if none.
+
+        Raises OSError or ValueError.
+        """
         try:
             return frozenset(map(nodes_of, json.loads((self._folder / "new").read_text())))
         except FileNotFoundError:
@@ -104,6 +110,7 @@ class VoterDisk:
                 self._write(path.name, Cell(ballot, ballot, cell.value))
 
     def _write(self, name: str, cell: Cell) -> None:
+        """Write the `cell` of the register `name` durably to its file, with a checksum."""
         path = self._folder / "cells" / name
         if not path.parent.exists():
             path.parent.mkdir(mode=0o700, parents=True)
@@ -114,11 +121,12 @@ class VoterDisk:
 
 
 def voter_set_for_registers(voter_set: VoterSet) -> VoterSet:
-    """The voter set as registers use it: a majority is enough, even if the farm's first set requires all voters."""
+    """Return `voter_set` as registers use it: a majority is enough, even if a cluster's first set needs all voters."""
     return voter_set.founded() if voter_set.since == NO_BALLOT else voter_set
 
 
 def _read(path: Path) -> Cell:
+    """Read a register's cell from the file `path`. Raises ValueError, with a remedy, if the file is damaged."""
     with suppress(ValueError):
         text, checksum = read_slots(path).splitlines()
         if int(checksum, 16) == zlib.crc32(text):

@@ -11,7 +11,7 @@ from farmd.registers.voter import Cell, VoterAnswer, VoterAsk
 
 
 def ask_data(ask: VoterAsk) -> dict[str, Any]:
-    """A question, for `read_ask`."""
+    """Serialize the question `ask` to a voter as JSON data. The inverse of `read_ask`."""
     return {
         "register": ask.name,
         "roll": None if ask.voter_set is None else voter_set_text(ask.voter_set),
@@ -21,7 +21,7 @@ def ask_data(ask: VoterAsk) -> dict[str, Any]:
 
 
 def read_ask(data: Any) -> VoterAsk:
-    """Read what `ask_data` has made. Raises ValueError, LookupError or TypeError."""
+    """Parse a question to a voter from the JSON of `ask_data`. Raises ValueError, LookupError or TypeError."""
     voter_set, value = data["roll"], data["value"]
     return VoterAsk(
         str(data["register"]),
@@ -32,18 +32,18 @@ def read_ask(data: Any) -> VoterAsk:
 
 
 def cell_data(cell: Cell) -> dict[str, Any]:
-    """What a disk has, for `read_cell`."""
+    """Serialize a register's `cell` as JSON data. The inverse of `read_cell`."""
     ballots = {"promised": pack_ballot(cell.promised).hex(), "accepted": pack_ballot(cell.accepted).hex()}
     return ballots | {"value": cell.value.hex()}
 
 
 def read_cell(data: Any) -> Cell:
-    """Read what `cell_data` has made. Raises ValueError, LookupError or TypeError."""
+    """Parse a register's cell from the JSON of `cell_data`. Raises ValueError, LookupError or TypeError."""
     return Cell(_ballot(data["promised"]), _ballot(data["accepted"]), bytes.fromhex(data["value"]))
 
 
 def answer_data(answer: VoterAnswer) -> dict[str, Any]:
-    """An answer, for `read_answer`."""
+    """Serialize a voter's `answer` as JSON data, without its question. The inverse of `read_answer`."""
     lists = sorted(map(mask_of, answer.forgot))
     return cell_data(answer.cell) | {
         "roll": voter_set_text(answer.voter_set),
@@ -53,12 +53,13 @@ def answer_data(answer: VoterAnswer) -> dict[str, Any]:
 
 
 def read_answer(ask: VoterAsk, data: Any) -> VoterAnswer:
-    """Read what `answer_data` has made, as the answer to `ask`. Raises ValueError, LookupError or TypeError."""
+    """Parse a voter's answer to `ask` from the JSON of `answer_data`. Raises ValueError, LookupError or TypeError."""
     forgot = frozenset(map(nodes_of, data["forgot"]))
     return VoterAnswer(ask, read_cell(data), read_voter_set(data["roll"]), frozenset(data["names"]), forgot)
 
 
 def _ballot(text: str) -> Ballot:
+    """Parse a ballot from its hex `text`. Raises ValueError."""
     reader = Reader(bytes.fromhex(text))
     ballot = reader.ballot()
     reader.end()

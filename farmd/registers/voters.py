@@ -48,12 +48,18 @@ class VoterConnections:
     """The connections to all voters. They stay open, so that a takeover does not wait for TLS handshakes."""
 
     def __init__(self, places: Places, tls: Callable[[], ssl.SSLContext], server_name: str) -> None:
-        """`tls` returns a context with the caller's current certificate. Voters' certificates have `server_name`."""
+        """Prepare a connection to each voter in `places`.
+
+        `tls` returns a context with the caller's current certificate. The voters' certificates have `server_name`.
+        """
         self._lines = [_VoterConnection(voter, place, tls, server_name) for voter, place in places.items()]
         self._asked: set[_Asked] = set()
 
     async def carry_out(self, caller: Change | CopyRegisters, within_s: float = ANSWER_S) -> None:
-        """Ask until `caller` is done. Raises PeerError after `within_s`; the change may still take effect."""
+        """Ask the voters in rounds until the change or copy `caller` is done.
+
+        Raises PeerError after `within_s`; the change may still take effect.
+        """
         before = set(self._asked)
         try:
             async with asyncio.timeout(within_s):
@@ -69,7 +75,7 @@ class VoterConnections:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
 
     async def failure_of(self, voter: NodeId, within_s: float) -> str:
-        """Why `voter` could not vote now; "" if it could."""
+        """Ask `voter` whether it could vote now, and return why not; "" if it could."""
         line = next(line for line in self._lines if line.voter == voter)
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
@@ -77,14 +83,16 @@ class VoterConnections:
         return line.failure
 
     async def close(self) -> None:
-        """Hang up."""
+        """Cancel the open questions, and close the connections to all voters."""
         _give_up(self._asked)
         await asyncio.gather(*self._asked, return_exceptions=True)
         for line in self._lines:
             await line.close()
 
     async def _round(self, caller: Change | CopyRegisters) -> None:
-        """Ask all voters, and return as soon as `caller` has its next question.
+        """Send the current questions of `caller` to all voters, and return as soon as it is done or has new ones.
+
+        If it is outbid or gets no answers, restart it after a random delay.
 
         A slow voter gets that question later.
         """
@@ -108,6 +116,7 @@ class VoterConnections:
 
 
 def _give_up(asked: set[_Asked]) -> None:
+    """Cancel the tasks in `asked`, which wait for voters' answers."""
     for task in list(asked):
         task.cancel()
 
@@ -130,7 +139,10 @@ class _VoterConnection:
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None
 
     async def ask(self, ask: VoterAsk) -> tuple[NodeId, VoterAnswer | None]:
-        """The voter, and what it says; None if it does not answer."""
+        """Send `ask` to the voter, and return the voter's id with its answer; None for the answer if it fails.
+
+        `failure` then says why. A connection that was idle is opened anew once.
+        """
         async with self._free:
             while True:
                 was_open = self._streams is not None
@@ -151,7 +163,7 @@ class _VoterConnection:
                     raise
 
     async def _talk(self, question: Message) -> Message:
-        """Ask, and return the answer. Raises the voter's refusal."""
+        """Send `question` to the voter, connecting first if needed, and return the answer. Raises its refusal."""
         if self._streams is None:
             tls = await asyncio.to_thread(self._tls)
             self._streams = await asyncio.open_connection(
@@ -169,12 +181,13 @@ class _VoterConnection:
         return answer
 
     async def close(self) -> None:
-        """Hang up; the next question reconnects."""
+        """Close the connection to the voter. The next question reconnects."""
         if (writer := self._hang_up()) is not None:
             with suppress(OSError):
                 await writer.wait_closed()
 
     def _hang_up(self) -> asyncio.StreamWriter | None:
+        """Abort the connection without waiting, and return its writer; None if there was no connection."""
         streams, self._streams = self._streams, None
         if streams is None:
             return None
@@ -186,25 +199,29 @@ class VotersStore:
     """Implements `farmd.registers.store.RegisterStore`. Never call its methods in the event loop's thread."""
 
     def __init__(self, voters: VoterConnections, loop: asyncio.AbstractEventLoop) -> None:
-        """`loop` is the event loop in which the connections of `voters` run."""
+        """Use the connections `voters`, which run in the event loop `loop`."""
         self._voters, self._loop = voters, loop
 
     def read(self, name: str) -> StoredValue:
-        """See `RegisterStore`."""
+        """Return the current value of the register `name`, as a quorum of the voters has it. Raises PeerError."""
         return hashed(self._carry_out(Change(name, None, b"", random_bits), ANSWER_S).value or b"")
 
     def swap(self, name: str, old: StoredValue, new: bytes) -> StoredValue | None:
-        """See `RegisterStore`. The value is on the disks of a majority on return."""
+        """Write `new` to the register `name` if it still holds `old`, and return it with its tag; otherwise None.
+
+        The value is on the disks of a majority on return. Raises an error if the outcome is unknown.
+        """
         change = self._carry_out(Change(name, old.data, new, random_bits), _SWAP_S)
         if change.granted is None:
             raise REGISTER_CONTENDED.error()
         return hashed(new) if change.granted else None
 
     def _carry_out(self, change: Change, within_s: float) -> Change:
+        """Run `change` in the voters' event loop, block until it is done, and return it."""
         asyncio.run_coroutine_threadsafe(self._voters.carry_out(change, within_s), self._loop).result()
         return change
 
 
 def random_bits() -> int:
-    """64 random bits."""
+    """Return 64 random bits, which make a ballot unique."""
     return secrets.randbits(64)

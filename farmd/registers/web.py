@@ -38,9 +38,9 @@ class HostAddresses:
         self._look_up: futures.Future[None] | None = None
 
     def connect(self, port: int, timeout_s: float) -> socket.socket:
-        """Connect to the address that worked last, or else to the first that answers. Raises OSError."""
+        """Connect to `port` at the address that worked last, or else at the first that answers. Raises OSError."""
         failure = OSError(f"{self._host} has no address")
-        for address in sorted(self._addresses(), key=lambda each: each != self._worked):
+        for address in sorted(self._addresses(), key=lambda candidate: candidate != self._worked):
             try:
                 sock = socket.create_connection((address, port), timeout_s)
             except OSError as error:
@@ -51,6 +51,10 @@ class HostAddresses:
         raise failure
 
     def _addresses(self) -> list[str]:
+        """Start a new DNS lookup, and return the host's addresses: the last known ones if the lookup is slow.
+
+        Without known addresses it waits for the lookup, and raises its OSError.
+        """
         if (look_up := self._look_up) is None or look_up.done():
             look_up = self._look_up = futures.Future()
             threading.Thread(target=self._resolve, args=(look_up,), daemon=True).start()
@@ -60,12 +64,13 @@ class HostAddresses:
         return self._known
 
     def _resolve(self, result: futures.Future[None]) -> None:
+        """Look the host up in a thread, store its addresses, and complete `result`, with the error if there is one."""
         try:
-            found = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
+            address_infos = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             result.set_exception(error if isinstance(error, OSError) else OSError(f"{self._host} is not a host name"))
         else:
-            self._known = [str(each[4][0]) for each in found]
+            self._known = [str(info[4][0]) for info in address_infos]
             result.set_result(None)
 
 
@@ -74,6 +79,7 @@ _HOSTS: dict[str, HostAddresses] = {}
 
 
 def _connect(where: tuple[str, int], timeout_s: float) -> socket.socket:
+    """Connect to the host and port `where`, using the host's remembered addresses if DNS is slow."""
     host, port = where
     return _HOSTS.setdefault(host, HostAddresses(host)).connect(port, timeout_s)
 
@@ -88,7 +94,7 @@ class StoreClient:
     def request(
         self, host: str, method: str, path: str, headers: Mapping[str, str], body: bytes, timeout_s: float = ANSWER_S
     ) -> StoreAnswer:
-        """Ask `HOST[:PORT]`. Raises OSError."""
+        """Make one HTTP request to `host`, written `HOST[:PORT]`, and return status, ETag and body. Raises OSError."""
         try:
             server = HttpEndpoint(host, None, timeout_s, self._context() if self._is_encrypted else None, _connect)
             answer, data = server.request(method, path, headers, body, _MOST_BYTES)
@@ -101,6 +107,7 @@ class StoreClient:
             raise
 
     def _context(self) -> ssl.SSLContext:
+        """Return the TLS context for the store, loading the credentials' certificate files at first use."""
         if (context := self._tls) is None:
             files = {name: self._credentials.get(name) for name in ("ca", "certificate", "key")}
             try:

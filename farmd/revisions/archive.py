@@ -39,45 +39,52 @@ class RevisionArchive:
         self._folder = state_dir / "revisions"
 
     def all(self) -> list[Archived]:
-        """Oldest first; damaged files are passed over."""
+        """Return all revisions in the archive, oldest first. Damaged files are skipped."""
         return self._read("*.json")
 
     def newest(self) -> Archived | None:
-        """What this server goes by, or is about to; None if nobody ever applied anything."""
+        """Return the newest readable revision, which this server uses or is about to; None if there is none."""
         for name in sorted((path.name for path in self._folder.glob("*.json")), reverse=True):
-            if known := self._read(name):
-                return known[-1]
+            if archived := self._read(name):
+                return archived[-1]
         return None
 
     def find(self, number: int) -> Revision:
-        """The revision with this number; if there are two, the one of higher rank. Raises NotFound."""
-        for one in reversed(self.all()):
-            if one.revision.number == number:
-                return one.revision
+        """Return the revision with this `number`; of two, the one of higher rank. Raises NotFound."""
+        for archived in reversed(self.all()):
+            if archived.revision.number == number:
+                return archived.revision
         raise NO_SUCH_REVISION.error(number=number)
 
     def before(self, revision: Revision) -> Revision | None:
-        """The revision that `revision` was made from; None if this server does not have it."""
-        return next((one.revision for one in self.all() if one.revision.rank.digest == revision.follows), None)
+        """Return the revision that `revision` was made from; None if this server does not have it."""
+        return next(
+            (archived.revision for archived in self.all() if archived.revision.rank.digest == revision.follows), None
+        )
 
     def summary(self, revision: Revision) -> dict[str, Any]:
-        """`Revision.summary`. An undo shows when this server took it: its own `made_at` serves only its rank."""
-        known = self._read(self._path(revision).name) if revision.is_undo else []
-        when = {"made_at": utc_text(datetime.fromtimestamp(known[0].since_s, UTC))} if known else {}
+        """Return the summary of `revision` for the history.
+
+        An undo shows when this server received it, because its own `made_at` serves only for its rank.
+        """
+        archived = self._read(self._path(revision).name) if revision.is_undo else []
+        when = {"made_at": utc_text(datetime.fromtimestamp(archived[0].since_s, UTC))} if archived else {}
         return revision.summary() | when
 
     def summaries(self) -> list[dict[str, Any]]:
         """Return the `summary` of each revision, oldest first. It has `parts` if the revision before it is kept."""
         revisions = [archived.revision for archived in self.all()]
         files = {revision.rank.digest: revision.files for revision in revisions}
-        found = []
+        entries = []
         for revision in revisions:
             before = files.get(revision.follows)
-            found.append(self.summary(revision) | ({"parts": changed_parts(before, revision.files)} if before else {}))
-        return found
+            entries.append(
+                self.summary(revision) | ({"parts": changed_parts(before, revision.files)} if before else {})
+            )
+        return entries
 
     def add(self, revision: Revision) -> None:
-        """Keep it: it is the newest. Durable when this returns. Raises OSError."""
+        """Store `revision` durably as the newest, and delete all but the last `KEPT`. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         text = json.dumps({"since": time.time(), "revision": revision.encode()})
         replace_file(self._path(revision), text.encode())
@@ -85,7 +92,7 @@ class RevisionArchive:
             self._path(old.revision).unlink(missing_ok=True)
 
     def is_installed(self, revision: Revision) -> bool:
-        """Whether the revision's files are where farmd reads them. A power cut after `add` may have prevented that.
+        """Return whether the files of `revision` are where farmd reads them. A power cut may have prevented that.
 
         Also true if a newer revision is there: that it cannot be read now is no reason to go back.
         """
@@ -97,42 +104,47 @@ class RevisionArchive:
         return placed == revision.rank.digest or any(path.name.endswith(f"-{placed}.json") for path in newer)
 
     def set_installed(self, revision: Revision) -> None:
-        """Its files are in their place. Raises OSError."""
+        """Record that the files of `revision` are in their place. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(self._folder / "placed", revision.rank.digest.encode())
 
     def used(self) -> ClusterFiles | None:
-        """What farmd came up with last, farm.toml with its `[node]` table; None if this server is in no farm."""
+        """Return the files with which farmd last started, with farm.toml's `[node]` table; None outside a cluster."""
         return self._files("used")
 
     def left(self) -> ClusterFiles | None:
-        """What was `used` when this server left its farm; None if it has not, or is in no farm any more."""
+        """Return the files that were in use when this server left its cluster; None unless it has
+        left since a start.
+        """
         return self._files("left")
 
     def note_left(self) -> None:
-        """This server has left its farm, so any valid farm.toml may follow. Errors are ignored."""
+        """Record that this server has left its cluster, so that any valid farm.toml may follow. Errors are ignored."""
         with suppress(OSError):
             (self._folder / "used").replace(self._folder / "left")
 
     def note_checked(self, files: ClusterFiles) -> None:
-        """Leave the files that a reload has checked to the next farmd. Raises OSError."""
+        """Store the `files` that a reload has checked, for the next farmd to start with. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(self._folder / "checked", json.dumps(files.encode()).encode())
 
     def take_checked(self) -> ClusterFiles | None:
-        """What `note_checked` got. It holds for one start only."""
+        """Return and delete the files that `note_checked` has stored; None if there are none. They
+        last for one start.
+        """
         files = self._files("checked")
         with suppress(OSError):
             (self._folder / "checked").unlink()
         return files
 
     def _files(self, name: str) -> ClusterFiles | None:
+        """Read the cluster files that are stored under `name`; None if that file is missing or damaged."""
         with suppress(OSError, ValueError, LookupError, TypeError, AttributeError):
             return ClusterFiles.decode(json.loads((self._folder / name).read_text()))
         return None
 
     def set_used(self, files: ClusterFiles | None) -> None:
-        """Set what `used` returns, and forget `left`. Raises OSError."""
+        """Record the `files` with which farmd has started (None: in no cluster), and forget `left`. Raises OSError."""
         (self._folder / "left").unlink(missing_ok=True)
         if files is None:
             (self._folder / "used").unlink(missing_ok=True)
@@ -141,14 +153,15 @@ class RevisionArchive:
             replace_file(self._folder / "used", json.dumps(files.encode()).encode())
 
     def _read(self, names: str) -> list[Archived]:
-        found = []
+        """Return the archived revisions whose file names match the glob `names`, by rank. Damaged files are skipped."""
+        revisions = []
         for path in self._folder.glob(names):
             with suppress(OSError, ValueError, LookupError, TypeError):
                 data = json.loads(path.read_text())
-                found.append(Archived(Revision.decode(data["revision"]), float(data["since"])))
-        return sorted(found, key=lambda one: one.revision.rank)
+                revisions.append(Archived(Revision.decode(data["revision"]), float(data["since"])))
+        return sorted(revisions, key=lambda archived: archived.revision.rank)
 
     def _path(self, revision: Revision) -> Path:
-        """Names are in the order of `RevisionRank`."""
+        """Return the archive file of `revision`. The names sort in the order of `RevisionRank`."""
         made_at, is_undo, digest = revision.rank
         return self._folder / f"{made_at or 0}{'~' if is_undo else ''}-{digest}.json"

@@ -53,42 +53,45 @@ class ChangeLock:
         self.rank, self.until_ns, self.latest = wanted.rank, now_ns + LOCK_NS, wanted.made_at
 
     def is_for(self, rank: RevisionRank, now_ns: int) -> bool:
-        """Whether the lock is granted for `rank` and has not run out."""
+        """Return whether the lock is granted for the revision of `rank`, and has not expired."""
         return self.rank == rank and now_ns < self.until_ns
 
     def release(self, rank: RevisionRank) -> None:
-        """The revision of this `rank` is made, or was given up."""
+        """Release the lock if it is granted for the revision of `rank`, which is made or was given up."""
         if self.rank == rank:
             self.rank = None
 
 
 def overtaken(newest: Revision) -> FarmError:
-    """For a change that is based on an old revision."""
+    """Return the error for a change that is based on a revision older than `newest`."""
     return CHANGE_OVERTAKEN.error(by=newest.made_by, number=newest.number, why=newest.why)
 
 
 def check_confirmed(newest: Revision) -> None:
-    """Refused while `newest` waits for its confirmation: any revision that follows it would cancel its undo."""
+    """Raise Refused while `newest` waits for its confirmation: any revision that follows would cancel its undo."""
     if newest.confirm_s:
         raise AWAITS_CONFIRMATION.error(number=newest.number, by=newest.made_by, why=newest.why)
 
 
 def has_majority(voters: Set[NodeId | str], agreed: Collection[NodeId | str]) -> bool:
-    """Whether more than half of the voters are among `agreed`; both by number, or both by name."""
+    """Return whether more than half of `voters` are among `agreed`. Both are by number, or both by name."""
     return 2 * len(voters & set(agreed)) > len(voters)
 
 
 def check_majority(voters: Voters, agreed: Collection[NodeId]) -> None:
-    """Refused unless a majority of the voters has agreed."""
+    """Raise Refused unless a majority of `voters` is among the nodes that have `agreed`."""
     if has_majority(voters, agreed):
         return
-    here = len(voters & set(agreed))
-    raise TOO_FEW_REACHED.error(reached=here, voters=len(voters))
+    reached = len(voters & set(agreed))
+    raise TOO_FEW_REACHED.error(reached=reached, voters=len(voters))
 
 
 def check_taken(voters: Voters, took: Collection[NodeId], new: Revision, alone: bool, failures: Sequence[str]) -> None:
-    """Raises PeerError if a majority agreed to `new`, but no majority has taken it. `failures` say why not."""
+    """Raise PeerError unless a majority of `voters` `took` the revision `new`, or this node may act `alone`.
+
+    `failures` say why the others did not take it.
+    """
     if has_majority(voters, took) or alone:
         return
-    here = len(voters & set(took))
-    raise TOO_FEW_HAVE_REVISION.error(reached=here, voters=len(voters), number=new.number, cause="; ".join(failures))
+    reached = len(voters & set(took))
+    raise TOO_FEW_HAVE_REVISION.error(reached=reached, voters=len(voters), number=new.number, cause="; ".join(failures))

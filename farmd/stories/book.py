@@ -110,16 +110,20 @@ class Draft:
 
     @classmethod
     def restored(cls, stored: Mapping[str, Any]) -> Draft:
-        """From the JSON of `asdict`, also that of release 80bd2e1d. Raises LookupError and TypeError."""
+        """Rebuild a draft from the JSON of `asdict`, also that of release 80bd2e1d. Raises
+        LookupError and TypeError.
+        """
         known = stored.get("known", ())
         fields: dict[str, Any] = {**stored, "nodes": tuple(stored["nodes"])}
         fields["known"] = tuple(sentences_in(known) if isinstance(known, str) else known)
         return cls(**fields)
 
     def own(self, moments: Iterable[Moment]) -> list[Moment]:
-        """Return the events of its node and module since it began."""
+        """Return those of `moments` that are events of this story's first node and its module, since it began."""
         subject = (self.nodes[0], self.module)
-        return [one for one in moments if (one.node, one.module) == subject and one.at_ms >= self.began_ms]
+        return [
+            moment for moment in moments if (moment.node, moment.module) == subject and moment.at_ms >= self.began_ms
+        ]
 
     @property
     def may_begin_earlier(self) -> bool:
@@ -139,7 +143,7 @@ class StoryBook:
         """By module, whether it runs for the first time, and has been neither healthy nor failed yet."""
 
     def hear(self, number: int, moment: Moment) -> None:
-        """One more event of this node; `number` is its id."""
+        """Process one event of this node, with the id `number`: it may begin a story, extend one, or end one."""
         if moment.kind == ModuleEventType.STANDBY:
             # The module will not start here. A later takeover has a story of its own.
             for draft in self._open:
@@ -159,7 +163,9 @@ class StoryBook:
             return
         if moment.kind == EventType.LEASE_REGAINED:
             self._open = [
-                one for one in self._open if one.kind != EventType.LEASE_LOST or moment.at_ms - one.began_ms > _BLINK_MS
+                open_draft
+                for open_draft in self._open
+                if open_draft.kind != EventType.LEASE_LOST or moment.at_ms - open_draft.began_ms > _BLINK_MS
             ]
         module = moment.module
         if self._is_part_of_first_start(moment):
@@ -186,7 +192,7 @@ class StoryBook:
             self._begin(number, moment, module, self._me, is_command=is_command and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
-        """The stories to be reported now. Those that are over are removed from the book."""
+        """Yield the stories that are over, or have gone on long enough for a first report. Those over are removed."""
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
             if draft.is_over or (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
@@ -198,38 +204,54 @@ class StoryBook:
                 draft.is_told = True
 
     def take_up(self, drafts: Iterable[Draft]) -> None:
-        """Go on with stories that the last farmd had begun."""
+        """Continue the `drafts` that the previous farmd had begun."""
         self._open = list(drafts)
 
     @property
     def drafts(self) -> tuple[Draft, ...]:
-        """Stories that go on."""
+        """The stories that are not over yet."""
         return tuple(self._open)
 
     def _is_part_of_first_start(self, moment: Moment) -> bool:
-        """Follow a module's first start. A port that is not open yet is no failure: the module reports those itself."""
+        """Track a module's first start, and return whether `moment` is only a port that is not open yet.
+
+        That is no failure: the module reports those itself.
+        """
         module = moment.module
         if moment.kind == ModuleEventType.SHARE or (moment.kind in FAILURES and moment.kind.startswith("module.")):
             self._is_starting[module] = False
         elif moment.kind == ModuleEventType.STATE and moment.data.get("runs") and module not in self._is_starting:
-            own = [one for one in self._open if one.module == module]
-            early = [one for one in own if one.kind == EventType.SERVICE_LOST and not (one.is_told or one.awaits)]
-            self._open = [one for one in self._open if one not in early]
-            self._is_starting[module] = own == early
+            module_drafts = [draft for draft in self._open if draft.module == module]
+            early = [
+                draft
+                for draft in module_drafts
+                if draft.kind == EventType.SERVICE_LOST and not (draft.is_told or draft.awaits)
+            ]
+            self._open = [draft for draft in self._open if draft not in early]
+            self._is_starting[module] = module_drafts == early
         return moment.kind == EventType.SERVICE_LOST and self._is_starting.get(module, False)
 
     def _adjusted(self, number: int, moment: Moment) -> None:
-        """A lowered share has a story of its own, until it is whole again. A mild relapse soon after has none."""
+        """Begin or extend the story of a lowered share, which lasts until the share is whole again.
+
+        A mild relapse soon after begins no new story.
+        """
         group = str(moment.data["group"])
-        own = [one for one in self._open if (one.kind, one.module) == (moment.kind, group)]
-        if not own and (moment.data["is_first"] or not moment.data["percent"]):
+        group_drafts = [
+            open_draft for open_draft in self._open if (open_draft.kind, open_draft.module) == (moment.kind, group)
+        ]
+        if not group_drafts and (moment.data["is_first"] or not moment.data["percent"]):
             self._begin(number, moment, group, self._me, is_command=False)
-            own = self._open[-1:]
-        for draft in own:
+            group_drafts = self._open[-1:]
+        for draft in group_drafts:
             draft.last_ms = moment.at_ms
             draft.awaits = moment.kind if moment.data["percent"] < 100 else ""
 
     def _lost(self, number: int, moment: Moment) -> None:
+        """Begin the story of the lost node in `moment`, or add it to that of nodes lost just before.
+
+        Only the first node of the view writes these stories.
+        """
         node = moment.member
         if not self._first or not node:
             return
@@ -241,6 +263,7 @@ class StoryBook:
         self._begin(number, moment, "", node, is_command=False)
 
     def _begin(self, number: int, moment: Moment, module: str, node: str, *, is_command: bool) -> None:
+        """Open a story about `module` on `node`, which begins with the event `moment` with the id `number`."""
         ident = f"{self._me}-{number}"
         draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms + moment.late_ms, is_command, moment.kind)
         draft.awaits, draft.late_ms = _awaited(draft, moment), moment.late_ms
@@ -248,23 +271,23 @@ class StoryBook:
 
 
 def former_owners_of(takeover: Moment) -> list[str]:
-    """The nodes that ran the module before this event."""
+    """Return the nodes that ran the module before the event `takeover`."""
     return list(takeover.data[FORMER_OWNERS]) if FORMER_OWNERS in takeover.data else former_owners(takeover.cause)
 
 
 def has_gone_again(moments: Iterable[Moment]) -> bool:
-    """Whether a node came back, and then left or failed. `moments` are those of one node, in order of time."""
+    """Return whether a node came back, and then left or failed. `moments` are one node's events, in order."""
     back = set()
-    for one in moments:
-        if one.kind in (EventType.MEMBER_JOINED, EventType.MEMBER_READY):
-            back.add(one.member)
-        elif one.kind in (EventType.MEMBER_FAILED, EventType.MEMBER_LEFT) and one.member in back:
+    for moment in moments:
+        if moment.kind in (EventType.MEMBER_JOINED, EventType.MEMBER_READY):
+            back.add(moment.member)
+        elif moment.kind in (EventType.MEMBER_FAILED, EventType.MEMBER_LEFT) and moment.member in back:
             return True
     return False
 
 
 def _awaited(draft: Draft, moment: Moment) -> str:
-    """The new `Draft.awaits` after this event; "" if the event asks for no other."""
+    """Return the kind of event that `draft` must await after `moment`; "" if that event calls for no other."""
     if bool(draft.module) is not moment.kind.startswith("module."):
         return ""
     if moment.kind == ModuleEventType.SHARE and not moment.serves:

@@ -55,7 +55,7 @@ class FaultKey(NamedTuple):
 
     @property
     def is_outage(self) -> bool:
-        """Whether it only says that its service is down."""
+        """Whether this fault only says that its service is down."""
         return self.code == SERVICE_DOWN.code
 
 
@@ -72,7 +72,7 @@ class ToldFaults:
 
     @property
     def rank(self) -> tuple[int, float]:
-        """Greater in the newer one of two."""
+        """The sort key by which the newer of two records is greater: its number, then its time."""
         return self.number, self.at_s
 
 
@@ -108,7 +108,10 @@ class VerdictWatch:
     _seen: dict[FaultKey, _Sighting] = field(default_factory=dict)
 
     def observe(self, diagnosis: ClusterDiagnosis, told: ToldFaults, now_s: float) -> VerdictChange | None:
-        """Take the newest diagnosis, and return the change that is due, if any."""
+        """Track the faults in the newest `diagnosis`, and return the change to tell people; None if none is due.
+
+        `told` is what they have been told so far.
+        """
         present = _faults_of(diagnosis)
         held = {fault for fault in told.faults if fault in present or _may_go_on(fault, diagnosis)}
         self._note({*present, *held}, told, now_s)
@@ -148,6 +151,7 @@ class VerdictWatch:
         return VerdictChange(record, sentences, causes, is_news=bool(begun or ended))
 
     def _note(self, present: set[FaultKey], told: ToldFaults, now_s: float) -> None:
+        """Update for how long each fault has been `present`, and forget untold faults that have stayed away."""
         for fault in present | told.faults:
             self._seen.setdefault(fault, _Sighting(now_s, now_s))
         for fault, seen in list(self._seen.items()):
@@ -163,7 +167,7 @@ class VerdictWatch:
     def _covered(
         self, present: Mapping[FaultKey, ProblemCause], diagnosis: ClusterDiagnosis, now_s: float
     ) -> set[FaultKey]:
-        """Return the faults that have a story of their own, and note whose story goes on."""
+        """Return the `present` faults that have a story of their own, and record whose story is still open."""
         stories = [story for status in diagnosis.statuses.values() for story in status.get("stories", ())]
         covered = set()
         for fault in present:
@@ -177,7 +181,10 @@ class VerdictWatch:
         return covered
 
     def _over(self, gone: Iterable[FaultKey], told: ToldFaults, now_s: float) -> set[FaultKey]:
-        """Return the faults that have stayed away. Those that end at nearly the same time wait for each other."""
+        """Return those faults in `gone` that have stayed away long enough to be over.
+
+        Faults that end at nearly the same time wait for each other.
+        """
         left_s = {}
         for fault in gone:
             relapses = sum(code == fault.code and now_s - at_s < _RELAPSES_S for code, at_s in told.ends)
@@ -188,11 +195,12 @@ class VerdictWatch:
 
 
 def open_faults(diagnosis: ClusterDiagnosis) -> list[ProblemCause]:
-    """Return the causes that people are told of: no warnings, and no planned work."""
+    """Return the causes in `diagnosis` that people are told of: no warnings, and no planned work."""
     return [cause for cause in diagnosis.causes if cause.impact in _NEWS_AFTER_S]
 
 
 def _faults_of(diagnosis: ClusterDiagnosis) -> dict[FaultKey, ProblemCause]:
+    """Return the open causes of `diagnosis` by fault key: one for each node and service, and for each outage."""
     faults = {}
     for cause in open_faults(diagnosis):
         code, subject = cause.identity
@@ -205,10 +213,12 @@ def _faults_of(diagnosis: ClusterDiagnosis) -> dict[FaultKey, ProblemCause]:
 
 
 def _has_quorum(diagnosis: ClusterDiagnosis) -> bool:
+    """Return whether the nodes that made `diagnosis` have a quorum, as a valid lease shows."""
     return diagnosis.view["lease"]["valid"]
 
 
 def _news_after_s(cause: ProblemCause, diagnosis: ClusterDiagnosis) -> float:
+    """Return for how many seconds `cause` must last before people are told of it."""
     if not _has_quorum(diagnosis):
         return _NO_QUORUM_S
     if cause.impact is Impact.DOWN and cause.code == CLIENTS_GET_ERRORS.code:
@@ -217,7 +227,10 @@ def _news_after_s(cause: ProblemCause, diagnosis: ClusterDiagnosis) -> float:
 
 
 def _may_go_on(fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
-    """Whether a fault that is no cause now may only be out of sight."""
+    """Return whether a `fault` that `diagnosis` no longer lists as a cause may only be out of sight.
+
+    That is so without a quorum, if its node gave no status, or if another cause hides it.
+    """
     view = diagnosis.view
     if not _has_quorum(diagnosis):
         return True
@@ -233,7 +246,7 @@ def _may_go_on(fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
 
 
 def _tells(story: StoryData, fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
-    """Whether a story is about this fault."""
+    """Return whether `story` is about `fault`, so that people need no second message."""
     if story["about"] == WHOLE_CLUSTER:
         return False
     if fault.is_outage:
@@ -253,7 +266,10 @@ def _sentences(
     *,
     is_worse: bool,
 ) -> list[str]:
-    """Say how the cluster is now. The first sentence is the subject of a mail."""
+    """Return the sentences that say which services are down or back, what is `over`, and which `causes` remain.
+
+    The first sentence is the subject of a mail.
+    """
     down = [name for name in diagnosis.named(ServiceState.DOWN) if FaultKey(SERVICE_DOWN.code, service=name) in faults]
     back = sorted(fault.service for fault in over if fault.is_outage and diagnosis.of(fault.service).nodes)
     sentences = [f"{listed(down)} {'are' if down[1:] else 'is'} down"] if down else []

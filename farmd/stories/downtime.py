@@ -15,53 +15,70 @@ _MEMBERSHIP = (EventType.MEMBER_FAILED, EventType.MEMBER_JOINED, EventType.MEMBE
 
 
 def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | None:
-    """The event that took the module's files away on the draft's node at about `at_ms`; None if none did."""
-    own = (one for one in moments if (one.node, one.mirror) == (draft.nodes[0], draft.module))
-    return next((one for one in own if one.kind in MIRROR_ENDS and abs(one.at_ms - at_ms) < _NEAR_MS), None)
+    """Return the mirror event that took the module's files away on the story's node near `at_ms`; None if none did."""
+    mirror_events = (moment for moment in moments if (moment.node, moment.mirror) == (draft.nodes[0], draft.module))
+    return next(
+        (moment for moment in mirror_events if moment.kind in MIRROR_ENDS and abs(moment.at_ms - at_ms) < _NEAR_MS),
+        None,
+    )
 
 
 def is_noticed_late(end: Moment | None) -> bool:
-    """Whether clients may have waited before this event: the agent hung or held writes, or no farmd saw its end."""
+    """Return whether clients may have waited before the mirror's event `end`.
+
+    That is so if the agent hung or held writes, or no farmd saw it end.
+    """
     after_a_wait = (MirrorEventType.PROCESS_HANGS, MirrorEventType.STEPPED_DOWN)
     return end is not None and (end.kind in after_a_wait or bool(end.data.get(UNWATCHED)))
 
 
 def outage(lasted_ms: int, *, is_longer: bool) -> str:
-    """The length of an outage. `is_longer`: it began earlier than any event says."""
+    """Format the length of an outage; with "at least" if it began earlier than any event says (`is_longer`)."""
     return f"at least {span(lasted_ms)}" if is_longer else span(lasted_ms)
 
 
 def silent_since(draft: Draft, moments: Sequence[Moment]) -> int | None:
-    """When the others last heard the draft's node, if they had lost it before the story began; else None."""
-    about = [one for one in moments if one.kind in _MEMBERSHIP and one.member in draft.nodes]
-    last = next((one for one in reversed(about) if one.at_ms <= draft.began_ms), None)
+    """Return when the other nodes last heard the story's node, if they had lost it before the story
+    began; else None.
+    """
+    membership = [moment for moment in moments if moment.kind in _MEMBERSHIP and moment.member in draft.nodes]
+    last = next((moment for moment in reversed(membership) if moment.at_ms <= draft.began_ms), None)
     if last is None or last.kind != EventType.MEMBER_FAILED:
         return None
-    for one in moments:
-        if (one.node, one.kind) == (last.node, EventType.FAILOVER_DONE) and 0 <= one.at_ms - last.at_ms < _NEAR_MS:
-            return one.at_ms - one.failover_ms
+    for event in moments:
+        if (event.node, event.kind) == (
+            last.node,
+            EventType.FAILOVER_DONE,
+        ) and 0 <= event.at_ms - last.at_ms < _NEAR_MS:
+            return event.at_ms - event.failover_ms
     return last.at_ms
 
 
 def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> list[int]:
-    """When one of `owners` dropped out of the farm, if the draft's node then had to ask it for the module; else []."""
-    own = [one for one in moments if one.node == draft.nodes[0] and one.at_ms <= draft.began_ms]
+    """Return, in a list, when one of `owners` dropped out of the cluster before the story's node asked for the module.
+
+    The list is empty if none did.
+    """
+    earlier = [moment for moment in moments if moment.node == draft.nodes[0] and moment.at_ms <= draft.began_ms]
     asked_ms = max(
-        (one.at_ms for one in own if (one.kind, one.module) == (ModuleEventType.ASKS, draft.module)), default=0
+        (moment.at_ms for moment in earlier if (moment.kind, moment.module) == (ModuleEventType.ASKS, draft.module)),
+        default=0,
     )
-    about = [one for one in own if one.kind in _MEMBERSHIP and one.member in owners]
-    return [one.at_ms for one in about[-1:] if one.kind != EventType.MEMBER_JOINED and one.at_ms < asked_ms]
+    membership = [moment for moment in earlier if moment.kind in _MEMBERSHIP and moment.member in owners]
+    return [
+        moment.at_ms for moment in membership[-1:] if moment.kind != EventType.MEMBER_JOINED and moment.at_ms < asked_ms
+    ]
 
 
 def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
-    """A sentence if the module failed again in this story, after it had served again."""
+    """Return a sentence on the module's later failures in this story, after it had served again; () if none."""
     causes, serves = [], False
-    for one in draft.own(moments):
-        if one.kind == ModuleEventType.SHARE:
-            if serves and not one.serves:
-                causes.append((mirror_end(draft, one.at_ms, moments) or one).cause)
-            serves = one.serves
-        elif one.kind == ModuleEventType.HANDS_OVER or (one.kind.endswith("_requested") and not one.cause):
+    for moment in draft.own(moments):
+        if moment.kind == ModuleEventType.SHARE:
+            if serves and not moment.serves:
+                causes.append((mirror_end(draft, moment.at_ms, moments) or moment).cause)
+            serves = moment.serves
+        elif moment.kind == ModuleEventType.HANDS_OVER or (moment.kind.endswith("_requested") and not moment.cause):
             serves = False  # What follows a command or a drain is not a failure.
     if not causes:
         return ()

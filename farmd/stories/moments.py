@@ -26,12 +26,12 @@ class Moment:
 
     @property
     def module(self) -> str:
-        """The module that it is about; "" if it is about none."""
+        """The module that the event is about; "" if it is about none."""
         return str(self.data.get("module", ""))
 
     @property
     def mirror(self) -> str:
-        """The mirror that reports the event; it has the name of its module."""
+        """The mirror that reports the event, which has the name of its module; "" if it comes from none."""
         return str(self.data.get("mirror", ""))
 
     @property
@@ -41,7 +41,7 @@ class Moment:
 
     @property
     def cause(self) -> str:
-        """Why it happened, if the event says so: what stands after "because"."""
+        """Why the event happened, as a clause to follow "because"; "" if the event does not say."""
         return str(self.data.get("cause", ""))
 
     @property
@@ -51,7 +51,7 @@ class Moment:
 
     @property
     def failover_ms(self) -> int:
-        """How long all phases of a finished failover took."""
+        """The total time of the three phases of a `FAILOVER_DONE` event, in milliseconds."""
         return sum(int(self.data[name]) for name in ("detect_ns", "agree_ns", "program_ns")) // 1_000_000
 
 
@@ -68,8 +68,11 @@ class FarmNames:
 
 
 def moments_of(node: str, events: Iterable[EventData], names: FarmNames, ahead_ms: int = 0) -> list[Moment]:
-    """Events of `node`, whose clock is ahead of ours by `ahead_ms`."""
-    found = []
+    """Convert the `events` of `node` to moments on this node's clock, with names in place of node numbers.
+
+    The clock of `node` is `ahead_ms` ahead of this node's.
+    """
+    moments = []
     for event in events:
         data = dict(event["data"])
         if "member" in data:
@@ -82,22 +85,25 @@ def moments_of(node: str, events: Iterable[EventData], names: FarmNames, ahead_m
                 data[key] = [names.nodes[number] for number in data[key] if number in names.nodes]
         heard_ms = utc_ms(event["at"])
         late_ms = max(0, heard_ms - utc_ms(data["at"])) if "at" in data else 0
-        found.append(Moment(node, heard_ms - late_ms - ahead_ms, event["type"], event["text"], data, late_ms))
-    return found
+        moments.append(Moment(node, heard_ms - late_ms - ahead_ms, event["type"], event["text"], data, late_ms))
+    return moments
 
 
 def utc_ms(text: str) -> int:
-    """Milliseconds since 1970 of an RFC 3339 text."""
+    """Parse the RFC 3339 time `text` to milliseconds since 1970."""
     return round(datetime.fromisoformat(text).timestamp() * 1000)
 
 
 def utc_of_ms(at_ms: int) -> datetime:
-    """The inverse of `utc_ms`."""
+    """Convert milliseconds since 1970 to a datetime in UTC."""
     return datetime.fromtimestamp(at_ms / 1000, UTC)
 
 
 def span(ms: float) -> str:
-    """A duration in a sentence: 12 ms, 0.48 s, 4 min, 3.5 h. A column of farmctl has `farmd.base.phrases.duration`."""
+    """Format a duration of `ms` for a sentence: 12 ms, 0.48 s, 4 min, 3.5 h.
+
+    For a column of farmctl, use `farmd.base.phrases.duration`.
+    """
     if ms < 100:
         return f"{max(round(ms), 1)} ms"
     if ms < 100_000:

@@ -30,14 +30,16 @@ _REFUSALS = {
 
 
 def has_caught_up(draft: Draft, moments: Sequence[Moment]) -> bool:
-    """Whether a resync of the draft's replica has ended since the story began, and since the last refused takeover."""
-    own = [one for one in moments if one.node == draft.nodes[0] and draft.module in (one.module, one.mirror)]
-    since_ms = max([draft.began_ms, *(one.at_ms for one in own if one.kind == ModuleEventType.REFUSED)])
-    return any(one.kind == MirrorEventType.SECONDARY and one.at_ms >= since_ms for one in own)
+    """Return whether a resync of the story's replica has ended since the story began and since the last refusal."""
+    events = [
+        moment for moment in moments if moment.node == draft.nodes[0] and draft.module in (moment.module, moment.mirror)
+    ]
+    since_ms = max([draft.began_ms, *(moment.at_ms for moment in events if moment.kind == ModuleEventType.REFUSED)])
+    return any(moment.kind == MirrorEventType.SECONDARY and moment.at_ms >= since_ms for moment in events)
 
 
 def why_refused(refusal: Moment) -> str:
-    """The cause of an event `module.refused`, in short."""
+    """Return a short clause that says why the takeover in the `module.refused` event `refusal` was refused."""
     if (code := refusal.data.get("code")) is None:
         return refusal.cause or cause_of_refusal(refusal.text)
     # Only a refusal about the own half-synced replica says whether a snapshot of it is kept.
@@ -46,8 +48,8 @@ def why_refused(refusal: Moment) -> str:
 
 
 def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
-    """A sentence if a person has made the draft's node primary and accepted a loss."""
-    for one in draft.own(moments):
-        if (word := one.data.get("accept")) in ("stale", "inconsistent"):
+    """Return a sentence if an administrator has forced the story's node to be primary and accepted a loss; else ()."""
+    for moment in draft.own(moments):
+        if (word := moment.data.get("accept")) in ("stale", "inconsistent"):
             return (f"A person forced its start with --accept {word}, so writes of the other node may be missing",)
     return ()

@@ -29,7 +29,7 @@ class PlannedDeparture:
 
     @property
     def cause(self) -> str:
-        """In words."""
+        """The clause that gives this departure as a story's cause, such as "node2 was rebooted"."""
         return f"{self.node} was rebooted" if self.was_rebooted else f"{self.node} gave its clients away"
 
 
@@ -54,12 +54,15 @@ class StoryText:
 
     @property
     def text(self) -> str:
-        """All its sentences."""
+        """All sentences of the story as one text."""
         return text_of((*self.lasting, *self.present))
 
 
 def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -> StoryText:
-    """The story of `draft`; `moments` are those of all nodes, in order of time. The services `down` have no node."""
+    """Write the text of the story `draft` from `moments`, the events of all nodes in order of time.
+
+    `down` are the services that no node serves.
+    """
     if draft.kind == EventType.SHARE_ADJUSTED:
         return _adjusted(draft, moments)
     if draft.module:
@@ -69,31 +72,35 @@ def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -
             return replace(story, present=story.present + more)
         return replace(story, lasting=story.lasting + more)
     # The events of a node that was removed since have no name any more.
-    if EventType.MEMBER_FAILED in (draft.kind, *(one.kind for one in moments if one.member in draft.nodes)):
+    if EventType.MEMBER_FAILED in (draft.kind, *(moment.kind for moment in moments if moment.member in draft.nodes)):
         return _lost_nodes(draft, moments, down)
     return _host(draft, moments, down)
 
 
 def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
-    """The codes of the findings that the story's events report, in order of time."""
-    own = (one for one in moments if one.at_ms >= draft.began_ms and (one.module or one.mirror) in ("", draft.module))
-    return list(dict.fromkeys(str(one.data["code"]) for one in own if "code" in one.data))
+    """Return the codes of the findings that the story's events report, each once, in order of time."""
+    events = (
+        moment
+        for moment in moments
+        if moment.at_ms >= draft.began_ms and (moment.module or moment.mirror) in ("", draft.module)
+    )
+    return list(dict.fromkeys(str(moment.data["code"]) for moment in events if "code" in moment.data))
 
 
 def news(draft: Draft, story: StoryData) -> StoryData | None:
-    """The story with only the sentences that people have not read yet; None if they know it all."""
+    """Return `story` with only the sentences that people have not been sent yet; None if they know all of it."""
     if story["sentences"][0] not in draft.known:
         return story
-    if not (new := [one for one in story["sentences"] if one not in draft.known]):
+    if not (new := [sentence for sentence in story["sentences"] if sentence not in draft.known]):
         return None
     about = f"{draft.module} on {draft.nodes[0]}" if draft.module else listed(draft.nodes)
-    lasting = sum(one not in draft.known for one in story["sentences"][: story["lasting"]])
+    lasting = sum(sentence not in draft.known for sentence in story["sentences"][: story["lasting"]])
     new[0] = f"{about}: {new[0]}"
     return with_sentences(story, new[:lasting], new[lasting:])
 
 
 def after_start(story: StoryData, author: str) -> StoryData:
-    """A story that is older than the last start of the server `author`: over, and without what it says of "now"."""
+    """Return a `story` from before the last start of the server `author` as over, without its sentences on "now"."""
     story = completed_story(story)
     is_said = story["was_rebooted"] and story["departed"] == author
     end = [] if is_said else [f"That was before {author} last started"]
@@ -139,13 +146,14 @@ _FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.F
 
 
 def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
+    """Write the story of a module that failed or got a command on its node: the cause, the outcome, and the wait."""
     node = draft.nodes[0]
     own = draft.own(moments)
-    kinds = {one.kind for one in own}
+    kinds = {moment.kind for moment in own}
     subject = f"{draft.module} on {node}"
     if draft.ordered:
         done = next((words for kind, words in _COMMANDED.items() if kind in kinds), "changed")
-        by = next((str(one.data["by"]) for one in own if "by" in one.data), "somebody")
+        by = next((str(moment.data["by"]) for moment in own if "by" in moment.data), "somebody")
         waited_ms = _handed_over(draft, moments) if ModuleEventType.SWAP_REQUESTED in kinds else None
         waited = (f"Clients waited {span(waited_ms)}",) if waited_ms else ()
         return StoryText(f"{by} ordered it", (f"{subject} was {done}, because {by} ordered it", *waited), waited_ms)
@@ -158,7 +166,7 @@ def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Sto
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
     moved, waited_ms = _elsewhere(draft, moments, {draft.module}.difference(down))
-    share = next((one for one in reversed(own) if one.kind == ModuleEventType.SHARE), None)
+    share = next((moment for moment in reversed(own) if moment.kind == ModuleEventType.SHARE), None)
     story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
     if share is not None and share.serves:
         lasted = outage(share.at_ms - draft.began_ms, is_longer=is_noticed_late(broken))
@@ -177,20 +185,25 @@ def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> Sto
 
 
 def _ending(story: StoryText, sentence: str, *, needs_help: bool = False) -> StoryText:
+    """Return `story` with `sentence` appended as its lasting end, and with `needs_help` set as given."""
     return replace(story, lasting=(*story.lasting, sentence), needs_help=needs_help)
 
 
 def _unfinished(story: StoryText, present: str) -> StoryText:
+    """Return `story` with the sentence `present`, which is true only now, and marked as needing help."""
     return replace(story, present=(present,), needs_help=True)
 
 
 def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
-    """This node was primary outside of the farm, so the other node asked for the module. Clients waited before that."""
+    """Write the story of a primary that had dropped out of the cluster, and so was asked to hand its module over.
+
+    `request` is that event. Clients waited before it.
+    """
     since_ms = silent_since(draft, moments)
     cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
     text = f"{draft.module} on {request.node} was {_COMMANDED[ModuleEventType.SWAP_REQUESTED]}, because {cause}"
     shares = _shares(draft, moments)
-    served = next((one for one in shares if one.at_ms > request.at_ms and one.serves), None)
+    served = next((moment for moment in shares if moment.at_ms > request.at_ms and moment.serves), None)
     if served is None:
         return StoryText(cause, (text,))
     waited_ms = served.at_ms - (request.at_ms if since_ms is None else since_ms)
@@ -198,80 +211,103 @@ def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> Stor
 
 
 def _shares(draft: Draft, moments: Sequence[Moment]) -> list[Moment]:
-    """The events at which a node began or ceased to serve the draft's module."""
-    return [one for one in moments if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module)]
+    """Return the events at which any node began or ceased to serve the story's module."""
+    return [moment for moment in moments if (moment.kind, moment.module) == (ModuleEventType.SHARE, draft.module)]
 
 
 def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
-    """How long nobody served the module's clients while it went to its other node."""
+    """Return for how many ms nobody served the module while it moved to its other node; None if it has not moved."""
     shares = _shares(draft, moments)
-    left_ms = next((one.at_ms for one in shares if one.node in draft.nodes and one.at_ms >= draft.began_ms), None)
+    left_ms = next(
+        (moment.at_ms for moment in shares if moment.node in draft.nodes and moment.at_ms >= draft.began_ms), None
+    )
     if left_ms is None:
         return None
-    return next((one.at_ms - left_ms for one in shares if one.node not in draft.nodes and one.at_ms > left_ms), None)
+    return next(
+        (moment.at_ms - left_ms for moment in shares if moment.node not in draft.nodes and moment.at_ms > left_ms), None
+    )
 
 
 def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
-    """Why the module was stopped for good, or else why it first failed. Adds the cause in another module, if any."""
-    first = _gravest([one for one in own if one.cause and not one.serves])
+    """Return why the module with the events `own` was stopped for good, or else why it first failed.
+
+    The cause in another module that it needs, found among all `moments`, is added in brackets.
+    """
+    first = _gravest([moment for moment in own if moment.cause and not moment.serves])
     if first is None:
         return own[0].text if own else "something changed"
-    others = [one for one in moments if one.node == first.node and one.cause and one.module]
-    other = _gravest([one for one in others if _needs(first, one.module)])
+    others = [moment for moment in moments if moment.node == first.node and moment.cause and moment.module]
+    other = _gravest([moment for moment in others if _needs(first, moment.module)])
     return first.cause if other is None else f"{first.cause} ({other.cause})"
 
 
 def _needs(event: Moment, module: str) -> bool:
-    """Whether the event's module lacked the other `module`."""
+    """Return whether `event` says that its module was waiting for the other `module`."""
     return module in event.data["needs"] if "needs" in event.data else waits_for_module(event.cause, module)
 
 
 def _gravest(causes: Sequence[Moment]) -> Moment | None:
-    """The event that says most: the last failed start, else the reason for a restart, else the first failed check."""
-    ends = [one for one in causes if one.kind in _FOR_GOOD]
-    acts = [one for one in causes if one.kind != ModuleEventType.SHARE]
+    """Return the event that explains most: the last final stop, else the first restart, else the first failed check.
+
+    Returns None if `causes` is empty.
+    """
+    ends = [moment for moment in causes if moment.kind in _FOR_GOOD]
+    acts = [moment for moment in causes if moment.kind != ModuleEventType.SHARE]
     return next(iter([*ends[-1:], *acts, *causes]), None)
 
 
 def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[Sentences, int | None]:
-    """Whether other nodes took the clients of `groups` over, and how soon."""
+    """Return a sentence on which other nodes took over the clients of `groups`, and after how many ms.
+
+    Returns no sentence and None if no other node served them.
+    """
     node, left_ms = draft.nodes[0], draft.began_ms
-    of_groups = [one for one in moments if one.data.get("group", one.module) in groups]
-    about = [one for one in of_groups if (one.member or one.node) == node]
-    losses = [one for one in of_groups if one.kind in _LEAVING and not one.serves and one.at_ms >= draft.began_ms]
-    for i, one in enumerate(about):
-        if one.kind in _LEAVING and not one.serves:
-            left_ms = max(one.at_ms, draft.began_ms)
-        elif one.kind == EventType.SHARE_GIVEN:
-            waited_ms = one.at_ms - left_ms
+    of_groups = [moment for moment in moments if moment.data.get("group", moment.module) in groups]
+    about = [moment for moment in of_groups if (moment.member or moment.node) == node]
+    losses = [
+        moment
+        for moment in of_groups
+        if moment.kind in _LEAVING and not moment.serves and moment.at_ms >= draft.began_ms
+    ]
+    for i, event in enumerate(about):
+        if event.kind in _LEAVING and not event.serves:
+            left_ms = max(event.at_ms, draft.began_ms)
+        elif event.kind == EventType.SHARE_GIVEN:
+            waited_ms = event.at_ms - left_ms
             # If the node gets its clients back before it is healthy, the other nodes could not serve them either.
-            ends = next((each for each in about[i:] if each.kind in _BACK and each.data.get("serves", True)), None)
+            ends = next((later for later in about[i:] if later.kind in _BACK and later.data.get("serves", True)), None)
             is_served = ends is None or ends.kind != EventType.SHARE_TAKEN
             # A fault that hits all nodes is noticed by one of them first.
-            until_ms = min(one.at_ms + _TAKEN_MS, ends.at_ms if ends else math.inf)
-            is_served &= not {each.node for each in losses if each.at_ms < until_ms}.issuperset(one.data["to"])
+            until_ms = min(event.at_ms + _TAKEN_MS, ends.at_ms if ends else math.inf)
+            is_served &= not {loss.node for loss in losses if loss.at_ms < until_ms}.issuperset(event.data["to"])
             if is_served and -_CLOCKS_MS < waited_ms < _TAKEN_MS:  # Else that was another story.
-                return (f"{listed(one.data['to'])} served its clients after {span(waited_ms)}",), max(waited_ms, 0)
+                return (f"{listed(event.data['to'])} served its clients after {span(waited_ms)}",), max(waited_ms, 0)
     return (), None
 
 
 def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
-    """A module that runs on one node at a time is on this one now."""
+    """Write the story of a module that moved to the story's node: why its last node lost it, and the clients' wait."""
     node = draft.nodes[0]
     own = draft.own(moments)
-    served = next((one for one in own if one.kind == ModuleEventType.SHARE and one.serves), None)
-    refusal = next((one for one in own if one.kind == ModuleEventType.REFUSED), None)
+    served = next((moment for moment in own if moment.kind == ModuleEventType.SHARE and moment.serves), None)
+    refusal = next((moment for moment in own if moment.kind == ModuleEventType.REFUSED), None)
     if served is None and refusal is not None and (refused := why_refused(refusal)):
         story = StoryText(refused, (f"{node} could not take {draft.module} over, because {refused}",), needs_help=True)
         return _ending(story, "It is up to date again") if has_caught_up(draft, moments) else story
     since_ms = _unserved_since(draft, moments)
-    before = [one for one in moments if since_ms - 10_000 <= one.at_ms <= draft.began_ms]
+    before = [moment for moment in moments if since_ms - 10_000 <= moment.at_ms <= draft.began_ms]
     lost = tuple(
-        {one.member: None for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= draft.began_ms}
+        {
+            moment.member: None
+            for moment in moments
+            if moment.kind == EventType.MEMBER_FAILED and moment.at_ms >= draft.began_ms
+        }
     )
-    there = [one for one in before if draft.module in (one.module, one.mirror) and one.node != node]
-    commands = [one for one in there if one.kind in _GIVEN_UP and not lost]
-    broken = next((one for one in reversed(there) if one.kind in (*_FOR_GOOD, *MIRROR_ENDS) and one.cause), None)
+    elsewhere = [moment for moment in before if draft.module in (moment.module, moment.mirror) and moment.node != node]
+    commands = [moment for moment in elsewhere if moment.kind in _GIVEN_UP and not lost]
+    broken = next(
+        (moment for moment in reversed(elsewhere) if moment.kind in (*_FOR_GOOD, *MIRROR_ENDS) and moment.cause), None
+    )
     if broken is not None and broken.kind in MIRROR_ENDS:  # farmd ends an agent that hangs: the hang is the cause.
         broken = mirror_end(replace(draft, nodes=(broken.node,)), broken.at_ms, before)
     led_ms, starts = _last_led(own), _starts_since_served(draft, moments)
@@ -285,10 +321,12 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     elif broken is not None:
         cause = f"{broken.node} gave it up: {broken.cause}"
     else:
-        said = next((one.cause for one in own if one.cause), "its node gave it up")
-        owners = next((one.data[FORMER_OWNERS] for one in own if FORMER_OWNERS in one.data), former_owners(said))
-        departure = _departure(draft, moments, {*owners, *(one.node for one in there)})
-        cause = said if departure is None else departure.cause
+        stated_cause = next((moment.cause for moment in own if moment.cause), "its node gave it up")
+        owners = next(
+            (moment.data[FORMER_OWNERS] for moment in own if FORMER_OWNERS in moment.data), former_owners(stated_cause)
+        )
+        departure = _departure(draft, moments, {*owners, *(moment.node for moment in elsewhere)})
+        cause = stated_cause if departure is None else departure.cause
         if led_ms is not None and since_ms >= draft.began_ms:  # No farmd has reported when the last primary ended.
             since_ms, is_longer = min(since_ms, led_ms, *left_before_asked(draft, moments, owners)), True
     text = f"{draft.module} moved to {node}, because {cause}"
@@ -302,37 +340,44 @@ def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _not_served_yet(draft: Draft, cause: str) -> StoryText:
+    """Write the story of a takeover that began because of `cause`, but whose module does not serve yet."""
     text = f"{draft.nodes[0]} began to take {draft.module} over, because {cause}"
     present = f"It does not serve there yet: see `farmctl status {draft.module}`"
     return _unfinished(StoryText(cause, (text,)), present)
 
 
 def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, int]:
-    """When each server was switched on; only servers switched on after the module was last known to be served."""
+    """Return when each server was switched on, for those switched on since the module was last known to be served."""
     shares = _shares(draft, moments)
-    left_ms = max((one.at_ms for one in shares if one.at_ms < draft.began_ms), default=0)
-    return {one.node: one.at_ms for one in moments if one.kind == "server.young" and one.at_ms > left_ms}
+    left_ms = max((moment.at_ms for moment in shares if moment.at_ms < draft.began_ms), default=0)
+    return {moment.node: moment.at_ms for moment in moments if moment.kind == "server.young" and moment.at_ms > left_ms}
 
 
 def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
-    """When the module's last node gave its clients away. That may be long before another node begins to take over."""
+    """Return when the module's last node gave its clients away; the story's beginning if no event says so.
+
+    That may be long before another node begins to take over.
+    """
     since_ms = draft.began_ms
-    for one in reversed(moments):
-        if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module) and one.at_ms < draft.began_ms:
-            if one.serves:
+    for moment in reversed(moments):
+        if (moment.kind, moment.module) == (ModuleEventType.SHARE, draft.module) and moment.at_ms < draft.began_ms:
+            if moment.serves:
                 break
-            if one.node not in draft.nodes:
-                since_ms = one.at_ms
+            if moment.node not in draft.nodes:
+                since_ms = moment.at_ms
     return since_ms
 
 
 def _last_led(own: Sequence[Moment]) -> int | None:
-    """When the node that takes over last saw a primary; None if it has seen none."""
-    return next((one.at_ms - int(one.data[UNSERVED_MS]) for one in own if UNSERVED_MS in one.data), None)
+    """Return when the node that takes over last saw a primary, by its events `own`; None if it has seen none."""
+    return next((moment.at_ms - int(moment.data[UNSERVED_MS]) for moment in own if UNSERVED_MS in moment.data), None)
 
 
 def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) -> StoryText:
-    """The module's node had been down itself, for an unknown time. `starts`: when each server was switched on again."""
+    """Write the story of a module that was started after its own node had been down, for an unknown time.
+
+    `starts` says when each server was switched on again. `served` is the event at which the module served.
+    """
     cause = f"{listed(sorted(starts))} had lost power or {'were' if len(starts) > 1 else 'was'} rebooted"
     text = f"{draft.module} was started on {draft.nodes[0]}, because {cause}"
     if served is None:
@@ -342,28 +387,28 @@ def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) 
 
 
 def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> PlannedDeparture | None:
-    """Which of `owners` gave its clients away as planned, as a node does before a shutdown."""
-    left = next((one.member for one in moments if one.kind in LEAVES and one.member in owners), "")
-    starts = (one.at_ms for one in moments if (one.node, one.kind) == (left, "server.started"))
+    """Return which of `owners` gave its clients away as planned, and whether it rebooted; None if none did."""
+    left = next((moment.member for moment in moments if moment.kind in LEAVES and moment.member in owners), "")
+    starts = (moment.at_ms for moment in moments if (moment.node, moment.kind) == (left, "server.started"))
     return PlannedDeparture(left, any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts)) if left else None
 
 
 def _phases(since_ms: int, own: Sequence[Moment]) -> tuple[tuple[int, str], ...]:
-    """Where the time of a takeover went, by the events that end each part of it."""
+    """Split the time of a takeover since `since_ms` into its phases, each as (ms, description), by the events `own`."""
     ends = (
         (
-            next((one for one in own if one.kind == ModuleEventType.TAKES_OVER), None),
+            next((moment for moment in own if moment.kind == ModuleEventType.TAKES_OVER), None),
             "Make sure that nobody else runs it",
         ),
-        (next((one for one in own if one.kind == ModuleEventType.STATE), None), "Start it"),
-        (next((one for one in own if one.kind == ModuleEventType.SHARE), None), "Check that it is healthy"),
+        (next((moment for moment in own if moment.kind == ModuleEventType.STATE), None), "Start it"),
+        (next((moment for moment in own if moment.kind == ModuleEventType.SHARE), None), "Check that it is healthy"),
     )
-    found, before_ms = [], since_ms
+    phases, before_ms = [], since_ms
     for end, words in ends:
         if end is not None:
-            found.append((end.at_ms - before_ms, words))
+            phases.append((end.at_ms - before_ms, words))
             before_ms = end.at_ms
-    return tuple(found)
+    return tuple(phases)
 
 
 # -- nodes that were lost ---------------------------------------------------------------------------------------------
@@ -376,47 +421,60 @@ _PHASES = {
 
 
 def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    others = [one for one in moments if one.node not in draft.nodes and one.at_ms >= draft.began_ms - 1000]
-    done = [one for one in others if one.kind == EventType.FAILOVER_DONE]
-    failed = [one for one in others if one.kind == EventType.MEMBER_FAILED and one.member in draft.nodes]
-    cut = sum({one.member: int(one.data.get("connections") or 0) for one in failed}.values())
-    knocked = sum(int(one.data.get("clients", 0)) for one in others if one.kind == EventType.CLIENTS_ANSWERED)
+    """Write the story of lost nodes: why they were lost, who took their clients and how soon, and what is `down`."""
+    others = [moment for moment in moments if moment.node not in draft.nodes and moment.at_ms >= draft.began_ms - 1000]
+    done = [moment for moment in others if moment.kind == EventType.FAILOVER_DONE]
+    failed = [moment for moment in others if moment.kind == EventType.MEMBER_FAILED and moment.member in draft.nodes]
+    cut_connections = sum({moment.member: int(moment.data.get("connections") or 0) for moment in failed}.values())
+    waiting_clients = sum(
+        int(moment.data.get("clients", 0)) for moment in others if moment.kind == EventType.CLIENTS_ANSWERED
+    )
     cause = _why_lost(draft, moments)
     # A takeover that is under way has a story of its own, which says how it ends.
-    last = {one.module: one.kind for one in others if one.kind in (ModuleEventType.TAKES_OVER, ModuleEventType.REFUSED)}
+    last = {
+        moment.module: moment.kind
+        for moment in others
+        if moment.kind in (ModuleEventType.TAKES_OVER, ModuleEventType.REFUSED)
+    }
     moving = [name for name in down if last.get(name) == ModuleEventType.TAKES_OVER]
     dead = [name for name in down if name not in moving]
     first = f"{cause}, and nobody served {listed(dead)} afterwards" if dead else cause
     pending = (f"Another node began to take {listed(moving)} over",) if moving else ()
     if not done:  # The node that took the clients over may not have reported yet.
         return StoryText(cause, (first, *pending), needs_help=bool(dead))
-    slowest = max(done, key=lambda one: one.failover_ms)
+    slowest = max(done, key=lambda moment: moment.failover_ms)
     budget = tuple((round(int(slowest.data[name]) / 1e6), words) for name, words in _PHASES.items())
     waited_ms = sum(ms for ms, _ in budget)
-    takers = listed(sorted({one.node for one in done if not one.data.get("drained")}) or ["other nodes"])
+    takers = listed(sorted({moment.node for moment in done if not moment.data.get("drained")}) or ["other nodes"])
     if down:
         rest = f"Any other service went to {takers} after {span(waited_ms)}"
         return StoryText(cause, (first, *pending, rest), needs_help=bool(dead))
     clients = "its clients" if len(draft.nodes) == 1 else "their clients"
-    said = [f"{cause}, so {takers} took {clients} over after {span(waited_ms)}"]
-    if cut:
+    sentences = [f"{cause}, so {takers} took {clients} over after {span(waited_ms)}"]
+    if cut_connections:
         # The lost nodes counted their connections up to 5 s before their end, so the number is not exact.
-        said.append(f"About {cut} connections had to be reopened" if cut > 1 else "1 connection had to be reopened")
+        sentences.append(
+            f"About {cut_connections} connections had to be reopened"
+            if cut_connections > 1
+            else "1 connection had to be reopened"
+        )
     if _were_unfit(draft, moments):  # The time counts from the node's report, not from the fault.
-        said.append("Clients may have waited for some seconds before, until the fault was noticed")
-    elif knocked:
-        said.append(f"{knocked} new client{'s' * (knocked > 1)} waited up to {span(waited_ms)}")
-    return StoryText(cause, tuple(said), waited_ms, budget)
+        sentences.append("Clients may have waited for some seconds before, until the fault was noticed")
+    elif waiting_clients:
+        sentences.append(f"{waiting_clients} new client{'s' * (waiting_clients > 1)} waited up to {span(waited_ms)}")
+    return StoryText(cause, tuple(sentences), waited_ms, budget)
 
 
 def _were_unfit(draft: Draft, moments: Sequence[Moment]) -> bool:
+    """Return whether one of the story's nodes was dropped from the view because clients could not reach it."""
     return any(
-        one.kind == EventType.MEMBER_FAILED and one.member in draft.nodes and one.data.get("unfit") for one in moments
+        moment.kind == EventType.MEMBER_FAILED and moment.member in draft.nodes and moment.data.get("unfit")
+        for moment in moments
     )
 
 
 def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
-    """What the lost nodes say themselves, once they can; until then, what the others saw."""
+    """Return the clause on why the story's nodes were lost: by their own events, or else that they fell silent."""
     lost = listed(draft.nodes)
     if _were_unfit(draft, moments):
         return f"clients could not reach {lost}"
@@ -424,13 +482,19 @@ def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
 
 
 def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
-    """What happened to the draft's nodes, from their own events; "" if these do not say."""
-    own = [one for one in moments if one.node in draft.nodes and one.at_ms >= draft.began_ms - 10_000]
-    if (new_ms := next((one.at_ms for one in own if one.kind == EventType.ENGINE_STARTED), None)) is not None:
+    """Return a clause on what happened to the story's nodes, such as a reboot, by their own events; "" if none says."""
+    own = [moment for moment in moments if moment.node in draft.nodes and moment.at_ms >= draft.began_ms - 10_000]
+    if (new_ms := next((moment.at_ms for moment in own if moment.kind == EventType.ENGINE_STARTED), None)) is not None:
         # An engine that takes over a lease reports a slow start as a stall.
-        own = [one for one in own if one.kind != EventType.ENGINE_STALLED or abs(one.at_ms - new_ms) > _SLOW_START_MS]
+        own = [
+            moment
+            for moment in own
+            if moment.kind != EventType.ENGINE_STALLED or abs(moment.at_ms - new_ms) > _SLOW_START_MS
+        ]
     # `server.young` counts as a start of the server if it lies after the story's beginning.
-    kinds = {_STARTED if one.kind == "server.young" and one.at_ms > draft.began_ms else one.kind for one in own}
+    kinds = {
+        _STARTED if moment.kind == "server.young" and moment.at_ms > draft.began_ms else moment.kind for moment in own
+    }
     for kind, words in _CONFESSIONS.items():
         if kind in kinds:
             return words.format(listed(draft.nodes))
@@ -454,34 +518,34 @@ _CONFESSIONS = {
 
 
 def _host(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    """Nobody was lost, but this node was not as it should be."""
+    """Write the story of trouble on this node itself, such as a lost lease or a port without a listener."""
     node = draft.nodes[0]
     own = draft.own(moments)
-    kinds = [one.kind for one in own]
+    kinds = [moment.kind for moment in own]
     if EventType.LEASE_LOST in kinds:
-        command = next((one for one in own if one.kind == EventType.ENGINE_ORDERED), None)
+        command = next((moment for moment in own if moment.kind == EventType.ENGINE_ORDERED), None)
         earlier = own if command is None else own[: own.index(command)]  # What follows the command is not a cause.
-        cause = _confession(draft, [one for one in earlier if one.kind != EventType.LEASE_LOST])
+        cause = _confession(draft, [moment for moment in earlier if moment.kind != EventType.LEASE_LOST])
         cause = cause or f"{node} heard no majority of the voters"
-        back = next((one for one in own if one.kind == EventType.LEASE_REGAINED), None)
+        back = next((moment for moment in own if moment.kind == EventType.LEASE_REGAINED), None)
         lasted = "" if back is None else f" for {span(back.at_ms - draft.began_ms)}"
         story = StoryText(cause, (f"{cause}, so it served nobody{lasted}",), needs_help=back is None)
         return story if command is None else _ending(story, f"Then {command.text}")
     if draft.kind in _MISSED:
         return _service(draft, own, moments, down)
-    cause = next((one.text for one in own if one.kind == draft.kind), "something changed")
+    cause = next((moment.text for moment in own if moment.kind == draft.kind), "something changed")
     return StoryText(
         cause, (f"{node}: {cause}",), needs_help=EventType.HOST_TROUBLE in kinds and EventType.HOST_MENDED not in kinds
     )
 
 
 def _adjusted(draft: Draft, moments: Sequence[Moment]) -> StoryText:
-    """This node took fewer clients of a group, because they fared worse than on the other nodes."""
+    """Write the story of a node that took fewer clients of a group, because they fared worse than on the others."""
     node = draft.nodes[0]
     subject = (draft.kind, node, draft.module)
-    own = [one for one in moments if (one.kind, one.node, one.data.get("group")) == subject]
-    own = [one for one in own if one.at_ms >= draft.began_ms]
-    percents = [one.data["percent"] for one in own]
+    own = [moment for moment in moments if (moment.kind, moment.node, moment.data.get("group")) == subject]
+    own = [moment for moment in own if moment.at_ms >= draft.began_ms]
+    percents = [moment.data["percent"] for moment in own]
     cause = own[0].cause if own else "its clients fared worse than the others"
     story = StoryText(cause, (f"{node} left new clients of {draft.module} to the other nodes, because {cause}",))
     if 0 in percents:
@@ -492,17 +556,21 @@ def _adjusted(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    """An application that is not a module was gone on this node."""
-    missed = {str(one.data["rule"]): str(one.data.get("group")) for one in own if one.kind in _MISSED}
+    """Write the story of an application, not a module, that stopped listening on this node. `own` are its events."""
+    missed = {str(moment.data["rule"]): str(moment.data.get("group")) for moment in own if moment.kind in _MISSED}
     # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
-    found = {one.data["rule"]: one.data.get("gone_ms", one.at_ms - draft.began_ms) for one in own if one.kind in _FOUND}
+    returned = {
+        moment.data["rule"]: moment.data.get("gone_ms", moment.at_ms - draft.began_ms)
+        for moment in own
+        if moment.kind in _FOUND
+    }
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
     moved, waited_ms = _elsewhere(draft, moments, set(missed.values()).difference(down))
-    lacking = missed.keys() - found.keys()
+    lacking = missed.keys() - returned.keys()
     story = StoryText(cause, (cause, *moved), waited_ms)
     # `moments_of` gives a group only to rules that the configuration still has.
-    if any(one.kind in _MISSED and one.data["rule"] in lacking and "group" in one.data for one in own):
+    if any(moment.kind in _MISSED and moment.data["rule"] in lacking and "group" in moment.data for moment in own):
         return _unfinished(story, "It is not healthy yet: see `farmctl status`")
     if lacking:
         return _ending(story, f"The configuration no longer has {some_of(sorted(lacking))}")
-    return _ending(story, f"It was healthy again after {span(max(found.values(), default=0))}")
+    return _ending(story, f"It was healthy again after {span(max(returned.values(), default=0))}")
