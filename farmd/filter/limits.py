@@ -22,14 +22,14 @@ _EXCESS = struct.Struct(f"={ffi.offsetof('struct farm_client', 'limit')}xII")
 
 
 class KernelLimits:
-    """The limits of a loaded filter. Its methods raise KernelError."""
+    """Access to the per-client connection limits of a loaded filter. Its methods raise KernelError."""
 
     def __init__(self, limits: Map, exempt: Map) -> None:
         self._limits = limits
         self._exempt = exempt
 
     def write(self, wanted: Sequence[LimitedRules], generations: Collection[int], active: int) -> None:
-        """Write the limits for these generations of the tables, of which packets go by `active`."""
+        """Write the per-client limits `wanted` for these `generations` of tables. `active` is the generation in use."""
         by_rule = ffi.new("struct farm_client_limit[]", lib.FARM_RULE_ROOM)
         for limited in wanted:
             limits = limited.limits
@@ -52,17 +52,17 @@ class KernelLimits:
             return sum(kernel.excess[rule].connections + kernel.excess[rule].rate for rule in limited.rules)
 
     def read(self, wanted: Sequence[LimitedRules]) -> list[LimitData]:
-        """Return how often each limit was hit, and by whom."""
-        found = []
+        """Return how often each limit in `wanted` was exceeded, and the clients that exceeded it most."""
+        reports = []
         with self._memory() as kernel:
-            greedy: dict[int, list[tuple[int, int]]] = {}
+            offenders: dict[int, list[tuple[int, int]]] = {}
             clients = ffi.buffer(kernel.clients)[:] if wanted else b""
             for slot, (limit_id, attempts) in enumerate(_EXCESS.iter_unpack(clients)):
                 if attempts:
-                    greedy.setdefault(limit_id, []).append((attempts, slot))
+                    offenders.setdefault(limit_id, []).append((attempts, slot))
             for limited in wanted:
-                worst = sorted(greedy.get(_id_of(limited), ()), reverse=True)[:_SHOWN_CLIENTS]
-                found.append(
+                worst = sorted(offenders.get(_id_of(limited), ()), reverse=True)[:_SHOWN_CLIENTS]
+                reports.append(
                     LimitData(
                         name=limited.name,
                         dry_run=limited.limits.dry_run,
@@ -71,20 +71,22 @@ class KernelLimits:
                         clients=[_client_data(kernel.clients[slot]) for _, slot in worst],
                     )
                 )
-        return found
+        return reports
 
     @contextmanager
     def _memory(self) -> Iterator[Any]:
+        """Yield the filter's `struct farm_limits`, mapped into this process's memory."""
         with self._limits.memory() as memory, ffi.from_buffer("struct farm_limits *", memory) as kernel:
             yield kernel
 
 
 def _id_of(limited: LimitedRules) -> int:
-    """By name, so that the counts outlast a change that gives the rules other indices."""
+    """Return the filter's id for a limit. It comes from the name, so that counts outlast new rule indices."""
     return zlib.crc32(limited.name.encode()) >> 2 | 1 << 30
 
 
 def _client_data(client: Any) -> LimitedClientData:
+    """Convert the filter's `struct farm_client` to the client's address, open connections and excess attempts."""
     period = time.monotonic_ns() >> (lib.FARM_TICK_SHIFT + lib.FARM_PERIOD_SHIFT)
     word = client.address.to_bytes(8, "little")
     address = IPv6Address(bytes(8) + word if word.startswith(b"\0\0\xff\xff") else word + bytes(8))
