@@ -23,12 +23,13 @@ from farmd.proxy import template
 from farmd.proxy.certificates import ProxyCertificate, read_certificate, served_certificates
 from farmd.proxy.routing import ProxyRouting
 from farmd.proxy.template import (
-    BLOCKS,
+    BLOCKED,
     CERTIFICATE_LIST,
     CHALLENGES,
     CONFIG_FILE,
     FIRST_CHOICES,
     NO_RETRY_LIST,
+    PASSING,
     ProxySite,
 )
 
@@ -132,7 +133,8 @@ def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouti
     for link in folder.glob("certificate*"):
         if link.name not in files.links:
             link.unlink()
-    (folder / BLOCKS).touch()  # `BlockMap` fills it.
+    for name in (BLOCKED, PASSING):
+        (folder / name).touch()  # `NetworkMap` fills them.
     return write_routing(folder, site, files, routing)
 
 

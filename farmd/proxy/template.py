@@ -22,9 +22,11 @@ from farmd.proxy.routing import DRAWS, ProxyRouting
 CONFIG_FILE = "haproxy.cfg"
 FIRST_CHOICES = "first-choices.map"
 CHALLENGES = "challenges.map"
-BLOCKS = "blocks.map"
-BLOCKED = "blocked"
-"""The value in `BLOCKS` of a network that is refused."""
+BLOCKED = "blocked.map"
+PASSING = "passing.map"
+"""The networks that pass although a block contains them: the nodes, and those that a person has allowed."""
+LISTED = "listed"
+"""The value of a network in `BLOCKED` or `PASSING`."""
 CERTIFICATE_LIST = "tls.list"
 NO_RETRY_LIST = "no-retry.list"
 SOCKET = "admin.sock"
@@ -129,9 +131,10 @@ _NO_RETRY = f"""
     acl no_retry path,url_dec -m beg -f {NO_RETRY_LIST}
     http-request set-var(txn.once) bool(1) if no_retry"""
 _REFUSE_BLOCKED = f"""
-    acl is_blocked src,map_ip({BLOCKS}) -m str {BLOCKED}
-    http-request set-log-level silent if is_blocked
-    http-request deny if is_blocked"""
+    acl farmd_blocked src,map_ip({BLOCKED}) -m str {LISTED}
+    acl farmd_passing src,map_ip({PASSING}) -m str {LISTED}
+    http-request set-log-level silent if farmd_blocked !farmd_passing
+    http-request deny if farmd_blocked !farmd_passing"""
 _ADDRESS_MASKS = {Affinity.CLIENT_IP: "32,128", Affinity.CLIENT_NETWORK: "24,64"}
 """By affinity, how many bits of an IPv4 and of an IPv6 address choose the node."""
 _SECTION = re.compile(r"^[ \t]*(backend|listen|frontend|global|defaults|userlist|resolvers|cache|http-errors)\b", re.M)
