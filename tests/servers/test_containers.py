@@ -93,7 +93,7 @@ def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
     start_stack(lab, "./data:/data", "bound:/bound")
     add_module(lab, "mirror", "shop", OPTIONS)
 
-    must(lab, "node1", "farmctl", "module", "drill", "shop")
+    must(lab, "node1", "farmctl", "module", "drill", "shop", "--yes")
 
     assert lab.exec("client1", ["curl", "-sf", f"http://{VIP}:{PORT}/order"]).stdout == "order\n"
     assert container_problems(lab) == []
@@ -111,7 +111,7 @@ def test_a_module_whose_container_keeps_data_elsewhere_has_a_finding_and_passes_
     must(lab, "node1", "farmctl", "module", "restart", "shop")
     Farm(lab).wait(f"status names {place}", is_reported, seconds=180)
 
-    status, text = farmctl(lab, "module drill shop")
+    status, text = farmctl(lab, "module drill shop --yes")
     assert (bool(status), place in text) == (True, True), text
     if severity == "error":
         for command in ("switchover shop", "drain node1", "status --check"):
@@ -125,6 +125,6 @@ def test_a_path_in_a_container_can_be_declared_local(lab):
     must(lab, "node1", "farmctl", "module", "restart", "shop")
     must(lab, "node1", "farmctl", "status", "--wait")
 
-    must(lab, "node1", "farmctl", "module", "drill", "shop")
+    must(lab, "node1", "farmctl", "module", "drill", "shop", "--yes")
 
     assert container_problems(lab) == []

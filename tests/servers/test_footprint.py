@@ -71,7 +71,7 @@ def test_what_a_child_writes_elsewhere_is_a_warning_until_it_is_declared_local(l
 
     assert problem["values"]["options"] == "--add-directory /srv/export"
     assert "/srv/export" in must(lab, "node2", "farmctl", "status", "--wait")
-    for options in ([], ["--standby"]):
+    for options in (["--yes"], ["--standby"]):
         drill = lab.server("node2").run(["farmctl", "drill", "db", *options])
         assert (bool(drill.returncode), "/srv/export" in drill.stdout + drill.stderr) == (True, True), drill
     must(lab, "node1", "sed", "-i", '1i local = ["/srv/export"]', "/etc/farmd/modules/db/module.toml")
