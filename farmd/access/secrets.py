@@ -14,7 +14,7 @@ from farmd.findings.catalogue.accounts import PASSWORD_TOO_SHORT
 MIN_LENGTH = 10
 _TOKEN_BYTES = 20
 _MEMORY_KIB, _ROUNDS = 19456, 2
-"""As OWASP recommends; some 30 ms."""
+"""The Argon2id cost that OWASP recommends. A hash takes some 30 ms."""
 _NOBODYS = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 
 

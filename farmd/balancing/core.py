@@ -100,7 +100,7 @@ class ShareState:
     floor_s: float = -inf
     overloads: int = 0
     is_cleared: bool = False
-    """It has given good answers since the evidence."""
+    """The node has given good answers since the evidence against it."""
     watch: FailureWatch | None = None
     blames_clients: bool = False
     """Whether failing requests that this node gave away have failed on its peers too. See `NodeReport`."""
@@ -117,11 +117,9 @@ class ShareState:
 
 
 def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
-    """Decide how much of its weight this node takes, from its report `own` and the peers' reports.
+    """Return this node's next share state, decided from its report `own` and the reports of its `peers`.
 
-    Returns the new state.
-
-    `peers` are the other nodes that serve the group, or that take no clients by their own decision.
+    The peers are the other nodes that serve the group, or that take no clients by their own decision.
     """
     now_s = own.at_s
     state = _forget(state, own, peers)

@@ -29,7 +29,7 @@ class LeaveReason(StrEnum):
     PLANNED = "planned"
     """The node is drained, slow or not healthy, but it serves the clients that it has."""
     ROLL = "roll"
-    """Its application is about to be changed, which would cut them."""
+    """The node's application is about to be changed, which would cut its clients' connections."""
     FAILS = "fails"
     """They get errors, or very late answers."""
     HANGS = "hangs"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What nodes tell each other of their clients, and its form on the wire. Pure."""
+"""The reports that nodes exchange about their clients, and their binary form. Pure."""
 
 from __future__ import annotations
 
@@ -30,14 +30,14 @@ class NodeReport:
     percent: int
     """How much of that it takes."""
     has_sessions: bool
-    """It has had clients of a rule that promises them one node."""
+    """The node has had clients of a rule that keeps each client on one node."""
     tallies: Tallies
     symptom: Symptom | None = None
     """Why it takes less."""
     failures: tuple[int, ...] = (0,) * len(COUNTED)
-    """Its recent failed requests, for each symptom of `COUNTED`."""
+    """The number of the node's recent failed requests, for each symptom of `COUNTED`."""
     blames_clients: bool = False
-    """It has given failing requests away, and they have failed on the other nodes, too."""
+    """The node has given failing requests away, and they have failed on the other nodes too."""
     streaks: Mapping[Symptom, Votes] = field(default_factory=dict)
     """The ways in which most of its requests fail. Peers are not told."""
     errors_s: tuple[float, float] = (inf, -inf)

@@ -16,7 +16,7 @@ from farmd.model.traffic import GroupSample, Outcomes
 
 
 class Symptom(IntEnum):
-    """What a client may suffer. The numbers are places in a `NodeReport`."""
+    """A way in which a client can be served badly. The numbers are positions in a `NodeReport`."""
 
     LATE_32_MS = 0
     LATE_64_MS = 1
@@ -26,7 +26,7 @@ class Symptom(IntEnum):
     LATE_1024_MS = 5
     LATE_2048_MS = 6
     UNANSWERED = 7
-    """It has waited for 64 ms, and has had no answer since."""
+    """The client has waited for 64 ms, and has had no answer since."""
     ERROR = 8
     LOGGED_ERROR = 9
     """An access log says so. It names no buckets, so there an address has the vote."""
@@ -53,7 +53,7 @@ ERRORS = (Symptom.ERROR, Symptom.LOGGED_ERROR)
 HANGS = (Symptom.LATE_1024_MS, Symptom.LATE_2048_MS, Symptom.UNREAD)
 """With these or with `ERRORS`, a client gets no page, and not only a late one."""
 _PAGE_S = 2.0
-"""What a client gets so soon after an error, such as the icon, belongs to the page that has failed."""
+"""An answer this soon after an error, such as the icon, belongs to the page that has failed."""
 
 
 class Window(IntEnum):

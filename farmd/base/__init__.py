@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every package needs of the operating system: errors for people, clocks, durable writes, HTTP and RPC."""
+"""The basics that every package needs: errors for people, clocks, durable writes, HTTP and RPC."""

@@ -32,7 +32,7 @@ class FarmError(Exception):
 
     code = "failed"
     accept = ""
-    """What a person has to accept, such as `stale`, so that the command is carried out all the same."""
+    """The loss, such as `stale`, that an administrator must accept to have the command carried out anyway."""
     finding = ""
     """The code of the finding behind it, such as `no-other-node`; "" if it has none. See `farmd.findings`."""
 
@@ -43,7 +43,7 @@ class FarmError(Exception):
         self.cause = cause
         self.next_step = next_step
         self.values: Mapping[str, Any] = {}
-        """What the finding's sentences are made from."""
+        """The values from which the finding's sentences are made."""
 
 
 class KernelError(FarmError):

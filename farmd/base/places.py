@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where farmd's files lie unless somebody has chosen another place."""
+"""The default paths and names of farmd's files."""
 
 from __future__ import annotations
 

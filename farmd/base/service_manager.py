@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a unit's main process reports to systemd: see sd_notify(3)."""
+"""Sends systemd the notifications of a unit's main process: see sd_notify(3)."""
 
 from __future__ import annotations
 

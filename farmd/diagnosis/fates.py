@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class ServiceFate(StrEnum):
-    """What the failure of one node does to a service."""
+    """The effect that the failure of one node would have on a service."""
 
     NO_CHANGE = auto()
     OTHERS_TAKE = auto()

@@ -41,7 +41,7 @@ from farmd.findings.finding import FindingKind
 
 
 class LinkScope(Enum):
-    """Where the cause must be. If it names services, the effect must be about those."""
+    """The nodes on which a cause must be. If the cause names services, the effect must be about those."""
 
     NODE = auto()
     PAIR = auto()
@@ -200,7 +200,7 @@ OF_AN_OUTAGE = UNWELL | _UNREPLICATED | codes(
     agent.ARBITER_FAILED, agent.FAILOVER_NOT_READY, traffic.MODULE_UNSERVED, traffic.PEER_CANNOT_SERVE,
     traffic.NO_LISTENER,
 )
-"""What a cause from `outages` stands for. A disk that has really failed stays in view."""
+"""The symptoms that a cause from `outages` replaces. A disk that has really failed stays in view."""
 # fmt: on
 
 

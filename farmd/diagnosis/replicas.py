@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is left of each mirror module, by the statuses of the nodes that answer. Pure."""
+"""Collects the remaining replicas of each mirror module, from the statuses of the nodes that answer. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class ReplicaContent(StrEnum):
-    """What a replica's files are good for."""
+    """The condition of a replica's files."""
 
     CONSISTENT = "consistent"
     REVERTIBLE = "revertible"
@@ -28,7 +28,7 @@ class ReplicaContent(StrEnum):
     NEW = "new"
     """New, restored from a backup, or given up: farmd knows nothing about its files."""
     UNKNOWN = "unknown"
-    """Its agent does not answer."""
+    """The replica's agent does not answer."""
 
 
 @dataclass(frozen=True, slots=True)

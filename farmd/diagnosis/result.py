@@ -28,7 +28,7 @@ class ClusterDiagnosis:
     remedy: str = ""
     services: Sequence[ServiceVerdict] = ()
     problems: Sequence[ProblemData] = ()
-    """Those of all nodes, errors first, without those that only repeat another."""
+    """The problems of all nodes, errors first, without those that only repeat another."""
     causes: Sequence[ProblemCause] = ()
     """The gravest first. Each service that is down is in exactly one with the impact `down`."""
     needed_voters: Sequence[str] = ()

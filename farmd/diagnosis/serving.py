@@ -40,7 +40,7 @@ class Serving:
     dead_ports: Sequence[str] = ()
     """The ports at which no node answers, if others work."""
     client_findings: Sequence[Finding] = ()
-    """What only the traffic of several nodes shows."""
+    """The findings that only the traffic of several nodes together shows."""
 
 
 def serving(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> Iterator[Serving]:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class NodeStanding(StrEnum):
-    """What a node that is up does for a service."""
+    """The state of a running node with respect to one service."""
 
     SERVING = "serving"
     PRIMARY = "primary"
@@ -36,7 +36,7 @@ class NodeStanding(StrEnum):
     BEHIND = "behind"
     FAULTY = "faulty"
     UNKNOWN = "unknown"
-    """It sends heartbeats, but its farmd cannot be asked."""
+    """The node sends heartbeats, but its farmd cannot be asked."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,7 +46,7 @@ class NodeRow:
     node: str
     state: NodeStanding | MemberState
     code: str
-    """That of the cause which concerns the service here; "" without one."""
+    """The code of the cause that concerns the service on this node; "" without one."""
     assigned_share: float | None
     measured_share: float | None
     traffic: TrafficRates | None

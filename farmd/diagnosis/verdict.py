@@ -27,7 +27,7 @@ RISK_WARNINGS = (NO_TIEBREAKER, ONE_VOTER, NO_AUTOMATIC_FAILOVER, STANDBY_TEST_F
 
 
 class ServiceState(StrEnum):
-    """What the clients of a service get."""
+    """The verdict on a service: served, at risk, down, or stopped."""
 
     SERVED = "served"
     AT_RISK = "at-risk"

@@ -111,6 +111,7 @@ class Wording:
         own = self.of(reason)
 
         def distance(problem: ProblemData) -> tuple[bool, bool, bool]:
+            """Return the sort key by which the problem closest to the reason comes first."""
             shares_subject = any(key in own and own.get(key) == problem.get(key) for key in ("node", "module"))
             return problem["text"] != own["text"], not shares_subject, problem["severity"] != Severity.ERROR
 

@@ -41,7 +41,7 @@ from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import Role
 
 PINS = Path("/sys/fs/bpf/farmd")
-"""Where farmd pins its filter unless farm.toml says otherwise."""
+"""The folder in which farmd pins its filter unless farm.toml says otherwise."""
 
 
 def examine(config: FarmConfig) -> Iterator[Diagnosis]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the doctor's rules judge. Pure values; None means that it could not be found out, or does not exist here."""
+"""The facts that the doctor's rules judge. None means that a value could not be found out, or does not exist here."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class HostFacts:
     selinux: str = ""
     """`enforcing` or `permissive`; "": it is off."""
     unlabelled_mirrors: tuple[str, ...] = ()
-    """Where mirrors are mounted without an SELinux label."""
+    """The mount points of mirrors that have no SELinux label."""
     fence_refusal: str | None = None
     """Why the kernel refused the fence alone; None: it took it."""
 
@@ -59,13 +59,13 @@ class LinkFacts:
     """MAC addresses besides its own whose frames the NIC takes."""
     programs: tuple[XdpProgram, ...]
     features: Mapping[str, bool]
-    """As `ethtool -k` lists them, by their long names; those that the driver does not know are missing."""
+    """The offloads by their long names in `ethtool -k`; those that the driver does not know are missing."""
     queues: int | None
     cpus: int
     settings: Mapping[str, int | None]
     """arp_ignore, arp_announce, rp_filter as they work for this interface: the higher of `all` and its own."""
     has_link_local: bool = True
-    """It has an IPv6 address of the link (fe80::), which the kernel asks neighbours with."""
+    """The interface has an IPv6 link-local address (fe80::), from which the kernel asks for neighbours."""
 
     @property
     def name(self) -> str:
@@ -121,7 +121,7 @@ class VipFacts:
 
 @dataclass(frozen=True, slots=True)
 class HealthFacts:
-    """What the farm's health URL said: status and first line; `status` None: nothing, with the kernel's `error`."""
+    """The health URL's status and first line. If it did not answer, `status` is None and `error` has the errno."""
 
     url: str
     status: int | None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the doctor says: one finding for each check of each object."""
+"""The doctor's results: one diagnosis for each check of each object."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Diagnosis:
     text: str
     fix: str = ""
     code: str = field(default="", compare=False)
-    """Its code in the catalogue of findings; "" if all is well."""
+    """The code in the catalogue of findings; "" if all is well."""
     runbook: str = field(default="", compare=False)
 
 

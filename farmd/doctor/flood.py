@@ -81,7 +81,7 @@ def _farm(config: ClusterConfig) -> int:
 
 @dataclass(slots=True)
 class FloodTally:
-    """What one node has heard, and what others say of it."""
+    """The nodes whose test frames this node has heard, and those that have heard its frames, as bit masks."""
 
     me: int
     heard: dict[FrameTarget, int] = field(default_factory=lambda: dict.fromkeys(FrameTarget, 0))

@@ -47,7 +47,7 @@ _NO_FOREIGN_SOURCE = frozenset(("ipvlan", "ipvtap"))
 """Kinds of links that share the MAC address of the one below."""
 _WIRELESS = frozenset(("iwlwifi", "ath9k", "ath10k_pci", "ath11k_pci", "mt7921e", "rtw88_pci", "rtw89_pci", "brcmfmac"))
 _MODE_WORDS = {"native": "xdpdrv", "generic": "xdpgeneric", "offloaded": "xdpoffload"}
-"""What `ip link` calls the modes."""
+"""The names that `ip link` uses for the modes."""
 _SETTING_WHY = {
     "arp_ignore": "the kernel answers ARP for the VIP with this node's own MAC",
     "arp_announce": "the kernel may announce the VIP with this node's own MAC",

@@ -186,8 +186,6 @@ class Filter:
         """Make the changes of attach mode that were put off while this filter waited to replace the old filter.
 
         Call this once the filter is active. Raises KernelError.
-
-        Raises KernelError.
         """
         has_waited, self._has_waited = self._has_waited, False
         modes = {attachment.ifindex: attachment.mode for attachment in self.attachments}
@@ -333,8 +331,6 @@ def choose(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple
     """Return the existing interfaces that `config` names, in its order; all interfaces if it names none.
 
     Raises KernelError if none of the named interfaces exists, or there are too many.
-
-    Raises KernelError if there are none.
     """
     facts_by_name = {facts.name: facts for facts in interfaces}
     wanted = config.interfaces or tuple(facts_by_name)

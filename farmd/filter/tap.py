@@ -23,7 +23,7 @@ from farmd.findings.catalogue.interfaces import NO_FILTER_PINNED
 from farmd.findings.catalogue.tools import TRACE_RUNNING
 
 HEAD_BYTES = int(lib.FARM_SAMPLE_HEAD)
-"""So many bytes of each frame are shown."""
+"""The number of bytes that are sampled from the start of each frame."""
 _WATCH_NS = 2_000_000_000
 """How long the filter goes on reporting after the last `read`."""
 _LOCK_S = 1.5

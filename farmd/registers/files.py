@@ -31,7 +31,7 @@ from farmd.registers.store import ANSWER_S, StoredValue, hashed, no_answer
 
 _NEW = os.O_CREAT | os.O_EXCL
 _OVERTAKEN = (errno.ENOENT, errno.ESTALE)
-"""What a call gives if another server has just removed or replaced the file."""
+"""The errnos of a call on a file that another server has just removed or replaced."""
 _MOST_BYTES = 1 << 16
 
 

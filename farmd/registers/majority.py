@@ -76,7 +76,7 @@ class Change:
         `needed`: these voters' disks must have the value, besides a quorum.
         """
         self.value: bytes | None = None
-        """What the register holds at the end of this change: `new`, or the value that was found. None until then."""
+        """The register's value at the end of this change: `new`, or the value that was found. None until then."""
         self._name, self._expected, self._new = name, expected, new
         self._random_bits, self._needed = random_bits, needed
         self._was_sent = False

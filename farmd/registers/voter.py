@@ -11,7 +11,7 @@ from farmd.model.view import NO_BALLOT, Ballot, Voters, VoterSet
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """What a voter's disk has of one register."""
+    """The state of one register on a voter's disk."""
 
     promised: Ballot = NO_BALLOT
     """The voter refuses everything below this ballot."""
@@ -41,7 +41,7 @@ CAN_VOTE = VoterAsk("0" * 32)
 
 @dataclass(frozen=True, slots=True)
 class VoterAnswer:
-    """What the voter's disk has after it did what `ask` says, or refused that."""
+    """The state of the voter's disk after it has carried out `ask`, or refused it."""
 
     ask: VoterAsk
     cell: Cell

@@ -92,9 +92,8 @@ class VoterConnections:
     async def _round(self, caller: Change | CopyRegisters) -> None:
         """Send the current questions of `caller` to all voters, and return as soon as it is done or has new ones.
 
-        If it is outbid or gets no answers, restart it after a random delay.
-
-        A slow voter gets that question later.
+        A slow voter gets the new questions later. If `caller` is outbid or gets too few answers, it is restarted after
+        a random delay.
         """
         asks = list(caller.asks())
         answered = waiting = {asyncio.create_task(line.ask(ask)) for line in self._lines for ask in asks}
@@ -133,7 +132,7 @@ class _VoterConnection:
         self.has_other_keys = False
         """The last attempt to connect has failed at the voter's certificate."""
         self.standing = "answers"
-        """What an error message says about this voter if the voter has answered the last question."""
+        """The words for this voter in an error message, if it has answered the last question."""
         self._place, self._tls, self._server_name = place, tls, server_name
         self._free = asyncio.Lock()
         self._streams: tuple[asyncio.StreamReader, asyncio.StreamWriter] | None = None

@@ -21,7 +21,7 @@ _LOOK_UP_S = 0.2
 
 @dataclass(frozen=True, slots=True)
 class StoreAnswer:
-    """What a server has answered."""
+    """A store's HTTP answer."""
 
     status: int
     etag: str

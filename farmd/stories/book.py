@@ -91,7 +91,7 @@ class Draft:
     module: str
     """The module that the story is about; "" if the story is about nodes."""
     nodes: tuple[str, ...]
-    """Where it happened: the nodes that were lost, or the one where the module is."""
+    """The nodes that the story is about: those that were lost, or the one where the module is."""
     began_ms: int
     last_ms: int
     ordered: bool

@@ -23,7 +23,7 @@ from farmd.model.storydata import WHOLE_CLUSTER, StoryData
 from farmd.stories.moments import utc_ms
 
 _NEWS_AFTER_S = {Impact.DOWN: 30.0, Impact.AT_RISK: 60.0}
-"""As the alerts wait, so that a switchover or a restart alarms nobody."""
+"""How long a fault must last to be told. The alerts wait as long, so that a switchover or restart alarms nobody."""
 _CLIENTS_FAIL_S = 10.0
 """An outage that real clients have shown is news sooner."""
 _NO_QUORUM_S = 120.0
@@ -61,7 +61,9 @@ class FaultKey(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ToldFaults:
-    """What people have been told. Every node has a copy, so that any can go on, and the highest `rank` counts."""
+    """The faults that people have been told of. Every node has a copy, so that any can go on; the highest `rank`
+    counts.
+    """
 
     number: int = 0
     """Counts the changes that were made with a quorum. So the record of a node that was cut off never wins."""
@@ -78,7 +80,7 @@ class ToldFaults:
 
 @dataclass(frozen=True, slots=True)
 class VerdictChange:
-    """What has changed since people were last told."""
+    """The change of the verdict since people were last told."""
 
     told: ToldFaults
     """The record once they know this, too."""
@@ -91,6 +93,8 @@ class VerdictChange:
 
 @dataclass(slots=True)
 class _Sighting:
+    """When a fault was first and last seen, and how long it has lasted."""
+
     first_s: float
     last_s: float
     lasted_s: float = 0.0

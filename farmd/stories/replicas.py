@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the events of a story say about the replicas of mirrors. Pure."""
+"""Reads from a story's events what happened to the replicas of mirrors. Pure."""
 
 from __future__ import annotations
 

@@ -35,20 +35,20 @@ class PlannedDeparture:
 
 @dataclass(frozen=True, slots=True)
 class StoryText:
-    """What a story says."""
+    """The text of a story, with its cause and the clients' wait."""
 
     cause: str
     lasting: Sentences
     waited_ms: int | None = None
     """How long clients were without an answer, as far as it is known."""
     budget: tuple[tuple[int, str], ...] = ()
-    """Where that time went."""
+    """The phases of that wait, each as (ms, description)."""
     needs_help: bool = False
     """Whether a person has to do something."""
     is_commanded: bool = False
     """A person's command on another node began it."""
     present: Sentences = ()
-    """What follows `lasting`, and is true only now."""
+    """The sentences that follow `lasting`, and are true only now."""
     departure: PlannedDeparture | None = None
     """If that is the cause."""
 
@@ -120,7 +120,7 @@ _OUTCOMES = {
     ModuleEventType.RESTART: "was restarted",
     ModuleEventType.SHARE: "gave its clients away",
 }
-"""What happened to a module, the gravest first."""
+"""The words for each thing that can happen to a module, the gravest first."""
 _COMMANDED = {
     ModuleEventType.START_REQUESTED: "started",
     ModuleEventType.STOP_REQUESTED: "stopped",

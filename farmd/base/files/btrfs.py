@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where Btrfs differs from other file systems: subvolumes, and files that are overwritten in place (`chattr +C`)."""
+"""Handles the peculiarities of Btrfs: subvolumes, and files that are overwritten in place (`chattr +C`)."""
 
 from __future__ import annotations
 

@@ -55,11 +55,10 @@ def open_name(path: Path, flags: int) -> int:
 
 @contextmanager
 def private_folder(path: Path, *, make: bool = True) -> Iterator[Path]:
-    """Yield a safe path to the folder `path`, which no other user can enter. Raises OSError if others can.
+    """Yield a path to the folder `path`, after checking that no other user can enter it. Raises OSError.
 
-    With `make` the folder is created, and must not exist; without, it must exist.
-
-    Gives a path that leads to this folder even if the owner of the folder above renames or replaces it.
+    With `make` the folder is created, and must not exist; without, it must exist. The yielded path leads to this folder
+    even if the owner of the folder above renames or replaces it.
     """
     if make:
         with scoped(open_folder(path.parent)) as above:

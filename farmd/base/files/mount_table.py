@@ -17,7 +17,7 @@ _RESTRICTIONS = {b"nosuid": os.ST_NOSUID, b"nodev": os.ST_NODEV, b"noexec": os.S
 
 
 class Mount(NamedTuple):
-    """What is mounted at a path, as this process sees it. The texts are empty if nothing is mounted."""
+    """The file system that is mounted at a path, as this process sees it. The texts are empty if there is none."""
 
     kind: str = ""
     source: str = ""

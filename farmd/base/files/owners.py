@@ -55,9 +55,8 @@ def to_local(ids: IdsByName, local_id: Callable[[str], int | None]) -> dict[int,
 def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) -> None:
     """Change the owners of the open folder `top` and all below it to the ids that their names have on this server.
 
-    Raises OSError.
-
-    No link is followed. It may be interrupted and repeated on either server: no number has two names.
+    No link is followed. The work may be interrupted and repeated on either server: no number has two names. Raises
+    OSError.
     """
     users, groups = to_local(user_ids, user_id), to_local(group_ids, group_id)
 

@@ -26,9 +26,7 @@ _CRC, _LENGTH = struct.Struct("<I"), struct.Struct("<H")
 def reserve(path: Path, data: bytes, times: int = 1) -> None:
     """Create the file `path` with `data` repeated `times`, so that it can be overwritten on a full disk.
 
-    Raises OSError.
-
-    The file gets its name only when it is durable.
+    The file gets its name only when it is durable. Raises OSError.
     """
     new = path.with_name(f"{path.name}.new")
     new.unlink(missing_ok=True)  # A mirror's receiver may have put a link or a device there, to have it written.

@@ -27,7 +27,7 @@ class HttpAnswer:
     status: int
     body: bytes
     location: bytes = b""
-    """Where a redirect leads."""
+    """The Location header: the target of a redirect."""
 
 
 class HttpLine:

@@ -42,7 +42,7 @@ _PASSED_ON = "FARMD_LISTENERS"
 
 @dataclass(frozen=True, slots=True)
 class ClientLimits:
-    """What unauthenticated clients may take where anybody can connect."""
+    """Limits on the resources of unauthenticated clients, for a socket to which anybody can connect."""
 
     connections: int = 64
     """When one more comes, another is closed: the oldest of the address (or local user) that has the most connections.

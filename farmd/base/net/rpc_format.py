@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd's processes send each other: one JSON object on each line.
+"""The format of messages between farmd's processes: one JSON object on each line.
 
     {"ask": "report", "n": 7, ...}           a request; with `"fds": 2`, two descriptors were sent with it
     {"n": 7, ...}                            its answer

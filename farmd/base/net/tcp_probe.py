@@ -11,10 +11,9 @@ import struct
 async def refusal(address: object, port: int, within_s: float) -> OSError | None:
     """Try a TCP connection to `address` and `port`, and return the error; None if it was accepted.
 
-    The connection is reset before the service sees it.
-
-    ConnectionRefusedError: the server answers, and nobody listens. TimeoutError: nothing came back in time.
-    The service must see nothing, because MySQL and MariaDB lock an address out after 100 connections without a login.
+    ConnectionRefusedError: the server answers, and nobody listens. TimeoutError: nothing came back in time. The
+    connection is reset before the service sees it, because MySQL and MariaDB lock an address out after 100 connections
+    without a login.
     """
     try:
         with socket.socket(socket.AF_INET6 if ":" in str(address) else socket.AF_INET) as probe:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the daemon may ask of the engine, and what the engine answers."""
+"""The daemon's calls to the engine, and the engine's replies."""
 
 from __future__ import annotations
 

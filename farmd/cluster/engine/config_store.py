@@ -155,9 +155,11 @@ class EngineStart:
     """
 
     configs: tuple[EngineConfig, ...] = ()
-    """What farm.toml says, and behind it the configuration that was in force last if that is another one.
-    If their ports differ, the order is reversed: the new port has not passed its trial (`offers`).
-    So it is if farm.toml gives up the tiebreaker: the peer may still ask that store."""
+    """The configuration of farm.toml, followed by the one that was last in force if that differs.
+
+    The order is reversed if their ports differ, because the new port has not passed its test (`offers`). It is also
+    reversed if farm.toml gives up the tiebreaker: the peer may still ask that store.
+    """
     voter_set: VoterSet | None = None
     """The voter set on this node's disk."""
 

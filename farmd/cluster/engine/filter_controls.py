@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine changes in the filter. A witness has no filter."""
+"""The engine's handles for changing the kernel filter. A witness has no filter."""
 
 from __future__ import annotations
 

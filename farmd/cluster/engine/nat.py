@@ -28,7 +28,7 @@ Elapsed time would not do. A farmd that has just started is busy, and the first 
 _LONGEST_S = 10.0
 """The longest pause. What was noted more than 30 s ago counts as over, and a poll itself may take some seconds."""
 _CALM_REST = 100
-"""As `_REST`, once the filter knows the connections of the last move. Buckets may stay in transition for days."""
+"""Replaces `_REST` once the filter knows the connections of the last move. A transition may last for days."""
 _FIRST_CLIENT_S = 1.0
 """`_CALM_REST` makes no longer pause while NAT may serve a port that the filter was not told: a client would wait."""
 

@@ -34,7 +34,7 @@ class _Trial:
     """The test of a new heartbeat port, which lasts until the other members have answered on it."""
 
     known: Sequence[EngineConfig]
-    """What farmd has offered. The first has the new port."""
+    """The configurations that farmd has offered. The first has the new port."""
     silent: list[NodeId]
     """The members that have not answered. The first is challenged next."""
     is_undo: bool

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine tells the daemon about itself, and its JSON form between the two processes."""
+"""The engine's report of its state to the daemon, and its JSON form between the two processes."""
 
 from __future__ import annotations
 

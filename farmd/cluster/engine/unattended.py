@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an engine does when its daemon is gone for good, or hangs: nodes that are better off take its new clients.
+"""Moves a node's new clients to healthier nodes when its daemon is gone for good, or hangs.
 
 Its connections get a minute to end. Then the node leaves the farm, because otherwise each change of the configuration
 would wait for it. But the node stays, and votes, while the nodes that have a daemon are not a majority. Otherwise two
@@ -55,7 +55,7 @@ the applications that it looks after may hang, too."""
 GRACE_S = 30.0
 """Long enough for a daemon to be restarted or upgraded on a server that is overloaded."""
 FAREWELL_S = 60.0
-"""As `farmctl node leave` gives connections by default. Nobody counts them here, so the node always waits so long."""
+"""The time that connections get to end, as with `farmctl node leave`. Nobody counts them, so it always passes."""
 _POLL_S = 1.0
 _MOST_ASKED = 64
 """VIPs in one poll, by turns. Each takes 20 us, in which the engine sends no heartbeat."""
@@ -94,9 +94,9 @@ class Unattended:
         self._emit = emit
         self._vips: deque[Address] = deque()
         self._absent: set[Address] = set()
-        """Those of `_vips` that were not on this host at their last turn."""
+        """The VIPs of `_vips` that were not on this host when they were last checked."""
         self._seen: set[Address] = set()
-        """Those of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
+        """The VIPs of `_vips` that the engine has found on this host. A daemon may be about to add the others."""
         self._places = Whereabouts((), (), None)
         self._macs: dict[str, bytes] = {}
         """The MAC addresses of the service interfaces, at the last poll at which a daemon was connected."""

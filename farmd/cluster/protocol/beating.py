@@ -21,7 +21,7 @@ from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.model.nodes import NodeId
 
 _NEWS_REPEATS = 3
-"""So often spared peers are told news, because a datagram may be lost."""
+"""How often a changed heartbeat is repeated to spared peers, because a datagram may be lost."""
 _TURNS = 4
 """A peer is spared no more, and so looks silent, when it has missed so many of its turns to send here."""
 _BROADCASTS = 64

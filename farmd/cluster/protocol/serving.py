@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does with its bitmaps and its lease: release, promise, start, open, renew, close.
+"""Changes a node's bitmaps and lease: release, promise, start, open, renew, close.
 
 Every function takes the node's state and the time, and appends commands. Rules by number are those of `core`.
 """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one node shows of itself and of the others."""
+"""Builds a node's status: its own state, and that of the other members as it sees them."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ NOBODY = NodeId(255)
 
 @dataclass(frozen=True, slots=True)
 class VoteRecord:
-    """What the store has. `count` rises with every write, so an unchanged record means that its holder is silent."""
+    """The record in the store. `count` rises with every write, so an unchanged record means a silent holder."""
 
     holder: NodeId = NOBODY
     count: int = 0
@@ -105,7 +105,7 @@ class Tiebreaker:
         self._silence_ns = int(GRANT_NS * (1 + clock_error) / (1 - clock_error)) + 1
         self._wanted = False
         self._record: VoteRecord | None = None
-        """What the store has, as far as we know; None: we must read it."""
+        """The store's record as last known; None if it must be read."""
         self._seen = VoteRecord()
         self._seen_ns = NEVER_NS
         """Since when, by our clock, the store has had `_seen`."""
@@ -114,7 +114,7 @@ class Tiebreaker:
         self._next_ns = NEVER_NS
         self._way_until_ns = NEVER_NS
         self._granted_ns = FAR_NS
-        """What the engine was told last; unknown at first, since an earlier farmd may have told it something."""
+        """The grant that the engine got last; unknown at first, since an earlier farmd may have given it one."""
         self.answers = True
         """Whether the store answered last time."""
 

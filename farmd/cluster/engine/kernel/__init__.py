@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine does in the kernel beside bitmaps and lease: replays, announcements, routes."""
+"""The engine's work in the kernel besides bitmaps and lease: SYN replays, VIP announcements, routes."""

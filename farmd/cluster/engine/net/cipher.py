@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node keeps for one key of one incarnation: the cipher, the sequence numbers, a long message's pieces."""
+"""The state for one key of one engine run: the cipher, the sequence numbers, a long message's pieces."""
 
 from __future__ import annotations
 

@@ -35,9 +35,9 @@ from farmd.model.nodes import SILENT, MemberState, NodeId
 _BATCH = 128
 """Datagrams taken from one socket before the loop looks at its timers again: two heartbeats of each peer."""
 _RUSH = 64
-"""So many datagrams at once, none of them new, are no coincidence."""
+"""A batch of at least this many datagrams, none of them new, is no coincidence."""
 _WAKE_NS = 30_000
-"""What a turn of the event loop costs, on top of the datagrams."""
+"""The cost of one turn of the event loop, on top of that of the datagrams."""
 _PATIENCE_NS = 1_000_000
 _SHARE = 4
 """One part in so many of the time may be spent on worthless datagrams."""

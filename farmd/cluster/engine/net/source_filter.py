@@ -32,9 +32,9 @@ _NETWORK_HEADER = 0x100000000 - 0x100000
 """SKF_NET_OFF: offsets from here count from the beginning of the IP header."""
 _SOURCE_AT = {4: 12, 6: 8}
 _PORT_AT = {socket.AF_INET: 20 + 2, socket.AF_INET6: 2}
-"""Where a raw socket has the destination port: only IPv4 brings its header. Engines send no IP options."""
+"""The offset of the destination port in a raw socket: only IPv4 brings its header. Engines send no IP options."""
 _NUMBER_AT = 8 + 24
-"""Where the lower half of the sequence number is: behind the UDP header, in `farmd.cluster.engine.net.wire.HEADER`."""
+"""The offset of the sequence number's lower half: behind the UDP header, in `farmd.cluster.engine.net.wire.HEADER`."""
 _FRAME_AT = 5
 
 

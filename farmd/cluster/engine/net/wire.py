@@ -70,7 +70,7 @@ _PAST_EVERY_NS = 1_000_000_000
 
 
 class Frame(IntEnum):
-    """What a datagram carries."""
+    """The type of a datagram's content."""
 
     MESSAGE = 1
     CHALLENGE = 2
@@ -92,9 +92,9 @@ class DropReason(StrEnum):
     UNKNOWN_SENDER = "unknown-sender"
     UNKNOWN_KEY = "unknown-key"
     FORGED = "forged"
-    """It does not decrypt: another key, or it was changed on its way."""
+    """The datagram does not decrypt: it has another key, or was changed on its way."""
     DUPLICATE = "duplicate"
-    """Its sequence number was seen, or a later one was."""
+    """The datagram's sequence number, or a later one, was seen before."""
     NEW_BOOT = "new-boot"
     """An incarnation that we do not know yet; it has been challenged."""
     CHALLENGE = "challenge"

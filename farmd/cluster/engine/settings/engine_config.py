@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the engine needs of a farm.toml, and its JSON form: the daemon reads the file and sends this to the engine."""
+"""The engine's part of a farm.toml, and its JSON form: the daemon reads the file and sends this to the engine."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ _SETTINGS = partial_form(
 
 @dataclass(frozen=True, slots=True)
 class Endpoints:
-    """Where heartbeats are sent to: each member's address in every heartbeat network, and the port."""
+    """The destinations of heartbeats: each member's address in every heartbeat network, and the port."""
 
     port: int
     addresses: Mapping[NodeId, tuple[str, ...]]
@@ -55,7 +55,7 @@ class EngineConfig:
     endpoints: Endpoints
     rules: tuple[Rule, ...] = ()
     virtual_mac: bytes | None = None
-    """Where neighbours are told that VIPs are; None: at a node's own address."""
+    """The MAC address that is announced for the VIPs; None: each node's own address."""
 
     @classmethod
     def of(cls, config: FarmConfig, hash_key: bytes) -> Self:

@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node remembers between two events."""
+"""The state that a node keeps between two events."""

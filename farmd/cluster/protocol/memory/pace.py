@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node keeps from one heartbeat to the next, so that a heartbeat without news costs little."""
+"""The state that a node keeps from one heartbeat to the next, so that a heartbeat without news costs little."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class NodeRest:
     heard: tuple[Peer, ...]
     """The peers that `said` names, in its order."""
     direct: tuple[Peer, ...]
-    """Those of them that send each heartbeat here."""
+    """The peers in `heard` that send this node every heartbeat."""
 
 
 @dataclass(slots=True)

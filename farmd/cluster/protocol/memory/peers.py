@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node knows about one other member from the heartbeats it got."""
+"""A node's knowledge of one other member, from the heartbeats that it has received."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ class Peer:
 
     id: NodeId
     last: Heartbeat | None = None
-    """Its newest heartbeat, or the one that this has repeated. The numbers are those in `seq` and `heard_seqs`."""
+    """The peer's newest full heartbeat, which may have been repeated. Its numbers are in `seq` and `heard_seqs`."""
     seq: int = 0
     heard_seqs: tuple[int, ...] = ()
-    """As in `Repeat`; none if the newest heartbeat came in full."""
+    """The echoed sequence numbers of the peer's newest `Repeat`; empty if its newest heartbeat came in full."""
     mine: Heard | None = None
     """The peer's entry about this engine run in its last heartbeat; None if it does not hear this run."""
     mine_place: int = 0
@@ -44,7 +44,7 @@ class Peer:
     met_ns: int = NEVER_NS
     """When this incarnation was heard first."""
     mutual_ns: int = NEVER_NS
-    """Its newest heartbeat that said it hears this incarnation of ours: contact both ways."""
+    """When the peer last said that it hears this engine run: contact in both directions."""
     steady_ns: int = NEVER_NS
     """Since when contact both ways has had no gap."""
     back_ns: int = NEVER_NS
@@ -59,7 +59,7 @@ class Peer:
     gone_boot: BootId | None = None
     """The incarnation that said goodbye."""
     failed: bool = False
-    """It fell out of a view without a goodbye and has not been let in since."""
+    """The peer fell out of a view without a `Goodbye`, and has not been let in since."""
     resent_ns: int = NEVER_NS
     """When we last helped it to a view that it missed."""
     astray_ns: int = NEVER_NS

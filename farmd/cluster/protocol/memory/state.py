@@ -42,7 +42,7 @@ class ConfigStatus(NamedTuple):
     voters: frozenset[NodeId]
     """All nodes that may be needed for a majority."""
     unwritten: VoterSet | None
-    """What should be written to the disk."""
+    """The voter set that should be written to the disk, if any."""
 
 
 @dataclass(slots=True, eq=False)
@@ -60,7 +60,7 @@ class State:
     configs: dict[ConfigId, Settings] = field(init=False)
     """The configurations that this node could use: the one in force and its present farm.toml, if it has them."""
     newest: ConfigId = field(init=False)
-    """What this node's farm.toml says now."""
+    """The id of this node's current farm.toml."""
     tables: Settings | None = None
     """The configuration whose tables the filter uses; None until this engine has adopted a view."""
     tables_ns: int = NEVER_NS
@@ -134,7 +134,7 @@ class State:
     claimed_ns: int = NEVER_NS
     """When this node last repeated its PROMISE (`settling`)."""
     claims: dict[NodeId, tuple[int, ...]] = field(default_factory=dict)
-    """What each peer's last PROMISE under the adopted view has claimed."""
+    """The buckets that each peer's last PROMISE under the adopted view has claimed."""
     unanswered: tuple[int, ...] = field(init=False)
     """Buckets whose SYNs this node answers at `replay_ns`, if they are unanswered then."""
     replay_ns: int = FAR_NS
@@ -168,7 +168,7 @@ class State:
     wants_vote: bool = False
     paused_at_ns: int = NEVER_NS
     missed_ns: int = 0
-    """What our clock has missed in the pauses up to `paused_at_ns`. An older vote ends so much earlier."""
+    """The time that this clock has missed in pauses up to `paused_at_ns`. An older vote ends that much earlier."""
 
     def __post_init__(self) -> None:
         settings, groups = self.settings, len(self.settings.weights)

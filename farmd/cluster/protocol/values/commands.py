@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the core asks its shell to do, and what it shows of itself."""
+"""The commands that the core gives its shell, and the status that it shows."""
 
 from __future__ import annotations
 
@@ -139,7 +139,7 @@ Command = (
 
 
 class Phase(StrEnum):
-    """What a node is doing, in one word."""
+    """A node's activity, in one word."""
 
     SERVING = "serving"
     """In the view, with a lease."""
@@ -177,7 +177,7 @@ class VoterSetStatus:
     """Who votes, and what a change of the voters waits for."""
 
     voter_set: VoterSet = NO_VOTER_SET
-    """That of the adopted view; before the first view, that on the disk."""
+    """The voter set of the adopted view; before the first view, the one on the disk."""
     differs_since_ns: int | None = None
     """Since when `voter_set` is not what the configuration wants; None while it is."""
     late: frozenset[NodeId] = frozenset()

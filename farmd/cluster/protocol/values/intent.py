@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the next view should say besides its members."""
+"""The intended content of the next view besides its members."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class ViewIntent:
     weights: tuple[bytes, ...]
     leaving: frozenset[NodeId]
     answered: tuple[RequestId, ...]
-    """See `Propose.answered`."""
+    """The last request of each node that the next view will have carried out. See `Propose.answered`."""
     unavailable: UnavailableNodes = ()
     departures: Departures = NO_DEPARTURES
     is_asked: bool = False

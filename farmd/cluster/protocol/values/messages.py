@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What nodes say to each other, and its binary form.
+"""The messages between nodes, and their binary form.
 
 Numbers are big-endian. Every message starts with one byte that names its kind. A set of nodes is a 64-bit mask. Bitmaps
 and owner maps are deflated; what comes out is bounded before it is unpacked. `decode` raises `WireError` for a message
@@ -67,16 +67,16 @@ class Heartbeat:
     ballot: Ballot
     """The view that the sender has adopted; it has released everything that this view does not give it."""
     started: bool
-    """It has the view's START."""
+    """The sender has the view's START."""
     clear: bool
     """A voter whose promises under earlier views are all over: its echoes may carry a lease (rule 6)."""
     proposes: bool
     """A voter that hears a majority both ways, so it may propose."""
     leased: bool
     holding: bool
-    """It holds connections of buckets that moved away."""
+    """The sender holds connections of buckets that moved away."""
     alone: bool
-    """It serves without its peer's consent (see `alone.py`)."""
+    """The sender serves without its peer's consent (see `alone.py`)."""
     leaving: bool
     unfit: bool
     """Clients cannot reach it (`State.unfit`)."""
@@ -95,15 +95,15 @@ class Heartbeat:
     """The boot id of the first engine in a line of successors. Voters support a successor at once, without waiting for
     their promises to its ancestors to end."""
     deaf: bool = False
-    """It hears others, but not on its service network: what is sent to it there may go elsewhere."""
+    """The sender hears others, but not on its service network: frames for it may go elsewhere there."""
     writing: bool = False
-    """It waits for its disk to take a voter set. Only `status` reads this, to say whose disk holds a change up."""
+    """The sender waits for its disk to take a voter set. Only `status` reads this, to say whose disk is slow."""
     reads_repeats: bool = False
-    """It understands `Repeat` and routine datagrams. An engine of release 80bd2e1d does not."""
+    """The sender understands `Repeat` and routine datagrams. An engine of release 80bd2e1d does not."""
     sparing: bool = False
-    """It serves and does not vote. So it needs the heartbeats of other such nodes only now and then (`beating`)."""
+    """The sender serves without voting, so it needs other such nodes' heartbeats only now and then (`beating`)."""
     starved: bool = False
-    """It loses heartbeats, and asks for extra ones (`hurrying`). An engine of release 8c51dd8b sends none."""
+    """The sender loses heartbeats, and asks for extra ones (`hurrying`). An engine of release 8c51dd8b sends none."""
 
 
 class Repeat(NamedTuple):
@@ -139,7 +139,7 @@ class PreVoteReply:
     highest: Ballot
     remaining: tuple[tuple[NodeId, int], ...]
     voter_set: VoterSet | None = None
-    """What the voter's disk says."""
+    """The voter set on the voter's disk."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +210,7 @@ class Macs:
 
 @dataclass(frozen=True, slots=True)
 class TrafficReports:
-    """What the sender's farmd tells the others of its clients (`farmd.balancing.reports`). Engines only pass it on."""
+    """The sender's reports on its clients (`farmd.balancing.reports`). Engines only pass them on between daemons."""
 
     packed: bytes
     wants_reply: bool = False

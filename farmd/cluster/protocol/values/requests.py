@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people may ask of the farm, on any node. `asking.py` brings each request into a view."""
+"""The requests that an administrator can make on any node. `asking.py` brings each request into a view."""
 
 from __future__ import annotations
 

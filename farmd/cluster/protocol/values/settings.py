@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node is told about its farm before it starts, and the times that follow from it."""
+"""A node's settings for the membership protocol, and the times that follow from them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class Overrides:
 
     drained: frozenset[NodeId] = frozenset()
     weights: tuple[bytes, ...] = ()
-    """As `View.weights`; none: those of the configuration."""
+    """The weights by group, as in `View.weights`; empty for those of the configuration."""
 
 
 @dataclass(frozen=True, slots=True)
