@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from http import HTTPStatus
 
 from farmd.doctor.facts import HealthFacts, LinkFacts, VipFacts
-from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.doctor.finding import Diagnosis, of_finding, ok
 from farmd.doctor.link import state
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_BEHIND_BALANCER,
@@ -30,8 +30,8 @@ def fence(is_in_place: bool, running: bool) -> Diagnosis:
     if not running:
         return ok("fence", "the kernel has no fence yet; farmd loads it when it starts")
     if os.geteuid() != 0:
-        return found("fence", FENCE_UNCHECKED())
-    return found("fence", FENCE_ABSENT())
+        return of_finding("fence", FENCE_UNCHECKED())
+    return of_finding("fence", FENCE_ABSENT())
 
 
 def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
@@ -41,11 +41,11 @@ def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
     """
     yield state(facts)
     if facts.ours is not None:
-        yield found("leftover-filter", LEFTOVER_FILTER(interface=facts.name, number=facts.ours.number))
+        yield of_finding("leftover-filter", LEFTOVER_FILTER(interface=facts.name, number=facts.ours.number))
     for name, least in QUIET.items() if on_host else ():
         value = facts.settings.get(name)
         if value is not None and value < least:
-            yield found(
+            yield of_finding(
                 name.replace("_", "-"),
                 ARP_SETTING_BEHIND_BALANCER(interface=facts.name, setting=name, value=value, least=least),
             )
@@ -59,7 +59,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
     if not on_host:
         return ok("vip-place", f"only the load balancer has {facts.address} (`on_host` is not set in farm.toml)")
     if running:
-        return found("vip-place", VIP_NOT_ON_HOST(address=facts.address))
+        return of_finding("vip-place", VIP_NOT_ON_HOST(address=facts.address))
     return ok("vip-place", f"{facts.address} is not on lo yet; farmd adds it when it starts")
 
 
@@ -68,8 +68,8 @@ def health(facts: HealthFacts, running: bool) -> Diagnosis:
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")
     if facts.status is not None:
-        return found("health", HEALTH_URL_NOT_OK(url=facts.url, status=facts.status, answer=facts.text))
+        return of_finding("health", HEALTH_URL_NOT_OK(url=facts.url, status=facts.status, answer=facts.text))
     why = os.strerror(facts.error)
     if not running and facts.error == errno.ECONNREFUSED:
         return ok("health", f"{facts.url} does not answer yet; farmd serves it when it starts")
-    return found("health", HEALTH_URL_SILENT(url=facts.url, why=why))
+    return of_finding("health", HEALTH_URL_SILENT(url=facts.url, why=why))

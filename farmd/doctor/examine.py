@@ -24,7 +24,7 @@ from farmd.doctor import (
     timing,
 )
 from farmd.doctor.facts import VipFacts
-from farmd.doctor.finding import Diagnosis, found, of_error, of_problem, ok
+from farmd.doctor.finding import Diagnosis, of_error, of_finding, of_problem, ok
 from farmd.filter import lone_fence
 from farmd.findings.catalogue.doctor import MIRROR_UNCHECKED, MIRROR_WOULD_NOT_RESTART
 from farmd.findings.catalogue.footprint import STANDBY_LACKS
@@ -79,17 +79,19 @@ def daemon_and_mirrors(server: ServerConfig, *, is_in_farm: bool) -> Iterator[Di
             yield farm.mirror(mirror)
             yield from farm.mirror_link(mirror)
             if folders := mirror.get("outside"):
-                yield found("mirror", LINK_LEAVES_MIRROR(mirror=mirror["name"], folders=folders))
+                yield of_finding("mirror", LINK_LEAVES_MIRROR(mirror=mirror["name"], folders=folders))
             if mirror["role"] != "stopped" and (
                 validation_error := ask_farm.mirror_error(server.state_dir, mirror["name"])
             ):
                 # The mirror runs on, so nobody would notice before the next boot.
-                yield found("mirror", MIRROR_WOULD_NOT_RESTART(mirror=mirror["name"], **parts_of(validation_error)))
+                yield of_finding(
+                    "mirror", MIRROR_WOULD_NOT_RESTART(mirror=mirror["name"], **parts_of(validation_error))
+                )
     except FarmError as error:
         names = ask_farm.mirror_names(server.state_dir)
         if is_in_farm or names:
             yield farm.silent_daemon(error, has_run=ask_farm.has_run(server.state_dir))
-            yield from (found("mirror", MIRROR_UNCHECKED(mirror=name)) for name in names)
+            yield from (of_finding("mirror", MIRROR_UNCHECKED(mirror=name)) for name in names)
 
 
 def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]:
@@ -105,7 +107,7 @@ def of_cluster(server: ServerConfig, *, has_failed: bool) -> Iterator[Diagnosis]
         if service.state is ServiceState.SERVED:
             yield ok("service", f"service {service.name} is served")
         elif service.state is ServiceState.AT_RISK:
-            yield found("service", SERVICE_AT_RISK(group=service.name, why=service.why))
+            yield of_finding("service", SERVICE_AT_RISK(group=service.name, why=service.why))
     for problem in health.problems:
         is_error = problem["severity"] == Severity.ERROR
         if PORT_CLOSED.matches(problem) or MIRROR_PORT_CLOSED.matches(problem):

@@ -11,7 +11,7 @@ from typing import cast
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.base.phrases import in_bytes, state_word
 from farmd.doctor.facts import KeyFacts, PeerFacts, PortFacts, VipFacts
-from farmd.doctor.finding import Diagnosis, found, of_error, ok
+from farmd.doctor.finding import Diagnosis, of_error, of_finding, ok
 from farmd.findings.catalogue.doctor import (
     FARMD_NEVER_STARTED,
     FARMD_NOT_ANSWERING,
@@ -54,11 +54,11 @@ def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
     elsewhere = [name for name in facts.on if name not in VIP_HOMES]
     if elsewhere:
         name = elsewhere[0]
-        return found("vip-place", VIP_ON_INTERFACE(address=facts.address, interface=name))
+        return of_finding("vip-place", VIP_ON_INTERFACE(address=facts.address, interface=name))
     if facts.on and not attached:
-        return found("vip-place", VIP_WITHOUT_FILTER(address=facts.address))
+        return of_finding("vip-place", VIP_WITHOUT_FILTER(address=facts.address))
     if attached and not facts.on:
-        return found("vip-place", VIP_NOT_ON_LO(address=facts.address, prefix=facts.address.max_prefixlen))
+        return of_finding("vip-place", VIP_NOT_ON_LO(address=facts.address, prefix=facts.address.max_prefixlen))
     return ok(
         "vip-place",
         f"{facts.address} is on {facts.on[0]}"
@@ -70,7 +70,7 @@ def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
 def nat(ipvs_untracked: bool) -> Diagnosis:
     """Judge whether farmd can see the connections that NAT forwards. IPVS may run without connection tracking."""
     if ipvs_untracked:
-        return found("nat", IPVS_UNTRACKED())
+        return of_finding("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 
 
@@ -78,7 +78,7 @@ def vip_conflict(facts: VipFacts) -> Diagnosis:
     """Judge whether another host answers for a VIP, which only the cluster may do."""
     if facts.claimed_by:
         macs = ", ".join(sorted(mac.hex(":") for mac in facts.claimed_by))
-        return found("vip-conflict", VIP_ON_OTHER_HOST(address=facts.address, macs=macs))
+        return of_finding("vip-conflict", VIP_ON_OTHER_HOST(address=facts.address, macs=macs))
     return ok("vip-conflict", f"no other host has {facts.address}")
 
 
@@ -86,7 +86,7 @@ def gateway(address: Address, interface: str, answers: bool) -> Diagnosis:
     """Judge whether the gateway answers. In the profile `available` a node goes on without its peer only then."""
     if answers:
         return ok("gateway", f"{address} answers on {interface}")
-    return found("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
+    return of_finding("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
 
 
 def port(facts: PortFacts) -> Diagnosis:
@@ -95,14 +95,14 @@ def port(facts: PortFacts) -> Diagnosis:
     if facts.error == 0:
         return ok("port", f"{place} is free")
     if facts.error == errno.EADDRNOTAVAIL:
-        return found("port", MEMBER_ADDRESS_MISSING(address=facts.address))
+        return of_finding("port", MEMBER_ADDRESS_MISSING(address=facts.address))
     holder = facts.holder
     if holder is not None and "farmd.cluster.engine.process" in holder.words:
         return ok("port", f"{place} is used by farmd's engine (pid {holder.pid})")
     if facts.error == errno.EADDRINUSE:
         who = f"{holder.command} (pid {holder.pid})" if holder else "another process"
-        return found("port", HEARTBEAT_PORT_IN_USE(place=place, who=who))
-    return found("port", HEARTBEAT_PORT_UNUSABLE(place=place, why=os.strerror(facts.error)))
+        return of_finding("port", HEARTBEAT_PORT_IN_USE(place=place, who=who))
+    return of_finding("port", HEARTBEAT_PORT_UNUSABLE(place=place, why=os.strerror(facts.error)))
 
 
 def firewall(data: FirewallData) -> Diagnosis:
@@ -111,7 +111,7 @@ def firewall(data: FirewallData) -> Diagnosis:
     Only another server sees what really gets through.
     """
     if data["closed"]:
-        return found("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
+        return of_finding("firewall", FIREWALL_LACKS_RULES(firewall=data["firewall"], ports=", ".join(data["closed"])))
     if data["firewall"]:
         return ok("firewall", f"{data['firewall']} has a rule for each port that this node needs")
     return ok("firewall", "neither firewalld, ufw nor nftables closes ports by default")
@@ -120,11 +120,11 @@ def firewall(data: FirewallData) -> Diagnosis:
 def key_file(facts: KeyFacts) -> Diagnosis:
     """Judge whether the key file exists, is private, and can be used. Whoever reads it can speak as any member."""
     if facts.mode is None:
-        return found("key-file", KEY_FILE_MISSING(path=facts.path))
+        return of_finding("key-file", KEY_FILE_MISSING(path=facts.path))
     if facts.mode & 0o077:
-        return found("key-file", KEY_FILE_READABLE(path=facts.path, mode=facts.mode))
+        return of_finding("key-file", KEY_FILE_READABLE(path=facts.path, mode=facts.mode))
     if facts.problem:
-        return found("key-file", KEY_FILE_UNUSABLE(path=facts.path, problem=facts.problem))
+        return of_finding("key-file", KEY_FILE_UNUSABLE(path=facts.path, problem=facts.problem))
     return ok("key-file", f"{facts.path} can be used, mode {facts.mode:04o}")
 
 
@@ -134,14 +134,14 @@ def peer(facts: PeerFacts) -> Diagnosis:
     if facts.state in HEARD:
         return ok("peer", f"{facts.name} is {facts.state}")
     if facts.state in _ON_ITS_WAY:
-        return found("peer", PEER_NOT_SERVING(peer=facts.name, state=facts.state))
+        return of_finding("peer", PEER_NOT_SERVING(peer=facts.name, state=facts.state))
     if facts.state is not None and not facts.silent:
-        return found("peer", PEER_UNHEARD(peer=facts.name, state=facts.state))
+        return of_finding("peer", PEER_UNHEARD(peer=facts.name, state=facts.state))
     if facts.silent:
-        return found("peer", PEER_UNREACHABLE(peer=facts.name, addresses=addresses))
+        return of_finding("peer", PEER_UNREACHABLE(peer=facts.name, addresses=addresses))
     if facts.unasked:
         where = ", ".join(map(str, facts.unasked))
-        return found("peer", PEER_UNCHECKED(peer=facts.name, where=where, address=facts.unasked[0]))
+        return of_finding("peer", PEER_UNCHECKED(peer=facts.name, where=where, address=facts.unasked[0]))
     return ok("peer", f"{facts.name} answers at all its addresses (farmd does not run here)")
 
 
@@ -153,21 +153,21 @@ def silent_daemon(error: FarmError, *, has_run: bool) -> Diagnosis:
     if not isinstance(error, DaemonUnreachable) or error.subject == ENGINE:
         return of_error("farmd", error)
     if not has_run:
-        return found("farmd", FARMD_NEVER_STARTED())
-    return found("farmd", FARMD_NOT_ANSWERING(subject=error.subject))
+        return of_finding("farmd", FARMD_NEVER_STARTED())
+    return of_finding("farmd", FARMD_NOT_ANSWERING(subject=error.subject))
 
 
 def mirror(status: MirrorData) -> Diagnosis:
     """Judge whether applications can use a mirror, and whether a failover would lose nothing."""
     name = status["name"]
     if cause := status.get("cover_trouble"):
-        return found("mirror", MIRROR_GUARD_MOUNT_FAILED(mirror=name, trouble=cause, why=status["why"]))
+        return of_finding("mirror", MIRROR_GUARD_MOUNT_FAILED(mirror=name, trouble=cause, why=status["why"]))
     if status["role"] == "stopped" and not status["wanted"]:
-        return found("mirror", MIRROR_STOPPED(mirror=name))
+        return of_finding("mirror", MIRROR_STOPPED(mirror=name))
     if not status["serving"]:
-        return found("mirror", MIRROR_NOT_SERVING(mirror=name, why=status["why"]))
+        return of_finding("mirror", MIRROR_NOT_SERVING(mirror=name, why=status["why"]))
     if not status["in_sync"]:
-        return found("mirror", MIRROR_ONE_REPLICA(mirror=name, why=status["why"]))
+        return of_finding("mirror", MIRROR_ONE_REPLICA(mirror=name, why=status["why"]))
     return ok("mirror", f"mirror {name} is {state_word(status['role']).lower()}, in sync")
 
 

@@ -43,7 +43,7 @@ def ok(check: str, text: str) -> Diagnosis:
     return Diagnosis(check, Level.OK, text)
 
 
-def found(check: str, what: catalogue.Finding) -> Diagnosis:
+def of_finding(check: str, what: catalogue.Finding) -> Diagnosis:
     """Return the diagnosis that `check` has ended in the finding `what`, as a warning or failure by its severity."""
     return of_problem(check, what.as_problem())
 

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
-from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.doctor.finding import Diagnosis, of_finding, ok
 from farmd.findings.catalogue.doctor import (
     FLOOD_TEST_INCOMPLETE,
     FLOOD_TEST_UNHEARD,
@@ -118,13 +118,13 @@ def _diagnose_peer(interface: str, name: str, number: int, tally: FloodTally, fi
         return bool(who[kind] >> number & 1)
 
     if not among(tally.heard, FrameTarget.BROADCAST) and not among(tally.heard, FrameTarget.VIRTUAL):
-        return found("flooding", FLOOD_TEST_UNHEARD(interface=interface, peer=name))
+        return of_finding("flooding", FLOOD_TEST_UNHEARD(interface=interface, peer=name))
     if not among(tally.heard, FrameTarget.VIRTUAL):
-        return found("flooding", FLOODING_BLOCKED_IN(interface=interface, peer=name, remedy=fix))
+        return of_finding("flooding", FLOODING_BLOCKED_IN(interface=interface, peer=name, remedy=fix))
     if among(tally.heard_me, FrameTarget.BROADCAST) and not among(tally.heard_me, FrameTarget.VIRTUAL):
-        return found("flooding", FLOODING_BLOCKED_OUT(interface=interface, peer=name, remedy=fix))
+        return of_finding("flooding", FLOODING_BLOCKED_OUT(interface=interface, peer=name, remedy=fix))
     if not among(tally.heard_me, FrameTarget.VIRTUAL):
-        return found("flooding", FLOOD_TEST_INCOMPLETE(interface=interface, peer=name))
+        return of_finding("flooding", FLOOD_TEST_INCOMPLETE(interface=interface, peer=name))
     return ok(
         "flooding", f"{interface}: frames to the virtual MAC pass in both directions between this node and {name}"
     )

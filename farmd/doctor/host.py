@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from farmd.doctor.facts import HostFacts
-from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.doctor.finding import Diagnosis, of_finding, ok
 from farmd.findings.catalogue.doctor import (
     BPF_JIT_OFF,
     BTF_MISSING,
@@ -67,14 +67,14 @@ def kernel(facts: HostFacts) -> Diagnosis:
     oldest = ".".join(map(str, OLDEST_KERNEL))
     may_load = all(facts.capabilities >> number & 1 for number in NEEDED.values())
     if facts.object_refusal is not None and may_load and version < OLDEST_KERNEL:
-        return found("kernel", KERNEL_TOO_OLD(release=facts.release, oldest=oldest))
+        return of_finding("kernel", KERNEL_TOO_OLD(release=facts.release, oldest=oldest))
     return ok("kernel", f"Linux {facts.release}")
 
 
 def jit(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel compiles BPF programs. Interpreted, each packet costs several times as much."""
     if facts.jit == 0:
-        return found("bpf-jit", BPF_JIT_OFF())
+        return of_finding("bpf-jit", BPF_JIT_OFF())
     if facts.jit is None:
         return ok("bpf-jit", "whether BPF programs are compiled does not show in this network namespace")
     return ok("bpf-jit", "BPF programs are compiled")
@@ -83,7 +83,7 @@ def jit(facts: HostFacts) -> Diagnosis:
 def btf(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel has BTF type information, which the filter's maps need."""
     if not facts.btf:
-        return found("kernel-btf", BTF_MISSING())
+        return of_finding("kernel-btf", BTF_MISSING())
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
 
@@ -91,14 +91,14 @@ def capabilities(facts: HostFacts) -> Diagnosis:
     """Judge whether this process has the capabilities that farmd needs."""
     missing = [name for name, number in NEEDED.items() if not facts.capabilities >> number & 1]
     if missing:
-        return found("capabilities", CAPABILITIES_MISSING(missing=", ".join(missing)))
+        return of_finding("capabilities", CAPABILITIES_MISSING(missing=", ".join(missing)))
     return ok("capabilities", f"this process has {', '.join(NEEDED)}")
 
 
 def program(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel's verifier accepts the filter and the fence."""
     if facts.object_refusal is not None:
-        return found("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
+        return of_finding("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
     return ok("filter-loads", "the kernel accepts filter and fence with the capabilities of farmd.service")
 
 
@@ -106,7 +106,7 @@ def lone_fence(facts: HostFacts) -> Diagnosis:
     """Judge whether a node without a filter can load the fence, which only a database needs."""
     if facts.fence_refusal is None:
         return ok("fence-loads", "the kernel accepts the fence with the capabilities of farmd.service")
-    return found("fence-loads", FENCE_REFUSED(why=facts.fence_refusal))
+    return of_finding("fence-loads", FENCE_REFUSED(why=facts.fence_refusal))
 
 
 def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
@@ -118,36 +118,36 @@ def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
         return ok("bpffs", f"the filter is kept in {pin_dir}, on the bpffs at {facts.bpffs_at}")
     if pin_dir.is_relative_to(_BPFFS):
         return ok("bpffs", f"no bpffs is mounted at {_BPFFS} yet; farmd mounts it when it starts")
-    return found("bpffs", PIN_DIR_NOT_BPFFS(pin_dir=pin_dir, _BPFFS=_BPFFS))
+    return of_finding("bpffs", PIN_DIR_NOT_BPFFS(pin_dir=pin_dir, _BPFFS=_BPFFS))
 
 
 def clock(facts: HostFacts) -> Diagnosis:
     """Judge the kernel's clock source. The lease needs one that runs on during a pause, and is quick to read."""
     if facts.clock_source is None:
-        return found("clock-source", CLOCK_UNKNOWN())
+        return of_finding("clock-source", CLOCK_UNKNOWN())
     if facts.clock_source in _CLOCK_STOPS:
-        return found("clock-source", CLOCK_STOPS_IN_PAUSE(clock_source=facts.clock_source))
+        return of_finding("clock-source", CLOCK_STOPS_IN_PAUSE(clock_source=facts.clock_source))
     if facts.clock_source in _CLOCK_SLOW:
-        return found("clock-source", CLOCK_SLOW(clock_source=facts.clock_source))
+        return of_finding("clock-source", CLOCK_SLOW(clock_source=facts.clock_source))
     return ok("clock-source", f"the clock is {facts.clock_source}")
 
 
 def realtime(facts: HostFacts) -> Diagnosis:
     """Judge whether the engine may have real-time priority. Without it, a busy machine wakes it up to 0.1 s late."""
     if facts.realtime_refusal is not None:
-        return found("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
+        return of_finding("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
     return ok("real-time", "the engine may run with real-time priority")
 
 
 def selinux(facts: HostFacts) -> Diagnosis:
     """Judge whether all mirrors are mounted with an SELinux label, without which a confined service cannot use them."""
     if facts.unlabelled_mirrors:
-        return found("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
+        return of_finding("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
     return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
 def memory_lock(facts: HostFacts) -> Diagnosis:
     """Judge whether the engine may lock its memory. Swapping in from a slow disk can outlast a lease."""
     if facts.memory_lock_refusal is not None:
-        return found("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))
+        return of_finding("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))
     return ok("memory-lock", "the engine's memory is never swapped out")

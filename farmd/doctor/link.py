@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor.facts import LinkFacts
-from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.doctor.finding import Diagnosis, of_finding, ok
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_WRONG,
     FOREIGN_XDP_PROGRAM,
@@ -76,7 +76,7 @@ def diagnose(
 def state(facts: LinkFacts) -> Diagnosis:
     """Judge whether the interface is up."""
     if not facts.up:
-        return found("link", INTERFACE_DOWN(interface=facts.name))
+        return of_finding("link", INTERFACE_DOWN(interface=facts.name))
     return ok("link", f"{facts.name} is up")
 
 
@@ -87,7 +87,7 @@ def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
         return ok("foreign-xdp", f"{facts.name}: the filter gets what {foreign[0].name} lets pass")
     if foreign:
         names = ", ".join(f"{program.name} (id {program.number}, {program.mode})" for program in foreign)
-        return found(
+        return of_finding(
             "foreign-xdp", FOREIGN_XDP_PROGRAM(interface=facts.name, names=names, mode=_MODE_WORDS[foreign[0].mode])
         )
     if facts.ours is not None:
@@ -116,11 +116,11 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
         )
         return ok("attach-mode", f"{facts.name}: {how}")
     if kind == "veth" and native:
-        return found("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
+        return of_finding("attach-mode", VETH_NATIVE_MODE(interface=facts.name))
     if kind == "veth":
         return ok("attach-mode", f"{facts.name}: {behind}, because a veth in native mode loses the clients' packets")
     if (why_not := facts.interface.native_flaw) and native:
-        return found("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
+        return of_finding("attach-mode", NATIVE_MODE_UNFIT(interface=facts.name, cause=why_not))
     if not native and facts.interface.driver in NATIVE_DRIVERS and (why_not := facts.interface.against_native):
         return ok("attach-mode", f"{facts.name}: {behind}, because {why_not}")
     if facts.ours is not None and facts.ours.mode == "native":
@@ -128,10 +128,10 @@ def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Dia
     if wanted in (AttachMode.TC, AttachMode.GENERIC):
         return ok("attach-mode", f"{facts.name}: {wanted}, because farm.toml says so")
     if facts.ours is not None and not facts.interface.against_native:
-        return found("attach-mode", NATIVE_XDP_REFUSED(interface=facts.name, driver=driver))
+        return of_finding("attach-mode", NATIVE_XDP_REFUSED(interface=facts.name, driver=driver))
     if facts.interface.driver in NATIVE_DRIVERS:
         return ok("attach-mode", f"{facts.name}: native can be expected ({driver})")
-    return found("attach-mode", NATIVE_XDP_UNLIKELY(interface=facts.name, driver=driver))
+    return of_finding("attach-mode", NATIVE_XDP_UNLIKELY(interface=facts.name, driver=driver))
 
 
 def attach_interrupts(interface: InterfaceFacts, wanted: AttachMode) -> bool:
@@ -145,7 +145,7 @@ def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     size = facts.interface.mtu
     if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _avoids_native(facts, wanted):
         return ok("mtu", f"{facts.name}: {size}")
-    return found("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=ONE_BUFFER_MTU))
+    return of_finding("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=ONE_BUFFER_MTU))
 
 
 def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
@@ -156,7 +156,9 @@ def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     if _avoids_native(facts, wanted):
         return ok("receive-offloads", f"{facts.name}: {' and '.join(on)} may stay on, as native mode is not used")
     short = " ".join(f"{'lro' if name.startswith('large') else name} off" for name in on)
-    return found("receive-offloads", RECEIVE_OFFLOADS_ON(interface=facts.name, features=" and ".join(on), short=short))
+    return of_finding(
+        "receive-offloads", RECEIVE_OFFLOADS_ON(interface=facts.name, features=" and ".join(on), short=short)
+    )
 
 
 def _avoids_native(facts: LinkFacts, wanted: AttachMode) -> bool:
@@ -173,9 +175,9 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Judge whether the interface can forward packets to other nodes, as delivery `directed` needs."""
     if facts.interface.driver in _WIRELESS or facts.interface.kind in _NO_FOREIGN_SOURCE:
         link_kind = facts.interface.kind or facts.interface.driver
-        return found("sending-on", INTERFACE_CANNOT_FORWARD(interface=facts.name, what=link_kind))
+        return of_finding("sending-on", INTERFACE_CANNOT_FORWARD(interface=facts.name, what=link_kind))
     if facts.interface.kind == "veth" and _is_native(facts, wanted):
-        return found("sending-on", VETH_FORWARDING_LOSSY(interface=facts.name))
+        return of_finding("sending-on", VETH_FORWARDING_LOSSY(interface=facts.name))
     return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
@@ -185,7 +187,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
     behind = facts.ours.mode != "native" if facts.ours else behind
     if not facts.features.get("rx-vlan-hw-parse") or behind:
         return ok("rx-vlan-offload", f"{facts.name}: the filter sees VLAN tags")
-    return found("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
+    return of_finding("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
 
 
 def queues(facts: LinkFacts) -> Diagnosis:
@@ -193,7 +195,7 @@ def queues(facts: LinkFacts) -> Diagnosis:
     if facts.queues is None or facts.interface.kind:
         return ok("queues", f"{facts.name}: no hardware queues to set")
     if facts.queues == 1 < facts.cpus:
-        return found("queues", ONE_RECEIVE_QUEUE(interface=facts.name, cpus=facts.cpus))
+        return of_finding("queues", ONE_RECEIVE_QUEUE(interface=facts.name, cpus=facts.cpus))
     return ok("queues", f"{facts.name}: {facts.queues} receive queues for {facts.cpus} CPUs")
 
 
@@ -201,7 +203,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
     """Judge whether the NIC accepts frames for `virtual_mac`. It drops them unless it is told to take them."""
     mac = virtual_mac.hex(":")
     if facts.interface.mac == virtual_mac:
-        return found("virtual-mac", VIRTUAL_MAC_IS_OWN(interface=facts.name, mac=mac))
+        return of_finding("virtual-mac", VIRTUAL_MAC_IS_OWN(interface=facts.name, mac=mac))
     if virtual_mac in facts.accepted_macs:
         return ok("virtual-mac", f"{facts.name} takes frames for the virtual MAC {mac}")
     if facts.promiscuous:
@@ -210,7 +212,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
         return ok(
             "virtual-mac", f"{facts.name} does not take the virtual MAC {mac} yet; farmd sets that when it starts"
         )
-    return found("virtual-mac", VIRTUAL_MAC_DROPPED(interface=facts.name, mac=mac))
+    return of_finding("virtual-mac", VIRTUAL_MAC_DROPPED(interface=facts.name, mac=mac))
 
 
 def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
@@ -220,7 +222,7 @@ def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
         return ok(check, f"{facts.name}: {name} is {'not needed here' if value is None else value}")
     if facts.ours is None:
         return ok(check, f"{facts.name}: {name} is {value}; farmd sets {least} when it starts")
-    return found(
+    return of_finding(
         check,
         ARP_SETTING_WRONG(
             interface=facts.name,
@@ -240,7 +242,7 @@ def link_local(facts: LinkFacts) -> Diagnosis:
     """
     if facts.has_link_local:
         return ok("link-local", f"{facts.name} has an IPv6 link-local address")
-    return found("link-local", LINK_LOCAL_MISSING(interface=facts.name))
+    return of_finding("link-local", LINK_LOCAL_MISSING(interface=facts.name))
 
 
 def reverse_path(facts: LinkFacts) -> Diagnosis:
@@ -250,4 +252,4 @@ def reverse_path(facts: LinkFacts) -> Diagnosis:
         return ok("rp-filter", f"{facts.name}: rp_filter is {value or 0}")
     if facts.ours is None:
         return ok("rp-filter", f"{facts.name}: rp_filter is strict; farmd makes it loose when it starts")
-    return found("rp-filter", RP_FILTER_STRICT(interface=facts.name, sysctl_name=facts.name.replace(".", "/")))
+    return of_finding("rp-filter", RP_FILTER_STRICT(interface=facts.name, sysctl_name=facts.name.replace(".", "/")))

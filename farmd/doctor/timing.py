@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from farmd.base.phrases import listed
 from farmd.config.farm.values import TIMINGS, ClusterConfig, Timing
 from farmd.doctor.ask_farm import cluster_verdict
-from farmd.doctor.finding import Diagnosis, found, ok
+from farmd.doctor.finding import Diagnosis, of_finding, ok
 from farmd.findings.catalogue.timing import PAUSE_OUTLASTS_TIMING
 from farmd.model.answers import TimingData
 
@@ -46,7 +46,7 @@ def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
     timing = Timing.of_ms(available[paused]["heartbeat_ms"], available[paused]["lease_ms"])
     if not timing.keeps(pause["milliseconds"] * 1_000_000):
         kept_ms = timing.longest_pause_ns // 1_000_000
-        yield found(
+        yield of_finding(
             "timing",
             PAUSE_OUTLASTS_TIMING(
                 node=paused, pause_ms=pause["milliseconds"], day=pause["day"], kept_ms=kept_ms, advice=advice
