@@ -27,12 +27,12 @@ be lost, late, repeated, in any order; every process may die at any time.
    found: so far only a minority may have that value, and a "no" must not rest on a value that can still vanish.
 3. *Accept.* When a quorum has the value on disk, the change is done. No voter answers before its disk has it.
 4. *Voter set.* A voter promises and accepts only if the question has the same lists of voters as the set on its disk.
-The sets' numbers may differ. A voter writes a set that drops an old list only after every register was copied to a
-quorum of both the old and the new list (`copying`). If copying fails, one change of voters may go ahead without it,
-provided that every old majority shares a voter with every new one. The next change must wait for a copy. 5.
-*Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it has
-every register, and old changes have timed out. If too few voters remember, the register is blank, and a change is done
-only when *every* voter has written it.
+   The sets' numbers may differ. A voter writes a set that drops an old list only after every register was copied to a
+   quorum of both the old and the new list (`copying`). If copying fails, one change of voters may go ahead without it,
+   provided that every old majority shares a voter with every new one. The next change must wait for a copy.
+5. *Forgotten.* A voter that lost its disk has forgotten its promises. So it does not count towards a majority until it
+   has every register, and old changes have timed out. If too few voters remember, the register is blank, and a change
+   is done only when *every* voter has written it.
 
 **Why it is safe.** Under one set any two quorums share a voter. So a later caller sees what was accepted, or has made
 it impossible. Say the lists change from V to V and W, then to W. A value written under V is on a majority of V. The
