@@ -48,7 +48,10 @@ async def run_check(config, url):
 async def test_a_redirect_within_the_site_names_the_public_url_and_others_stay():
     cases = [
         (TLS_PORT, f"http://{INNER}/docs/?a=1,2#b", "https://shop/docs/?a=1,2#b"),
-        (TLS_PORT, f"http://SHOP:{APPLICATION_PORT}", "https://shop"),
+        (TLS_PORT, f"http://SHOP:{APPLICATION_PORT}", "https://shop/"),
+        (TLS_PORT, f"http://{INNER}/", "https://shop/"),
+        (TLS_PORT, f"http://{INNER}//a//b/", "https://shop//a//b/"),
+        (TLS_PORT, f"/a/{INNER}/", None),
         (TLS_PORT, "http://shop/docs/", "https://shop/docs/"),
         (PORT, f"http://{INNER}/docs/", "http://shop/docs/"),
         (PORT, f"https://{INNER}/docs", "https://shop/docs"),
