@@ -75,7 +75,7 @@ def block_seconds(site: ReferenceSite, words: str, count: int) -> float:
     """Return the median time of the whole command, which ends when all nodes have the entries in their filters."""
     times = []
     for _ in range(3):
-        addresses = random.sample(range(20 << 24, 120 << 24), count)
+        addresses = random.sample(range(20 << 24, 100 << 24), count)
         site.write("node1", {"/run/list": "".join(f"{IPv4Address(number)}\n" for number in addresses)})
         began_s = time.monotonic()
         site.run("node1", f"farmctl block {words}")

@@ -207,14 +207,48 @@ class Client:
         """The clients that all nodes refuse."""
         return self._call("GET", "/v1/blocks", "BlockList", extra_s=10)
 
-    def block(self, networks: Sequence[str], for_s: int | None = None) -> Answer[BlockResult]:
-        """Refuse these addresses or networks on all nodes, for `for_s` seconds or for good."""
-        body = {"networks": list(networks), "for_seconds": for_s}
-        return self._call("POST", "/v1/blocks", "BlockResult", body, extra_s=20)
+    def block(
+        self,
+        networks: Sequence[str],
+        for_s: int | None = None,
+        *,
+        file_entries: Sequence[str] | None = None,
+        name: str | None = None,
+        jail: str | None = None,
+        allow: bool = False,
+        force: bool = False,
+        lacks_line_end: bool = False,
+    ) -> Answer[BlockResult]:
+        """Refuse these addresses or networks on all nodes, for `for_s` seconds or for good.
 
-    def unblock(self, networks: Sequence[str]) -> Answer[BlockResult]:
-        """End the blocks of these addresses or networks."""
-        return self._call("POST", "/v1/blocks", "BlockResult", {"networks": list(networks), "remove": True}, extra_s=20)
+        Of `file_entries`, the site's own networks are left out. With `name` they replace that list.
+        The other keywords are the fields of `POST /v1/blocks`.
+        """
+        options = {"name": name, "jail": jail, "allow": allow, "force": force, "lacks_line_end": lacks_line_end}
+        return self._change_blocks({"networks": list(networks), "for_seconds": for_s}, file_entries, options)
+
+    def unblock(
+        self,
+        networks: Sequence[str],
+        *,
+        file_entries: Sequence[str] | None = None,
+        name: str | None = None,
+        jail: str | None = None,
+        allow: bool = False,
+    ) -> Answer[BlockResult]:
+        """End the blocks of these addresses or networks: of all sources, or only of the list `name` or of `jail`."""
+        options = {"name": name, "jail": jail, "allow": allow}
+        return self._change_blocks({"networks": list(networks), "remove": True}, file_entries, options)
+
+    def _change_blocks(
+        self, body: dict[str, Any], file_entries: Sequence[str] | None, options: Mapping[str, object]
+    ) -> Answer[BlockResult]:
+        from farmd.compat.block_sources import send_block
+
+        body |= {key: value for key, value in options.items() if value not in (None, False)}
+        if file_entries is not None:
+            body["file_entries"] = list(file_entries)
+        return send_block(lambda fields: self._call("POST", "/v1/blocks", "BlockResult", fields, extra_s=20), body)
 
     def explain(
         self,

@@ -1,37 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which networks are blocked. Pure.
+"""The record of which sources block which networks. Pure.
 
-For each network the newest change counts. So nodes that have merged the same changes agree, in whatever order those
-came, and no change needs a quorum.
+For each source and network the newest change counts, and a network is blocked while any source holds it. So nodes that
+have merged the same changes agree, in whatever order those came, and no change needs a quorum.
 """
 
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Set
 from dataclasses import dataclass, field
 
+from farmd.blocking.changes import ALLOWED, EVERY_SOURCE, FOR_GOOD, BlockChange, BlockSource
 from farmd.model.networks import PackedNetwork, networks_around
 from farmd.model.refusals import MAX_BLOCKED
 
 REMEMBERED_NS = 90 * 86400 * 10**9
 """How long the end of a block is kept, to overrule a node that was away."""
-FOR_GOOD = 2**63 - 1
 
 
-@dataclass(eq=False, slots=True)
-class BlockChange:
-    """One command. Times count from 1970."""
+@dataclass(slots=True)
+class _SourceRecord:
+    """What one source has said about networks."""
 
-    at_ns: int
-    node: str
-    by: str
-    until_ns: int
-    """0 for a removal."""
-    networks: set[PackedNetwork]
-    """Those for which no newer change is known."""
-    serial: int = 0
-    """The order in which this node has learned of changes. A peer asks for those after the last that it got."""
+    newest: dict[PackedNetwork, BlockChange] = field(default_factory=dict)
+    held: set[PackedNetwork] = field(default_factory=set)
+    """The networks whose newest change has not ended."""
 
 
 @dataclass(slots=True)
@@ -42,30 +37,31 @@ class BlockLedger:
     """By serial, in that order."""
     blocked: set[PackedNetwork] = field(default_factory=set)
     changed: set[PackedNetwork] = field(default_factory=set)
+    """The networks that have entered or left `blocked`."""
     unsaved: set[int] = field(default_factory=set)
     last_serial: int = 0
     _last_at_ns: int = 0
-    _newest: dict[PackedNetwork, BlockChange] = field(default_factory=dict)
+    _records: dict[BlockSource, _SourceRecord] = field(default_factory=lambda: defaultdict(_SourceRecord))
     _running: list[tuple[int, int]] = field(default_factory=list)
     _ended: list[tuple[int, int]] = field(default_factory=list)
     """Both are heaps of the time at which a change ends, and its serial."""
 
-    def order(self, networks: Iterable[PackedNetwork], node: str, by: str, until_ns: int, now_ns: int) -> None:
-        """Make a change that overrules all known ones, even those from a clock that is ahead."""
-        self.merge(BlockChange(max(now_ns, self._last_at_ns + 1), node, by, until_ns, set(networks)), now_ns)
+    def order(self, change: BlockChange) -> None:
+        """Take a change made just now. It counts as newer than all known ones, even from a clock that is ahead."""
+        now_ns = change.at_ns
+        change.at_ns = max(now_ns, self._last_at_ns + 1)
+        self.merge(change, now_ns)
 
     def merge(self, change: BlockChange, now_ns: int) -> None:
         """Take a change from a peer, or with its serial from the disk."""
         self._last_at_ns = max(self._last_at_ns, change.at_ns)
-        for network in self._newest.keys() & change.networks:
-            known = self._newest[network]
-            if (known.at_ns, known.node) >= (change.at_ns, change.node):
-                change.networks.remove(network)
-                continue
-            known.networks.remove(network)
-            self.unsaved.add(known.serial)
-            if not known.networks:
-                del self.changes[known.serial]
+        record = self._records[change.source]
+        if change.source not in (ALLOWED, EVERY_SOURCE):
+            removals = self._records[EVERY_SOURCE].newest
+            for network in removals.keys() & change.networks:
+                if not change.is_newer_than(removals[network]):
+                    change.networks.remove(network)
+        change.networks -= self._overrule(record, change)
         if not change.networks:
             return
         if not change.serial:
@@ -73,12 +69,16 @@ class BlockLedger:
             self.unsaved.add(change.serial)
         self.last_serial = change.serial
         self.changes[change.serial] = change
-        self._newest.update(dict.fromkeys(change.networks, change))
+        record.newest.update(dict.fromkeys(change.networks, change))
+        if change.source == EVERY_SOURCE:
+            self._remove_from_all_sources(change)
         if change.until_ns <= now_ns:
             self._end(change)
             return
-        self.changed |= change.networks
-        self.blocked |= change.networks
+        record.held |= change.networks
+        if change.source != ALLOWED:
+            self.changed |= change.networks - self.blocked
+            self.blocked |= change.networks
         if change.until_ns != FOR_GOOD:
             heapq.heappush(self._running, (change.until_ns, change.serial))
 
@@ -87,34 +87,90 @@ class BlockLedger:
         while self._running and self._running[0][0] <= now_ns:
             if change := self.changes.get(heapq.heappop(self._running)[1]):
                 self._end(change)
+        ended_count = sum(len(record.newest) - len(record.held) for record in self._records.values())
         while self._ended:
             ended_ns, serial = self._ended[0]
-            if now_ns - ended_ns < REMEMBERED_NS and len(self._newest) <= len(self.blocked) + MAX_BLOCKED:
+            if now_ns - ended_ns < REMEMBERED_NS and ended_count <= MAX_BLOCKED:
                 break
             heapq.heappop(self._ended)
             if change := self.changes.pop(serial, None):
                 self.unsaved.add(serial)
+                ended_count -= len(change.networks)
+                newest = self._records[change.source].newest
                 for network in change.networks:
-                    del self._newest[network]
+                    del newest[network]
         return self._running[0][0] if self._running else FOR_GOOD
 
     def since(self, serial: int) -> list[BlockChange]:
         """Return the changes after `serial`, the oldest first."""
-        found = []
+        later = []
         for change in reversed(self.changes.values()):
             if change.serial <= serial:
                 break
-            found.append(change)
-        return found[::-1]
+            later.append(change)
+        return later[::-1]
 
-    def block_of(self, client: PackedNetwork) -> tuple[PackedNetwork, BlockChange] | None:
-        """Return the narrowest blocked network that contains `client`, with the change that has blocked it."""
+    def held_by(self, source: BlockSource) -> Set[PackedNetwork]:
+        """Return the networks that a source holds now. The set changes with the ledger."""
+        return self._records[source].held if source in self._records else frozenset()
+
+    def held_only_by(self, source: BlockSource, networks: Set[PackedNetwork]) -> Set[PackedNetwork]:
+        """Return those of `networks` that no other source blocks."""
+        for other, record in self._records.items():
+            if other not in (source, ALLOWED) and not record.held.isdisjoint(networks):
+                networks = networks - record.held
+        return networks
+
+    def latest_of(self, source: BlockSource) -> BlockChange | None:
+        """Return the newest change of a source that still holds a network."""
+        held = self.held_by(source)
+        running = [
+            change
+            for change in self.changes.values()
+            if change.source == source and not held.isdisjoint(change.networks)
+        ]
+        return max(running, key=lambda change: change.at_ns, default=None)
+
+    def holds_on(self, client: PackedNetwork) -> list[tuple[PackedNetwork, BlockChange]]:
+        """Return each held network around `client` with its change: the narrowest first, then the longest."""
+        holds = []
+        allowed = self.held_by(ALLOWED)
         for network in networks_around(client):
-            if network in self.blocked:
-                return network, self._newest[network]
-        return None
+            if network in self.blocked or network in allowed:
+                changes = [record.newest[network] for record in self._records.values() if network in record.held]
+                changes.sort(key=lambda change: change.until_ns, reverse=True)
+                holds += [(network, change) for change in changes]
+        return holds
+
+    def _overrule(self, record: _SourceRecord, change: BlockChange) -> set[PackedNetwork]:
+        """Take `change`'s networks out of the record's older changes. Returns the networks for which it is outdated."""
+        networks_by_change = defaultdict(list)
+        for network in record.newest.keys() & change.networks:
+            networks_by_change[record.newest[network]].append(network)
+        outdated: set[PackedNetwork] = set()
+        for known, networks in networks_by_change.items():
+            if not change.is_newer_than(known):
+                outdated.update(networks)
+                continue
+            known.networks.difference_update(networks)
+            self.unsaved.add(known.serial)
+            if not known.networks:
+                del self.changes[known.serial]
+        return outdated
+
+    def _remove_from_all_sources(self, removal: BlockChange) -> None:
+        for source, record in self._records.items():
+            if source in (ALLOWED, EVERY_SOURCE):
+                continue
+            removed = (record.newest.keys() & removal.networks) - self._overrule(record, removal)
+            record.held -= removed
+            for network in removed:
+                del record.newest[network]
 
     def _end(self, change: BlockChange) -> None:
-        self.changed |= change.networks & self.blocked
-        self.blocked -= change.networks
+        self._records[change.source].held -= change.networks
+        if change.source != ALLOWED:
+            freed = self.held_only_by(change.source, change.networks & self.blocked)
+            self.changed |= freed
+            self.blocked -= freed
         heapq.heappush(self._ended, (max(change.at_ns, change.until_ns), change.serial))

@@ -6,20 +6,21 @@ from __future__ import annotations
 import threading
 import time
 from base64 import b64decode, b64encode
-from collections.abc import Collection, Iterator, Set
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
 from farmd.base.clock import utc_of_s
-from farmd.blocking import store
-from farmd.blocking.ledger import FOR_GOOD, BlockChange, BlockLedger
+from farmd.blocking import orders, store
+from farmd.blocking.changes import ALLOWED, FOR_GOOD, BlockChange, BlockSource, decode_change, encode_change
+from farmd.blocking.ledger import BlockLedger
+from farmd.blocking.orders import BlockOrder
 from farmd.blocking.store import BlockPeer
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.lists import KernelBlocks
-from farmd.findings.catalogue.blocking import TOO_MANY_BLOCKS
 from farmd.model.networks import PackedNetwork, host_network, network_text, split_networks
-from farmd.model.refusals import MAX_BLOCKED, BlockData
+from farmd.model.refusals import BlockData, SourceKind
 
 _PAGE_CHANGES = 5000
 _PAGE_NETWORKS = 100_000
@@ -32,6 +33,8 @@ class ChangesPage(TypedDict):
     serial: int
     has_more: bool
     addresses: str
+    networks: NotRequired[str]
+    """Nodes of release 43bfc5d9 send none."""
 
 
 class BlockReplica:
@@ -49,6 +52,8 @@ class BlockReplica:
         self._members = {host_network(address) for member in config.members for address in member.addresses}
         self._is_loaded = False
         self.own_addresses: frozenset[PackedNetwork] = frozenset()
+        self.own_networks: frozenset[PackedNetwork] = frozenset()
+        self._passing: set[PackedNetwork] = set()
         self.has_new_blocks = False
         """Its owner clears this."""
 
@@ -62,22 +67,25 @@ class BlockReplica:
         """Whether there is anything that a peer may lack."""
         return bool(self._ledger.changes)
 
-    def block(self, networks: Set[PackedNetwork], by: str, for_s: int | None) -> None:
-        """Block networks, in place of what was said of them before. Raises Refused if there would be too many."""
+    def block(self, order: BlockOrder) -> int:
+        """Block or allow networks. Returns how many a list has dropped. Raises Refused: see `orders.hold`."""
         with self._current() as ledger:
-            total = len(ledger.blocked) + len(networks) - len(networks & ledger.blocked)
-            if total > MAX_BLOCKED:
-                raise TOO_MANY_BLOCKS.error(count=f"{total:,}", most=f"{MAX_BLOCKED:,}")
-            now_ns = time.time_ns()
-            until_ns = FOR_GOOD if for_s is None else now_ns + for_s * 10**9
-            ledger.order(networks, self._config.me.name, by, until_ns, now_ns)
+            return orders.hold(ledger, order, self._config.me.name, time.time_ns())
 
-    def unblock(self, networks: Set[PackedNetwork], by: str) -> int:
-        """End the blocks of networks, also those that only other nodes know of. Returns how many were blocked."""
+    def unblock(self, order: BlockOrder) -> int:
+        """End a source's hold on networks. Returns how many it held."""
         with self._current() as ledger:
-            count = len(networks & ledger.blocked)
-            ledger.order(networks, self._config.me.name, by, 0, time.time_ns())
-        return count
+            return orders.release(ledger, order, self._config.me.name, time.time_ns())
+
+    def held_by(self, source: BlockSource) -> set[PackedNetwork]:
+        """Return the networks that a source holds."""
+        with self._current() as ledger:
+            return set(ledger.held_by(source))
+
+    def node_networks(self) -> set[PackedNetwork]:
+        """Return the addresses of all nodes, and the networks of those addresses as far as the nodes have told them."""
+        with self._current():
+            return self._node_addresses().union(self.own_networks, *(peer.networks for peer in self._peers.values()))
 
     def expire(self) -> float:
         """End the blocks whose time is over. Returns the seconds until the next one ends."""
@@ -85,17 +93,22 @@ class BlockReplica:
             return (ledger.expire(time.time_ns()) - time.time_ns()) / 1e9
 
     def blocks(self) -> list[BlockData]:
-        """Return all blocks, the oldest first."""
+        """Return all blocks and allowances, the oldest first."""
         with self._current() as ledger:
             running = [change for change in ledger.changes.values() if change.until_ns > time.time_ns()]
             running.sort(key=lambda change: change.at_ns)
             return [_block_data(change, change.networks) for change in running]
 
-    def block_of(self, client: PackedNetwork) -> BlockData | None:
-        """Return the block for which the filter refuses this address or network."""
+    def holds_on(self, client: PackedNetwork) -> list[BlockData]:
+        """Return the blocks and allowances around an address or network, the narrowest first. A node has none."""
         with self._lock:
-            found = None if client in self._node_addresses() else self._ledger.block_of(client)
-        return found and _block_data(found[1], [found[0]])
+            holds = [] if client in self._node_addresses() else self._ledger.holds_on(client)
+        return [_block_data(change, [network]) for network, change in holds]
+
+    def block_of(self, client: PackedNetwork) -> BlockData | None:
+        """Return the narrowest block for which the filter refuses this address or network."""
+        holds = self.holds_on(client)
+        return holds[0] if holds and all(hold["source"] is not SourceKind.ALLOWED for hold in holds) else None
 
     def serial_of(self, peer: str) -> int:
         """Return up to which serial this node has a peer's changes."""
@@ -108,13 +121,14 @@ class BlockReplica:
             if serial > ledger.last_serial:  # This node has lost changes, and its clock may have gone back.
                 serial = 0
             page = ChangesPage(changes=[], serial=serial, has_more=False, addresses=_encoded(self.own_addresses))
+            page["networks"] = _encoded(self.own_networks)
             network_count = 0
             for change in ledger.since(serial):
                 if len(page["changes"]) >= _PAGE_CHANGES or network_count >= _PAGE_NETWORKS:
                     page["has_more"] = True
                     break
-                networks = _encoded(change.networks)
-                page["changes"].append((change.at_ns, change.node, change.by, change.until_ns, networks))
+                at_ns, node, author, until_ns, joined = encode_change(change)
+                page["changes"].append((at_ns, node, author, until_ns, b64encode(joined).decode()))
                 page["serial"] = change.serial
                 network_count += len(change.networks)
         return page
@@ -122,9 +136,10 @@ class BlockReplica:
     def merge(self, peer: str, page: ChangesPage) -> None:
         """Take a peer's answer to `page_after`."""
         with self._current() as ledger:
-            for at_ns, node, by, until_ns, networks in page["changes"]:
-                ledger.merge(BlockChange(at_ns, node, by, until_ns, _decoded(networks)), time.time_ns())
-            self._peers[peer] = BlockPeer(page["serial"], frozenset(_decoded(page["addresses"])))
+            for at_ns, node, author, until_ns, networks in page["changes"]:
+                ledger.merge(decode_change((at_ns, node, author, until_ns, b64decode(networks))), time.time_ns())
+            addresses, node_networks = _decoded(page["addresses"]), _decoded(page.get("networks", ""))
+            self._peers[peer] = BlockPeer(page["serial"], addresses, node_networks)
 
     def save(self) -> None:
         """Write what the disk lacks. A disk that hangs holds up no other method. Raises OSError."""
@@ -157,8 +172,10 @@ class BlockReplica:
             yield self._ledger
             changed, self._ledger.changed = self._ledger.changed, set()
             if self._config.filters:
-                self._kernel.follow(self._ledger.blocked, changed, self._node_addresses())
-                self.has_new_blocks |= not changed.isdisjoint(self._ledger.blocked)
+                passing = self._node_addresses().union(self._ledger.held_by(ALLOWED))
+                self._kernel.follow(self._ledger.blocked, changed, passing)
+                self.has_new_blocks |= not changed.isdisjoint(self._ledger.blocked) or not self._passing <= passing
+                self._passing = passing
 
     def _node_addresses(self) -> set[PackedNetwork]:
         return self._members.union(self.own_addresses, *(peer.addresses for peer in self._peers.values()))
@@ -178,6 +195,9 @@ def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> Blo
         by=change.by,
         at=utc_of_s(change.at_ns / 1e9, "seconds"),
         until=None if change.until_ns == FOR_GOOD else utc_of_s(change.until_ns / 1e9, "seconds"),
+        source=change.source.kind,
+        name=change.source.name,
+        node=change.node,
     )
 
 
@@ -185,5 +205,5 @@ def _encoded(networks: Collection[PackedNetwork]) -> str:
     return b64encode(b"".join(networks)).decode()
 
 
-def _decoded(text: str) -> set[PackedNetwork]:
-    return set(split_networks(b64decode(text)))
+def _decoded(text: str) -> frozenset[PackedNetwork]:
+    return frozenset(split_networks(b64decode(text)))

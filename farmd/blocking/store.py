@@ -10,14 +10,16 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.blocking.ledger import BlockChange
+from farmd.blocking.changes import BlockChange, decode_change, encode_change
 from farmd.model.networks import PackedNetwork, split_networks
 
 _SCHEMA = """
 PRAGMA synchronous = EXTRA;
 CREATE TABLE IF NOT EXISTS changes (serial INTEGER PRIMARY KEY, at_ns, node, author, until_ns, networks);
 CREATE TABLE IF NOT EXISTS peers (name TEXT PRIMARY KEY, serial, addresses);
+CREATE TABLE IF NOT EXISTS peer_states (name TEXT PRIMARY KEY, serial, addresses, networks);
 """
+"""Only release 43bfc5d9 writes `peers`."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,6 +29,8 @@ class BlockPeer:
     serial: int = 0
     addresses: frozenset[PackedNetwork] = frozenset()
     """Its own, on the clients' networks."""
+    networks: frozenset[PackedNetwork] = frozenset()
+    """The networks of all its addresses."""
 
 
 def load(path: Path) -> tuple[list[BlockChange], dict[str, BlockPeer]]:
@@ -35,11 +39,14 @@ def load(path: Path) -> tuple[list[BlockChange], dict[str, BlockPeer]]:
         return [], {}
     with _transaction(path) as database:
         changes = []
-        for serial, at_ns, node, by, until_ns, networks in database.execute("SELECT * FROM changes ORDER BY serial"):
-            changes.append(BlockChange(at_ns, node, by, until_ns, set(split_networks(networks)), serial))
+        for row in database.execute("SELECT * FROM changes ORDER BY serial"):
+            changes.append(decode_change(row[1:], serial=row[0]))
         peers = {}
-        for name, serial, addresses in database.execute("SELECT * FROM peers"):
-            peers[name] = BlockPeer(serial, frozenset(split_networks(addresses)))
+        for name, serial, addresses, networks in database.execute("SELECT * FROM peer_states"):
+            peers[name] = BlockPeer(serial, frozenset(split_networks(addresses)), frozenset(split_networks(networks)))
+        # That release has kept one change for each network, and dropped those of other sources: fetch all again.
+        for name, addresses in database.execute("SELECT name, addresses FROM peers"):
+            peers[name] = BlockPeer(0, frozenset(split_networks(addresses)))
     return changes, peers
 
 
@@ -49,11 +56,12 @@ def save(path: Path, changes: Mapping[int, BlockChange | None], peers: Mapping[s
         for serial, change in changes.items():
             database.execute("DELETE FROM changes WHERE serial = ?", (serial,))
             if change is not None:
-                row = (serial, change.at_ns, change.node, change.by, change.until_ns, b"".join(change.networks))
-                database.execute("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?)", row)
+                database.execute("INSERT INTO changes VALUES (?, ?, ?, ?, ?, ?)", (serial, *encode_change(change)))
         database.execute("DELETE FROM peers")
+        database.execute("DELETE FROM peer_states")
         for name, peer in peers.items():
-            database.execute("INSERT INTO peers VALUES (?, ?, ?)", (name, peer.serial, b"".join(peer.addresses)))
+            row = (name, peer.serial, b"".join(peer.addresses), b"".join(peer.networks))
+            database.execute("INSERT INTO peer_states VALUES (?, ?, ?, ?)", row)
 
 
 @contextmanager

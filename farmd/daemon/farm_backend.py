@@ -330,6 +330,7 @@ class DaemonBackend(ServerBackend):
         found = explain(self._config, self._hash_key, report, question, probe, report.at_ns)
         if self._blocks is not None:
             found["block"] = await asyncio.to_thread(self._blocks.block_of, host_network(question.client))
+            found["holds"] = await asyncio.to_thread(self._blocks.holds_on, host_network(question.client))
         if self._balancing is not None:
             found["why"] = "; ".join((found["why"], *await self._balancing.reasons(self._group(found["group"]))))
         return found

@@ -10,6 +10,7 @@ from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.filter.waiting import newest
 from farmd.model.networks import NETWORK_BYTES, PackedNetwork, split_networks
+from farmd.model.refusals import MAX_BLOCKED
 
 
 def replace_list(table: Map, number: int, networks: Set[PackedNetwork]) -> None:
@@ -28,7 +29,10 @@ def change_list(
     table: Map, number: int, added: Collection[PackedNetwork], removed: Collection[PackedNetwork] = ()
 ) -> None:
     """Add the networks `added` to list `number` in the map `table`, and then delete the networks `removed`."""
-    for networks, adds in ((added, True), (removed, False)):
+    steps = [(added, True), (removed, False)]
+    if len(removed) > lib.FARM_BLOCKED_HOSTS - MAX_BLOCKED:  # The hash of hosts may lack the room for both.
+        steps.reverse()
+    for networks, adds in steps:
         if (error := lib.farm_list_change(table.fd, number, b"".join(networks), len(networks), adds)) < 0:
             raise kernel_error("BPF map", error, "a list of networks cannot be written")
 

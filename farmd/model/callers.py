@@ -37,11 +37,16 @@ class Caller:
     @property
     def account(self) -> str:
         """The name without the node that `on` has added. No account has a blank in its name."""
-        return self.name.partition(_ON)[0]
+        return account_of(self.name)
 
     def on(self, node: str) -> Caller:
         """This caller as other nodes know it: "ops on node1". The first node that it has asked stays."""
         return self if self.name != self.account else Caller(f"{self.name}{_ON}{node}", self.role)
+
+
+def account_of(name: str) -> str:
+    """Return a caller's name without the node that `Caller.on` has added."""
+    return name.partition(_ON)[0]
 
 
 ANONYMOUS = Caller("somebody", AccessRole.NOBODY)

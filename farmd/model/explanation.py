@@ -47,6 +47,9 @@ class Explanation(TypedDict):
     owner: str | None
     why: str
     block: NotRequired[BlockData | None]
+    """The narrowest block for which the client is refused."""
+    holds: NotRequired[list[BlockData]]
+    """All blocks and allowances that concern the client."""
     limits: NotRequired[ClientLimitsData | None]
     planes: PlanesData
     proof: ProofData | None

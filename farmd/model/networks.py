@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 
 from farmd.model.rules import Address, mapped
@@ -32,6 +33,29 @@ def pack_network(text: str) -> PackedNetwork:
     return _shortened(address, int(prefix) + _ALL_BITS - longest)
 
 
+def is_network(text: str) -> bool:
+    """Return whether `pack_network` reads a text."""
+    try:
+        if "/" in text or ":" in text:
+            pack_network(text)
+        else:
+            inet_pton(AF_INET, text)
+    except (OSError, ValueError):
+        return False
+    return True
+
+
+def pack_networks(texts: Iterable[str]) -> set[PackedNetwork]:
+    """Read many addresses and networks, faster than `pack_network` does one by one. Raises ValueError."""
+    try:
+        return {
+            pack_network(text) if "/" in text or ":" in text else _MAPPED + inet_pton(AF_INET, text) + _ONE_HOST
+            for text in texts
+        }
+    except OSError:
+        raise ValueError("is no IP address or network") from None
+
+
 def host_network(address: Address) -> PackedNetwork:
     """Return the network that has only this address."""
     return mapped(address) + _ONE_HOST
@@ -50,6 +74,27 @@ def networks_around(network: PackedNetwork) -> list[PackedNetwork]:
     """Return a network and all of its IP version that contain it, the narrowest first."""
     shortest = _MAPPED_BITS if network.startswith(_MAPPED) else 1
     return [_shortened(network[:16], prefix_bits) for prefix_bits in range(network[16], shortest - 1, -1)]
+
+
+def is_ipv4(network: PackedNetwork) -> bool:
+    """Return whether a network has IPv4 addresses."""
+    return network.startswith(_MAPPED)
+
+
+def contains(outer: PackedNetwork, inner: PackedNetwork) -> bool:
+    """Return whether all addresses of `inner` are in `outer`. No IPv6 network contains one of IPv4."""
+    return is_ipv4(outer) == is_ipv4(inner) and outer[16] <= inner[16] and _shortened(inner[:16], outer[16]) == outer
+
+
+def last_address(network: PackedNetwork) -> bytes:
+    """Return the 16 bytes of a network's highest address."""
+    return (int.from_bytes(network[:16]) | (1 << _ALL_BITS - network[16]) - 1).to_bytes(16)
+
+
+def halves(network: PackedNetwork) -> tuple[PackedNetwork, PackedNetwork]:
+    """Split a network of two or more addresses in the middle."""
+    prefix_bits = network[16] + 1
+    return _shortened(network[:16], prefix_bits), _shortened(last_address(network), prefix_bits)
 
 
 def client_network(address: str) -> PackedNetwork:

@@ -4,7 +4,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TypedDict
+from enum import StrEnum
+from typing import NotRequired, TypedDict
 
 MAX_BLOCKED = 250_000
 MAX_EXEMPT = 1000
@@ -58,19 +59,53 @@ class LimitData(TypedDict):
     """The ten with the most attempts."""
 
 
+class SourceKind(StrEnum):
+    """What holds a network."""
+
+    PERSON = "person"
+    JAIL = "jail"
+    LIST = "list"
+    ALLOWED = "allowed"
+    """No block: the network passes in spite of all blocks."""
+
+
+class SparedKind(StrEnum):
+    """Why no file can block a network."""
+
+    PRIVATE = "private"
+    RESERVED = "reserved"
+    NODES = "nodes"
+    TRUSTED_PROXY = "trusted-proxy"
+    EXEMPT = "exempt"
+
+
 class BlockData(TypedDict):
-    """The networks that one command has blocked."""
+    """The networks that one command has blocked, or allowed. Nodes of release 43bfc5d9 name no source."""
 
     networks: list[str]
     by: str
     at: str
     until: str | None
+    source: NotRequired[SourceKind]
+    name: NotRequired[str]
+    """That of the person, jail or list."""
+    node: NotRequired[str]
+    """The node that took the command."""
 
 
 class BlockList(TypedDict):
     """kind BlockList."""
 
     blocks: list[BlockData]
+    allowed: NotRequired[list[BlockData]]
+
+
+class LeftOutData(TypedDict):
+    """An entry of a file that lies within a spared network, or from which one was cut out."""
+
+    entry: str
+    spared: str
+    reason: SparedKind
 
 
 class BlockResult(TypedDict):
@@ -82,3 +117,18 @@ class BlockResult(TypedDict):
     total: int
     pending_nodes: list[str]
     """They get the change when they can be reached."""
+    dropped: NotRequired[int]
+    """How many entries of a list's earlier version the new one lacks."""
+    left_out: NotRequired[list[LeftOutData]]
+    """The first 1,000."""
+
+
+def source_text(block: BlockData) -> str:
+    """Name the source of a block for people: `the jail sshd on node2`, `the list drop`, or the person."""
+    match block.get("source"):
+        case SourceKind.JAIL:
+            return f"the jail {block['name']} on {block['node']}"
+        case SourceKind.LIST:
+            return f"the list {block['name']}"
+        case _:
+            return block["by"]

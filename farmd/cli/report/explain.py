@@ -18,6 +18,7 @@ from farmd.findings.catalogue.usage import BAD_ENDPOINT, BAD_PROTOCOL, PORT_OUT_
 from farmd.model.buckets import BUCKETS
 from farmd.model.explanation import Explanation, PlanesData
 from farmd.model.question import PacketKind
+from farmd.model.refusals import SourceKind
 from farmd.model.rules import Affinity, Protocol, at_port
 
 _BITMAPS: Sequence[tuple[str, str]] = (
@@ -167,9 +168,16 @@ def render(data: Explanation, node: str, style: Style) -> str:
 
 
 def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
-    if block := data.get("block"):
-        undo = f"farmctl block --remove {block['networks'][0]}"
-        yield _line("refused", style(f"blocked {block_text(block)}; `{undo}` ends that", "red"))
+    block = data.get("block")
+    for hold in data.get("holds", [block] if block else []):
+        entry = hold["networks"][0]
+        if hold.get("source") == SourceKind.ALLOWED:
+            yield _line("allowed", f"{block_text(hold)}; `farmctl block --allow --remove {entry}` ends that")
+        elif block:
+            ends = "ends that until the list is loaded again" if hold.get("source") == SourceKind.LIST else "ends that"
+            yield _line("refused", style(f"blocked {block_text(hold)}; `farmctl block --remove {entry}` {ends}", "red"))
+    if block:
+        yield _line("", f"`farmctl block --allow {data['client']}` lets only this client in, whatever blocks it")
     if not (limits := data.get("limits")):
         return
     allowed = [f"{limits['connections']} open"] if limits["connections"] else []

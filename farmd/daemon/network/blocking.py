@@ -6,17 +6,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import closing, suppress
-from dataclasses import dataclass
 from functools import cache
 from itertools import cycle
-from typing import ClassVar
 
 from starlette.requests import Request
 
 from farmd.base.errors import FarmError, reason
-from farmd.base.phrases import counted, duration, listed
+from farmd.base.phrases import listed
+from farmd.blocking.command import BlockBody, carry_out
 from farmd.blocking.replica import BlockReplica, ChangesPage
-from farmd.config.durations import MAX_S
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.runtime.controller import Controller, StepResult
@@ -24,31 +22,20 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue import blocking as found
-from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.host.net import addresses, sockets
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 from farmd.model.events import EventType
 from farmd.model.interfaces import InterfaceFacts
-from farmd.model.networks import PackedNetwork, host_network, network_text, pack_network
+from farmd.model.networks import host_network, pack_network
 from farmd.model.nodes import NodeId
-from farmd.model.refusals import MAX_BLOCKED, BlockList, BlockResult
+from farmd.model.refusals import BlockList, BlockResult, SourceKind
 
 _ROUND_S = 30.0
 """After each such time one more peer is asked, in case a node has died between telling two of them."""
 _RETRY_S = 1.0
 _PEER_S = 10.0
 _DISK_S = 5.0
-
-
-@dataclass(frozen=True, slots=True)
-class BlockBody:
-    """What to block, or to unblock."""
-
-    MOST_BYTES: ClassVar[int] = 16 << 20
-    networks: list[str]
-    for_seconds: int | None = None
-    remove: bool = False
 
 
 class ClientBlocks(Controller):
@@ -107,8 +94,12 @@ class ClientBlocks(Controller):
         return StepResult(findings, again_s=min(pause_s, self._retry_s if self._unasked or self._untold else _ROUND_S))
 
     def _note_own_addresses(self) -> None:
-        own = addresses.with_networks({facts.ifindex for facts in self._interfaces()})
-        self.replica.own_addresses = frozenset(host_network(address.ip) for address, _ in own)
+        serving = {facts.ifindex for facts in self._interfaces()}
+        own = addresses.with_networks()
+        self.replica.own_addresses = frozenset(host_network(address.ip) for address, index in own if index in serving)
+        self.replica.own_networks = frozenset(
+            pack_network(str(address)) for address, _ in own if address.network.prefixlen
+        )
 
     async def _exchange(self) -> bool:
         """Returns whether all peers that are there have answered."""
@@ -162,46 +153,30 @@ class ClientBlocks(Controller):
     # -- the API ----------------------------------------------------------------------------------------------------
 
     async def _list(self, request: Request) -> BlockList:
-        """All blocks that this node knows."""
+        """All blocks that this node knows, and the networks that pass in spite of them."""
         Query(request, set())
-        return BlockList(blocks=await asyncio.to_thread(self.replica.blocks))
+        holds = await asyncio.to_thread(self.replica.blocks)
+        return BlockList(
+            blocks=[hold for hold in holds if hold["source"] is not SourceKind.ALLOWED],
+            allowed=[hold for hold in holds if hold["source"] is SourceKind.ALLOWED],
+        )
 
     async def _change(self, request: Request, body: BlockBody) -> BlockResult:
         """Block or unblock networks, and answer when the nodes that are there have done so."""
         if self._config.delivery is Delivery.EXTERNAL and not body.remove:
             raise found.BLOCKS_NEED_FILTER.error()
-        if body.for_seconds is not None and not 0 < body.for_seconds <= MAX_S:
-            span = f"whole number from 1 to {MAX_S:.0f}"
-            raise OUT_OF_RANGE.error(name="for_seconds", text=body.for_seconds, span=span)
-        networks = await asyncio.to_thread(_packed, body.networks)
-        count = len(networks)
         try:
-            if body.remove:
-                count = await asyncio.to_thread(self.replica.unblock, networks, request.state.caller.name)
-            else:
-                await asyncio.to_thread(self.replica.block, networks, request.state.caller.name, body.for_seconds)
+            if body.file_entries:
+                self._note_own_addresses()
+            result = await asyncio.to_thread(carry_out, body, request.state.caller.name, self._config, self.replica)
             self._untold |= (away := await self._away())
             await asyncio.gather(self._try_save(), *map(self._tell, set(self._nodes.others) - away))
         finally:
             self.wake()
-        text = await asyncio.to_thread(self._outcome, body, networks, count)
         if pending := sorted(self._untold):
-            text += f". Not reached yet: {listed(pending)}. farmd keeps trying"
-        return BlockResult(text=text, count=count, total=self.replica.count, pending_nodes=pending)
-
-    def _outcome(self, body: BlockBody, networks: set[PackedNetwork], count: int) -> str:
-        state = "unblocked" if body.remove else "blocked"
-        if body.for_seconds and not body.remove:
-            state += f" for {duration(body.for_seconds)}"
-        if len(networks) != 1:
-            return f"{counted(count, 'address or network is', 'addresses and networks are')} {state}"
-        (network,) = networks
-        block = self.replica.block_of(network)
-        if body.remove and block:
-            state = f"still blocked, as a part of {block['networks'][0]}"
-        elif not body.remove and not block:
-            state = "listed, but passes: it is a node's own address"
-        return f"{network_text(network)} is {state if count or block else 'not blocked'}"
+            result["text"] += f". Not reached yet: {listed(pending)}. farmd keeps trying"
+        result["pending_nodes"] = pending
+        return result
 
     async def _try_save(self) -> None:
         with suppress(OSError):  # A full disk must not keep a block from acting. The next step reports it.
@@ -216,15 +191,3 @@ class ClientBlocks(Controller):
         await self._fetch(node)
         self.wake()
         return Operation(accepted=True, text=f"{self._config.me.name} has the blocks of {node}")
-
-
-def _packed(texts: Sequence[object]) -> set[PackedNetwork]:
-    if len(texts) > MAX_BLOCKED:
-        raise found.TOO_MANY_BLOCKS.error(count=f"{len(texts):,}", most=f"{MAX_BLOCKED:,}")
-    networks = set()
-    for text in map(str, texts):
-        try:
-            networks.add(pack_network(text.strip()))
-        except ValueError as error:
-            raise found.NOT_A_NETWORK.error(text=repr(text[:60]), cause=str(error)) from None
-    return networks

@@ -1,0 +1,185 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Carries one `farmctl block` out on this node's replica, and says what has become of its networks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import ClassVar
+
+from farmd.base.phrases import counted, duration, listed, some_of
+from farmd.blocking.changes import ALLOWED, EVERY_SOURCE, BlockSource, source_of
+from farmd.blocking.orders import BlockOrder
+from farmd.blocking.replica import BlockReplica
+from farmd.blocking.screening import LeftOut, SparedNetworks, very_wide
+from farmd.config.durations import MAX_S
+from farmd.config.farm.values import FarmConfig
+from farmd.findings.catalogue import blocking as catalogue
+from farmd.findings.catalogue.api import OUT_OF_RANGE
+from farmd.model.networks import PackedNetwork, is_network, network_text, pack_network, pack_networks
+from farmd.model.refusals import MAX_BLOCKED, BlockResult, LeftOutData, SourceKind, SparedKind, source_text
+
+_MOST_NAME_CHARACTERS = 100
+_MOST_LEFT_OUT = 1000
+
+
+@dataclass(frozen=True, slots=True)
+class BlockBody:
+    """What to block, or to unblock."""
+
+    MOST_BYTES: ClassVar[int] = 16 << 20
+    networks: list[str]
+    for_seconds: int | None = None
+    remove: bool = False
+    file_entries: list[str] | None = None
+    name: str | None = None
+    jail: str | None = None
+    allow: bool = False
+    force: bool = False
+    lacks_line_end: bool = False
+
+
+def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplica) -> BlockResult:
+    """Check a request and change the replica. The result names no pending nodes. Raises FarmError."""
+    if body.for_seconds is not None and not 0 < body.for_seconds <= MAX_S:
+        raise OUT_OF_RANGE.error(name="for_seconds", text=body.for_seconds, span=f"whole number from 1 to {MAX_S:.0f}")
+    source = _source(body, by, config.me.name)
+    named, entries = _packed(body.networks), _packed(body.file_entries or ())
+    left_out: list[LeftOut] = []
+    remainders: set[PackedNetwork] = set()
+    if entries and source != ALLOWED:
+        spared = SparedNetworks(_site_networks(config, replica))
+        left_out = spared.overlaps(entries)
+        remainders = spared.remainders(left_out)
+
+    dropped = 0
+    if body.remove:
+        networks = named | entries | remainders
+        if not body.networks and body.file_entries is None and source.kind in (SourceKind.LIST, SourceKind.JAIL):
+            networks = replica.held_by(source)
+        count = replica.unblock(BlockOrder(source, by, networks))
+        left_out = []
+    else:
+        entries.difference_update(overlap.entry for overlap in left_out if overlap.is_whole)
+        if not body.force:
+            _refuse_very_wide(body, named, entries)
+        networks = entries
+        networks.difference_update(overlap.entry for overlap in left_out)
+        networks.update(named, remainders)
+        if source.kind is SourceKind.LIST and not networks:
+            raise catalogue.LIST_EMPTY.error(name=source.name)
+        dropped = replica.block(BlockOrder(source, by, networks, body.for_seconds, body.lacks_line_end, body.force))
+        count = len(networks)
+
+    if len(networks) == 1 and (named or source.kind is not SourceKind.LIST):
+        text = _outcome_of_one(body, source, next(iter(networks)), count, replica)
+    else:
+        text = _outcome_of_many(body, source, count, dropped)
+    if left_out:
+        entry_count = len({overlap.entry for overlap in left_out})
+        text += f". Left out, wholly or in part: {counted(entry_count, 'entry', 'entries')}"
+    return BlockResult(
+        text=text,
+        count=count,
+        total=replica.count,
+        pending_nodes=[],
+        dropped=dropped,
+        left_out=[_left_out_data(overlap) for overlap in left_out[:_MOST_LEFT_OUT]],
+    )
+
+
+def _source(body: BlockBody, by: str, node: str) -> BlockSource:
+    if (body.name is not None) + (body.jail is not None) + body.allow > 1:
+        raise catalogue.TWO_SOURCES.error()
+    for kind, name in ((SourceKind.LIST, body.name), (SourceKind.JAIL, body.jail)):
+        if name is None:
+            continue
+        if not (name.strip() and name.isprintable() and len(name) <= _MOST_NAME_CHARACTERS):
+            raise catalogue.BAD_SOURCE_NAME.error(name=repr(name[:_MOST_NAME_CHARACTERS]), most=_MOST_NAME_CHARACTERS)
+        if kind is SourceKind.LIST and body.file_entries is None and not body.remove:
+            raise catalogue.NAME_NEEDS_FILE.error()
+        return source_of(kind, name, node, by, body.remove)
+    return ALLOWED if body.allow else source_of(SourceKind.PERSON, "", node, by, body.remove)
+
+
+def _packed(texts: Sequence[object]) -> set[PackedNetwork]:
+    if len(texts) > MAX_BLOCKED:
+        raise catalogue.TOO_MANY_BLOCKS.error(count=f"{len(texts):,}", most=f"{MAX_BLOCKED:,}")
+    stripped = list(map(str.strip, map(str, texts)))
+    try:
+        return pack_networks(stripped)
+    except ValueError as error:
+        text = next(text for text in stripped if not is_network(text))
+        raise catalogue.NOT_A_NETWORK.error(text=repr(text[:60]), cause=str(error)) from None
+
+
+def _site_networks(config: FarmConfig, replica: BlockReplica) -> dict[PackedNetwork, SparedKind]:
+    """Return the networks that the nodes are in, and those that the configuration trusts."""
+    kinds = {}
+    for limited in config.limited_rules:
+        kinds.update(dict.fromkeys(map(pack_network, limited.limits.exempt), SparedKind.EXEMPT))
+    for module in config.modules:
+        if module.proxy is not None:
+            kinds.update(dict.fromkeys(map(pack_network, module.proxy.trusted_proxies), SparedKind.TRUSTED_PROXY))
+    return kinds | dict.fromkeys(replica.node_networks(), SparedKind.NODES)
+
+
+def _refuse_very_wide(body: BlockBody, named: set[PackedNetwork], entries: set[PackedNetwork]) -> None:
+    """Raise Refused for a file's very wide entry. One that a person has typed with its first address is meant."""
+    suspects = set(very_wide(entries))
+    texts = [str(text).strip() for text in body.file_entries or ()] if suspects else []
+    wide_texts = [text for text in texts if pack_network(text) in suspects]
+    if wide_named := set(very_wide(named)):
+        for text in (str(text).strip() for text in body.networks):
+            network = pack_network(text)
+            if network in wide_named and pack_network(text.partition("/")[0])[:16] != network[:16]:
+                wide_texts.append(text)
+    if wide_texts:
+        raise catalogue.VERY_WIDE_BLOCK.error(entries=some_of(wide_texts))
+
+
+def _left_out_data(overlap: LeftOut) -> LeftOutData:
+    return LeftOutData(entry=network_text(overlap.entry), spared=network_text(overlap.spared), reason=overlap.kind)
+
+
+def _new_state(body: BlockBody) -> str:
+    if body.remove:
+        return "no longer allowed" if body.allow else "unblocked"
+    state = "allowed" if body.allow else "blocked"
+    return f"{state} for {duration(body.for_seconds)}" if body.for_seconds else state
+
+
+def _outcome_of_many(body: BlockBody, source: BlockSource, count: int, dropped: int) -> str:
+    state = _new_state(body)
+    if source.kind in (SourceKind.LIST, SourceKind.JAIL):
+        state = f"{'no longer blocked' if body.remove else state} by the {source.kind} {source.name}"
+    text = f"{counted(count, 'address or network is', 'addresses and networks are')} {state}"
+    return f"{text}; it has dropped {dropped:,}" if dropped else text
+
+
+def _outcome_of_one(
+    body: BlockBody, source: BlockSource, network: PackedNetwork, count: int, replica: BlockReplica
+) -> str:
+    """Say whether the network is refused now, and which other sources hold it."""
+    text = network_text(network)
+    holds = replica.holds_on(network)
+    allowed = [hold["networks"][0] for hold in holds if hold["source"] is SourceKind.ALLOWED]
+    blocks = [hold for hold in holds if hold["source"] is not SourceKind.ALLOWED]
+    reasons = []
+    for block in blocks:
+        entry = block["networks"][0]
+        reasons.append(f"by {source_text(block)}" if entry == text else f"as a part of {entry} by {source_text(block)}")
+    if body.remove and blocks and not allowed:
+        advice = f". `farmctl block --allow {text}` lets it in" if source == EVERY_SOURCE else ""
+        return f"{text} is still blocked, {listed(reasons)}{advice}"
+    if body.remove:
+        if count:
+            return f"{text} is {_new_state(body)}"
+        return f"{text} is no allowed entry" if body.allow else f"{text} is not blocked"
+    if not holds:
+        return f"{text} is listed, but passes: it is a node's own address"
+    if allowed and not body.allow:
+        return f"{text} is listed, but passes until `farmctl block --allow --remove {allowed[0]}`"
+    if len(blocks) > 1 and not body.allow:
+        return f"{text} is {_new_state(body)}. In all, it is blocked {listed(reasons)}"
+    return f"{text} is {_new_state(body)}"

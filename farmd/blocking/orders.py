@@ -1,0 +1,67 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Checks a command about blocks, and enters it into the ledger. Pure."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from farmd.blocking.changes import ALLOWED, EVERY_SOURCE, FOR_GOOD, BlockChange, BlockSource
+from farmd.blocking.ledger import BlockLedger
+from farmd.findings.catalogue.blocking import LIST_LACKS_LINE_END, LIST_SHRINKS, TOO_MANY_ALLOWED, TOO_MANY_BLOCKS
+from farmd.model.networks import PackedNetwork
+from farmd.model.refusals import MAX_BLOCKED, MAX_EXEMPT, SourceKind
+
+_HARMLESS_LOSS = 10
+"""A list may always shrink by this many entries, so that a short one can be edited freely."""
+
+
+@dataclass(frozen=True, slots=True)
+class BlockOrder:
+    """A command that somebody gives on this node."""
+
+    source: BlockSource
+    by: str
+    networks: set[PackedNetwork]
+    for_s: int | None = None
+    lacks_line_end: bool = False
+    is_forced: bool = False
+
+
+def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
+    """Let the order's source hold its networks; a list then holds no others. Returns how many the list has dropped.
+
+    Raises Refused, and changes nothing, if there would be too many or if a list seems to be cut off.
+    """
+    held = ledger.held_by(order.source)
+    dropped = set(held - order.networks) if order.source.kind is SourceKind.LIST else set()
+    if dropped and not order.is_forced:
+        _refuse_cut_off_list(ledger, order)
+    if order.source == ALLOWED:
+        if (total := len(held | order.networks)) > MAX_EXEMPT:
+            raise TOO_MANY_ALLOWED.error(count=f"{total:,}", most=f"{MAX_EXEMPT:,}")
+    elif len(ledger.blocked) + len(order.networks) > MAX_BLOCKED:
+        freed = ledger.held_only_by(order.source, dropped)
+        if (total := len(ledger.blocked) + len(order.networks - ledger.blocked) - len(freed)) > MAX_BLOCKED:
+            raise TOO_MANY_BLOCKS.error(count=f"{total:,}", most=f"{MAX_BLOCKED:,}")
+    until_ns = FOR_GOOD if order.for_s is None else now_ns + order.for_s * 10**9
+    dropped_count = len(dropped)
+    ledger.order(BlockChange(now_ns, node, order.by, 0, dropped, order.source))
+    ledger.order(BlockChange(now_ns, node, order.by, until_ns, set(order.networks), order.source, order.lacks_line_end))
+    return dropped_count
+
+
+def release(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
+    """End the source's hold on the networks, also where only other nodes know of it. Returns how many it held."""
+    held = ledger.blocked if order.source == EVERY_SOURCE else ledger.held_by(order.source)
+    count = len(order.networks & held)
+    ledger.order(BlockChange(now_ns, node, order.by, 0, set(order.networks), order.source))
+    return count
+
+
+def _refuse_cut_off_list(ledger: BlockLedger, order: BlockOrder) -> None:
+    """Raise Refused if a list's new version looks like the beginning of a file, compared with its earlier version."""
+    name, count_before, count = order.source.name, len(ledger.held_by(order.source)), len(order.networks)
+    if count < count_before / 2 and count < count_before - _HARMLESS_LOSS:
+        raise LIST_SHRINKS.error(name=name, before=f"{count_before:,}", count=f"{count:,}")
+    if order.lacks_line_end and (earlier := ledger.latest_of(order.source)) and not earlier.lacks_line_end:
+        raise LIST_LACKS_LINE_END.error(name=name)
