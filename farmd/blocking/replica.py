@@ -56,6 +56,8 @@ class BlockReplica:
         self._passing: set[PackedNetwork] = set()
         self.has_new_blocks = False
         """Its owner clears this."""
+        self.version = 0
+        """It rises whenever `copy_networks` would return something else."""
 
     @property
     def count(self) -> int:
@@ -109,6 +111,11 @@ class BlockReplica:
         """Return the narrowest block for which the filter refuses this address or network."""
         holds = self.holds_on(client)
         return holds[0] if holds and all(hold["source"] is not SourceKind.ALLOWED for hold in holds) else None
+
+    def copy_networks(self) -> tuple[frozenset[PackedNetwork], frozenset[PackedNetwork]]:
+        """Return the networks that the filter refuses, and those that pass even so."""
+        with self._current() as ledger:
+            return frozenset(ledger.blocked), frozenset(self._passing_networks())
 
     def serial_of(self, peer: str) -> int:
         """Return up to which serial this node has a peer's changes."""
@@ -171,11 +178,15 @@ class BlockReplica:
                 self._load()
             yield self._ledger
             changed, self._ledger.changed = self._ledger.changed, set()
+            passing = self._passing_networks()
+            self.version += bool(changed) or passing != self._passing
             if self._config.filters:
-                passing = self._node_addresses().union(self._ledger.held_by(ALLOWED))
                 self._kernel.follow(self._ledger.blocked, changed, passing)
                 self.has_new_blocks |= not changed.isdisjoint(self._ledger.blocked) or not self._passing <= passing
-                self._passing = passing
+            self._passing = passing
+
+    def _passing_networks(self) -> set[PackedNetwork]:
+        return self._node_addresses().union(self._ledger.held_by(ALLOWED))
 
     def _node_addresses(self) -> set[PackedNetwork]:
         return self._members.union(self.own_addresses, *(peer.addresses for peer in self._peers.values()))

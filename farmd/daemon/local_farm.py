@@ -54,6 +54,7 @@ from farmd.daemon.network.orphans import OrphanedClients
 from farmd.daemon.network.owner_routes import OwnerRoutes
 from farmd.daemon.network.proxied_servers import ProxiedServers
 from farmd.daemon.network.proxies import NodeProxies
+from farmd.daemon.network.proxy_blocks import ProxyBlocks
 from farmd.daemon.network.reminders import VipReminders
 from farmd.daemon.network.service_probes import ServiceProbes
 from farmd.daemon.network.setup import write_ahead
@@ -135,6 +136,7 @@ class LocalFarm:
             daemon.add(LimitRefusals(config, filter_.limits, emit))
         daemon.add(blocks := ClientBlocks(config, self._hash_key, nodes, clients, self.heard, self._interfaces))
         daemon.add(ProxiedServers(config, self._eligibility, emit))
+        daemon.add(ProxyBlocks(config, blocks.replica))
         daemon.add(CloneMonitor(configs, emit))
         daemon.add(lockout := Lockout(config, engine, emit))
         gateway = None

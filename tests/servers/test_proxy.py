@@ -13,8 +13,9 @@ from dataclasses import replace
 
 import pytest
 
+from farmd.config import edit
 from farmd.lab import pool, visits
-from farmd.lab.plan import SITE_NAME, VIP
+from farmd.lab.plan import PROXY_ADDRESSES, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
 from farmd.lab.site import CODE, HTTPS_PORT, SITE_CONFIG, SITE_LOG, UNIT, release_files
 from farmd.lab.visits import RequestKind, SiteRequest
@@ -244,6 +245,32 @@ def test_the_guides_settings_load_under_clients_and_wrong_ones_change_nothing(si
         site.run("node1", "farmctl apply")
         site.farm.wait("it sets the cookie", lambda: "set-cookie: node=id" in site.lab.exec("client1", ask).stdout)
         site.run("node1", "farmctl rollback --yes")
+
+
+def test_a_block_holds_for_a_visitor_of_a_trusted_cdn_also_after_haproxy_has_restarted(site):
+    cdn, visitor, other = PROXY_ADDRESSES[0], "203.0.113.7", "203.0.113.8"
+
+    def statuses(address):
+        """Each connection has another port, so all three proxies get some."""
+        curl = f"curl -ks -o /dev/null -w '%{{http_code}} ' --interface {cdn} -H 'X-Forwarded-For: {address}'"
+        script = f"for n in $(seq 15); do {curl} --resolve {SITE_NAME}:443:{VIP} https://{SITE_NAME}/; done"
+        return set(site.lab.exec("client1", ["sh", "-c", script]).stdout.split())
+
+    before = site.run("node1", f"cat {PROXY_TOML}")
+    site.write("node1", {PROXY_TOML: edit.edit(before, edit.Set(("proxy", "trusted_proxies"), [str(cdn)]))})
+    site.run("node1", "farmctl apply")
+    try:
+        site.run("node2", f"farmctl block {visitor}")
+        site.farm.wait("all refuse it", lambda: statuses(visitor) == {"403"})
+        assert statuses(other) == {"200"}
+        site.run("node3", "systemctl restart farm-proxy@proxy")
+        wait_proxied(site)
+        assert statuses(visitor) == {"403"}
+        site.run("node3", f"farmctl block --remove {visitor}")
+        site.farm.wait("all serve it", lambda: statuses(visitor) == {"200"})
+    finally:
+        site.write("node1", {PROXY_TOML: before})
+        site.run("node1", "farmctl apply")
 
 
 def test_after_a_power_cut_only_that_nodes_connections_fail_and_it_comes_back(site):
