@@ -78,7 +78,7 @@ async def test_a_blocked_visitor_of_the_cdn_gets_403_until_the_block_is_removed_
         assert await node.statuses(*visitors) == [200, 403, 200, 200]
 
         async with asyncio.timeout(60):
-            while node.replica.count:
+            while node.replica.count:  # noqa: ASYNC110
                 await asyncio.sleep(min(0.5, node.replica.expire()))
         await node.step()
         assert await node.statuses(*visitors) == [200] * 4
