@@ -130,7 +130,7 @@ class ModuleProxy:
             self._is_running = True
         self._route()
         if self._files is None or monotonic() >= self._files_due_s:
-            await self._find_files()
+            self._files = await self._find_files()
         if self._is_running and (reading := self._reading):
             commands = list(runtime.commands_for(self.site, reading, self._routing, self._files.challenges))
             await runtime.ask(self.site, commands)
@@ -145,7 +145,8 @@ class ModuleProxy:
         self._route()
         self._certificates_due_s = -inf
         self._installed = None
-        await self._write_files(await self._find_files())
+        self._files = await self._find_files()
+        await self._write_files(self._files)
 
     def findings(self) -> list[Finding]:
         """Return the problems of HAProxy's settings and certificates."""
@@ -225,9 +226,8 @@ class ModuleProxy:
             self._certificates_due_s = began_s + len(self._certificates) / _CERTIFICATES_PER_S
             are_named = bool(self.site.settings.certificates)
             self._expiring = expiry_findings(self.site.module, self._certificates, time(), are_named=are_named)
-        self._files = await asyncio.to_thread(files.find, self.site, self._certificates)
         self._files_due_s = monotonic() + _FILES_S
-        return self._files
+        return await asyncio.to_thread(files.find, self.site, self._certificates)
 
     async def _write_files(self, wanted: files.ProxyFiles) -> None:
         """Write what has changed. Raises FarmError and OSError."""
