@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
 import shutil
 import stat
 import sys
@@ -26,6 +27,8 @@ from farmd.base.errors import FarmError, reason
 from farmd.base.files.mount_table import MountTable
 from farmd.base.lack import may_be_gone
 from farmd.base.net.codec import from_json, to_json
+from farmd.config.module.values import ModuleConfig
+from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
 from farmd.host import cgroups, systemd, writes
 
 _ENGINE_PROCESSES = {"docker": "dockerd", "podman": "conmon"}
@@ -52,6 +55,13 @@ class ContainerOwner:
     """Patterns for `writes.matches`, for paths on the server or in a container."""
     ports: list[str]
     """Such as `8080/tcp`."""
+
+    @classmethod
+    def of_module(cls, config: ModuleConfig) -> ContainerOwner:
+        """Describe a module of mode `mirror`."""
+        assert config.pair is not None
+        ports = [f"{rule.ports[0]}/{rule.protocol}" for rule in config.rules if len(rule.ports) == 1]
+        return cls(list(config.units), list(config.pair.directories), list(config.pair.local), ports)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +115,25 @@ async def ask(owner: ContainerOwner) -> ContainerSurvey:
         return ContainerSurvey(doubt=error.cause)
     except TimeoutError:
         return ContainerSurvey(doubt="the engine does not answer")
+
+
+async def require_mirrored_mounts(owner: ContainerOwner) -> ContainerSurvey:
+    """Return the survey for a mirror that is about to be added. Raises Refused if it would leave a mount behind."""
+    answer = await ask(owner)
+    if not answer.mounts:
+        return answer
+    raise CONTAINER_DATA_OUTSIDE.error(
+        unit=owner.units[0],
+        places=[place.describe() for place in answer.mounts],
+        directory=owner.mirrored[0],
+        options=_directory_options(owner, answer.mounts),
+    )
+
+
+def _directory_options(owner: ContainerOwner, mounts: Sequence[ContainerPlace]) -> str:
+    """Return the options of `module add` that would mirror the bound folders among `mounts`, too; "" if none is."""
+    folders = sorted({place.source for place in mounts if not place.volume})
+    return " ".join(f"--directory {shlex.quote(path)}" for path in [*owner.mirrored, *folders]) if folders else ""
 
 
 def survey(owner: ContainerOwner, clues: UnitClues, engines: Collection[str]) -> ContainerSurvey:

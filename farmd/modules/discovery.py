@@ -4,14 +4,12 @@
 from __future__ import annotations
 
 import os
-import shlex
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed
-from farmd.findings.catalogue.footprint import CONTAINER_DATA_OUTSIDE
 from farmd.host import containers, datafolders, writes
 
 
@@ -79,15 +77,8 @@ def data_notes(
 
 async def container_notes(unit: str, directories: Sequence[str], ports: Sequence[str]) -> list[str]:
     """Return notes on the unit's containers. Raises Refused if one has a writable mount outside `directories`."""
-    survey = await containers.ask(containers.ContainerOwner([unit], list(directories), [], list(ports)))
-    if survey.mounts:
-        folders = sorted({place.source for place in survey.mounts if not place.volume})
-        raise CONTAINER_DATA_OUTSIDE.error(
-            unit=unit,
-            places=[place.describe() for place in survey.mounts],
-            directory=directories[0],
-            options=" ".join(f"--directory {shlex.quote(path)}" for path in [*directories, *folders] if folders),
-        )
+    owner = containers.ContainerOwner([unit], list(directories), [], list(ports))
+    survey = await containers.require_mirrored_mounts(owner)
     notes = []
     if survey.doubt:
         notes.append(f"WARNING: farmd cannot tell where the containers of {unit} keep their data: {survey.doubt}")

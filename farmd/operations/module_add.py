@@ -85,6 +85,8 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
                 store.add(config, source.absolute(), new.macros, name, found.append)
             finally:  # A warning may explain the error.
                 yield from warnings_of("files", (printable(f"{one.text}. {one.remedy}.") for one in found))
+            if not had_mirror and has_mirror(folder):
+                operator.check_containers(load_any(folder))
         else:
             raise OPTIONS_NEED_READY_MODULE.error(source=source)
         text = f"module {name} is {result}: see `farmctl status {name}`"

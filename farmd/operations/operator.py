@@ -6,8 +6,12 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from farmd.model.rules import Affinity
+
+if TYPE_CHECKING:
+    from farmd.config.module.values import ModuleConfig
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,3 +30,5 @@ class Operator:
     """Offers to open a mirror's port in the firewalls of its two nodes."""
     offer_module_ports: Callable[[Path, str], None]
     """Offers to open the ports of a module. Takes the farm.toml beside which it lies, and its name."""
+    check_containers: Callable[[ModuleConfig], None] = lambda _: None
+    """Raises Refused if a new mirror module's containers on the person's node keep data outside its directories."""

@@ -86,6 +86,16 @@ def test_module_add_names_each_writable_mount_outside_the_mirror(lab):
     assert lab.api("node1").modules().data["modules"] == []
 
 
+def test_a_module_from_files_is_refused_too(lab):
+    module = 'mode = "mirror"\nnodes = ["node1", "node2"]\ndirectories = ["/srv/shop"]\nservices = ["shop"]\n'
+    sh(lab, "node1", f"mkdir -p /opt/shop; echo '{module}' >/opt/shop/module.toml")
+
+    status, text = farmctl(lab, "module add /opt/shop --yes")
+
+    assert (bool(status), "the volume shop_data" in text) == (True, True), text
+    assert not lab.server("node1").path("/etc/farmd/modules/shop").exists()
+
+
 def test_a_volume_that_was_moved_as_the_guide_says_follows_a_switchover(lab):
     sh(lab, "node1", "docker exec shop-web-1 sh -c 'echo order >/data/order'")
     moving = recipe("how-to/containers.md", "volume inspect").replace("store", "shop").replace("podman", "docker")

@@ -25,6 +25,7 @@ from farmd.model.module_options import ReadyOptions
 from farmd.operations.operator import Operator
 
 if TYPE_CHECKING:
+    from farmd.config.module.values import ModuleConfig
     from farmd.findings.finding import Finding
 
 SetOption = Annotated[
@@ -89,7 +90,16 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
         choose_affinity=partial(ask_affinity, session, yes=yes),
         offer_mirror_port=partial(offer_for_mirror, session, yes=yes),
         offer_module_ports=partial(offer_for_module, session, yes=yes),
+        check_containers=_check_containers,
     )
+
+
+def _check_containers(module: ModuleConfig) -> None:
+    import asyncio
+
+    from farmd.host import containers
+
+    asyncio.run(containers.require_mirrored_mounts(containers.ContainerOwner.of_module(module)))
 
 
 @verb()

@@ -162,13 +162,9 @@ class FootprintMonitor(Controller):
         return found
 
     async def _check_containers(self) -> list[Finding]:
-        config = self._config
-        assert config.pair is not None
-        directories = list(config.pair.directories)
-        ports = [f"{rule.ports[0]}/{rule.protocol}" for rule in config.rules if len(rule.ports) == 1]
-        owner = containers.ContainerOwner(list(config.units), directories, list(config.pair.local), ports)
+        owner = containers.ContainerOwner.of_module(self._config)
         survey = await containers.ask(owner)
-        return container_findings(survey, module=config.name, standby=self._peer, directory=directories[0])
+        return container_findings(survey, module=self._config.name, standby=self._peer, directory=owner.mirrored[0])
 
     async def _differences(self) -> list[Finding]:
         if not self._has_standby():
