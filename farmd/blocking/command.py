@@ -16,7 +16,7 @@ from farmd.config.durations import MAX_S
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue import blocking as catalogue
 from farmd.findings.catalogue.api import OUT_OF_RANGE
-from farmd.model.networks import PackedNetwork, is_network, network_text, pack_network, pack_networks
+from farmd.model.networks import PackedNetwork, contains, is_network, network_text, pack_network, pack_networks
 from farmd.model.refusals import MAX_BLOCKED, BlockResult, LeftOutData, SourceKind, SparedKind, source_text
 
 _MOST_NAME_CHARACTERS = 100
@@ -52,6 +52,10 @@ def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplic
         left_out = spared.overlaps(entries)
         remainders = spared.remainders(left_out)
 
+    hit_proxies = [] if body.remove or source == ALLOWED else _trusted_proxies_among(named, config)
+    if hit_proxies and source.kind is SourceKind.JAIL and not body.force:
+        raise catalogue.JAIL_BANS_PROXY.error(networks=some_of(hit_proxies))
+
     dropped = 0
     if body.remove:
         networks = named | entries | remainders
@@ -75,6 +79,8 @@ def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplic
         text = _outcome_of_one(body, source, next(iter(networks)), count, replica)
     else:
         text = _outcome_of_many(body, source, count, dropped)
+    if hit_proxies:
+        text += f". That locks out all visitors who come through the trusted proxy at {some_of(hit_proxies)}"
     if left_out:
         entry_count = len({overlap.entry for overlap in left_out})
         text += f". Left out, wholly or in part: {counted(entry_count, 'entry', 'entries')}"
@@ -122,6 +128,17 @@ def _site_networks(config: FarmConfig, replica: BlockReplica) -> dict[PackedNetw
         if module.proxy is not None:
             kinds.update(dict.fromkeys(map(pack_network, module.proxy.trusted_proxies), SparedKind.TRUSTED_PROXY))
     return kinds | dict.fromkeys(replica.node_networks(), SparedKind.NODES)
+
+
+def _trusted_proxies_among(networks: set[PackedNetwork], config: FarmConfig) -> list[str]:
+    """Return the parts of a proxy module's `trusted_proxies` that these networks cover."""
+    covered = set()
+    for module in config.modules:
+        for trusted in map(pack_network, module.proxy.trusted_proxies if module.proxy else ()):
+            covered.update(network for network in networks if contains(trusted, network))
+            if any(contains(network, trusted) for network in networks):
+                covered.add(trusted)
+    return list(map(network_text, sorted(covered)))
 
 
 def _refuse_very_wide(body: BlockBody, named: set[PackedNetwork], entries: set[PackedNetwork]) -> None:

@@ -33,6 +33,12 @@ VERY_WIDE_BLOCK = refusal(
     "{entries} would cover a large part of the Internet, so nothing was changed",
     "Look for a mistyped or cut-off prefix length. If it is meant, add --force",
 )
+JAIL_BANS_PROXY = refusal(
+    "jail-bans-trusted-proxy",
+    "block",
+    "{networks} is a trusted proxy, and a ban would lock out all its visitors, so nothing was changed",
+    "Let the jail read a log that has the visitors' own addresses",
+)
 LIST_CUT_OFF = refusal(
     "list-cut-off",
     "block",

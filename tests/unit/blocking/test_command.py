@@ -53,6 +53,16 @@ def node(tmp_path):
     return Node(tmp_path)
 
 
+def test_no_jail_bans_a_trusted_proxy_and_a_person_who_blocks_one_is_warned(node):
+    with raises_kind(catalogue.JAIL_BANS_PROXY):
+        node.ask("192.0.2.9", jail="nginx")
+    assert node.entries() == []
+    assert "trusted" not in node.ask(BOT, jail="nginx")["text"]
+    assert "trusted proxy at 192.0.2.9" in node.ask("192.0.2.9")["text"]
+    assert "trusted proxy at 192.0.2.0/25" in node.ask("192.0.2.0/24")["text"]
+    assert node.refuses("192.0.2.9")
+
+
 def test_a_file_blocks_none_of_the_sites_own_networks_and_each_is_named(node):
     node.replica.own_networks = frozenset({pack_network("198.51.100.0/28")})
     peer = Node(node.config.state_dir)
@@ -113,7 +123,7 @@ def test_a_very_wide_entry_of_a_file_needs_consent_and_still_spares_the_site(nod
 def test_a_very_wide_network_that_a_person_types_needs_consent_only_if_it_looks_mistyped(node):
     with raises_kind(catalogue.VERY_WIDE_BLOCK):
         node.ask("198.51.100.0/2")
-    assert node.ask("192.0.0.0/2")["text"] == "192.0.0.0/2 is blocked"
+    assert node.ask("192.0.0.0/2")["text"].startswith("192.0.0.0/2 is blocked. ")
 
 
 def test_a_list_replaces_its_earlier_version_and_leaves_other_sources_alone(node):
