@@ -6,9 +6,8 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import ExitStack
-from io import BufferedReader
 from pathlib import Path
-from typing import Annotated, cast
+from typing import Annotated
 
 import typer
 
@@ -34,7 +33,7 @@ from farmd.operations.sync import sync
 def deploy(
     session: Session,
     directory: Annotated[
-        Path | None, typer.Argument(metavar="DIR", help="The new files, or - for a tar archive on stdin")
+        Path | None, typer.Argument(metavar="DIR", help="The new files, or - for a tar or zip archive on stdin")
     ] = None,
     to: Annotated[
         str | None, typer.Option("--to", metavar="PATH", help="What DIR replaces: a shared path, or a directory in one")
@@ -115,7 +114,7 @@ def _real_folder(directory: Path) -> str:
 def _unpack() -> str:
     if sys.stdin is None or sys.stdin.isatty():
         raise BAD_ARCHIVE.error(cause="none was piped into farmctl")
-    folder, name = archive.unpack(cast(BufferedReader, sys.stdin.buffer))
+    folder, name = archive.unpack(sys.stdin.buffer)
     if name:
         note(f"the release is the archive's folder {printable(name)}")
     return str(folder)

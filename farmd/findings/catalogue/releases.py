@@ -37,11 +37,14 @@ BAD_ARCHIVE = refusal(
     "bad-archive",
     "the archive",
     "{cause}",
-    "Nothing has changed. Send a whole tar archive, as in `tar c build | farmctl deploy - --to DIR`",
+    "Nothing has changed. Send a whole tar or zip archive, as in `tar c build | farmctl deploy - --to DIR`",
     raises=BadRequest,
 )
 ARCHIVE_TOO_LARGE = BAD_ARCHIVE.variant(
     remedy="Nothing has changed. Copy the release to a node, and deploy that directory"
+)
+ARCHIVE_NOT_READ = BAD_ARCHIVE.variant(
+    remedy="Nothing has changed. Send a zip, or a tar archive that is plain or compressed by gzip, bzip2, xz or zstd"
 )
 ARCHIVE_NOT_UNPACKED = refusal(
     "archive-not-unpacked",
@@ -54,7 +57,7 @@ DEPLOY_USAGE = refusal(
     "deploy-usage",
     "deploy",
     "it takes either DIR or --attach",
-    "Name the directory with the new files, or - for a tar archive on stdin",
+    "Name the directory with the new files, or - for a tar or zip archive on stdin",
     raises=BadRequest,
 )
 NO_SUCH_DEPLOYMENT = refusal(
