@@ -17,7 +17,8 @@ from farmd.operations import sync as operation
 from farmd.operations.attach import in_turn_if_needed
 
 PathsArgument = Annotated[
-    list[str] | None, typer.Argument(metavar="[PATH]...", help="Only these shared paths", show_default=False)
+    list[str] | None,
+    typer.Argument(metavar="[PATH]...", help="Only these shared paths, or deployed folders", show_default=False),
 ]
 LossOption = Annotated[
     list[str] | None,
@@ -52,6 +53,8 @@ def publish(
     Every node receives what has changed, and validates it. If one refuses, no node switches. A change that a program
     must load goes node by node, as with `farmctl deploy`. Any other reaches all nodes at once, and Ctrl-C does not
     stop it. If it breaks a check, all nodes go back. A node that is away gets no clients until it has caught up.
+
+    A folder that `farmctl deploy` fills is left alone, unless PATH names that very folder.
     """
     if dry_run or together:
         action = "compare" if dry_run else "publish"

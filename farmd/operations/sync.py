@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
@@ -94,6 +95,12 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield from ((f"  {one['kind']:<11} {one['name'] or '.'}", "result") for one in shown)
             if more := values["count"] - len(shown):
                 yield f"  and {more:,} more", "result"
+        case "deployed-spared":
+            stay = f"{values['folder']} is deployed, so its changes stay on {node}: {values['names']}"
+            yield f"{stay}. To publish them anyway, run `farmctl sync {shlex.quote(values['folder'])}`", "remark"
+        case "deployed-changed":
+            undone = f"the next deployment of {values['folder']} undoes this on all nodes, unless its release has it"
+            yield f"{undone}: {values['names']}", "warning"
         case "rewinding":
             yield f"{path} goes back to version {values['version']}", "result"
         case "was-rejected":
@@ -144,7 +151,7 @@ def _result(action: str, steps: Sequence[SyncStep]) -> str:
     last = {step["step"]: step["values"] for step in steps}
     if "published" in last:
         return f"version {last['published']['version']} is published"
-    if "changes" not in last:
+    if "changes" not in last and "deployed-spared" not in last:
         return "nothing has changed" + (
             f" since version {n}" if (n := last.get("unchanged", {}).get("version")) else ""
         )

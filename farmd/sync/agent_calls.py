@@ -20,7 +20,7 @@ class SyncRequest:
     """What a person has asked for."""
 
     paths: Sequence[str] = ()
-    """None: all."""
+    """Shared paths, or deployed folders in them. None: all."""
     accept: Collection[str] = ()
     """Of `overwrite`, `empty`, `stale` and `unhealthy`."""
     note: str = ""
@@ -36,6 +36,8 @@ class SyncRequest:
     """The rolling operation that steers the job from node to node."""
     prefers_turns: Annotated[bool, SPARSE] = False
     """Only report the step `needs-turns`, if a rolling operation would serve clients better."""
+    spares_deployed: Annotated[bool, SPARSE] = False
+    """A discard leaves the deployed folders alone that `paths` does not name, as a publication does."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):

@@ -10,7 +10,7 @@ A node that drops out of the view is not waited for: it gets no clients until it
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import wait
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
@@ -34,6 +34,7 @@ from farmd.sync import peer_calls as calls
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.changes import Changes, significant
 from farmd.sync.check_results import ResultsByNode
+from farmd.sync.deployed import deployed_after, deployed_in
 from farmd.sync.loading import changed_releases
 from farmd.sync.manifest import Manifest
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
@@ -182,16 +183,21 @@ class CommitCoordinator:
             raise SYNC_STALE.error(path=tree.path, me=self._node.me, accept="stale", **values)
         return record.newest > record.version
 
-    def next_version(self, tree: SharedTree, change_count: int) -> Version:
-        """Return the version that this commit gives a path."""
+    def next_version(self, tree: SharedTree, changes: Changes, deployed: Collection[str] = ()) -> Version:
+        """Return the version that this commit gives a path. `deployed`: folders that it adds to the deployed ones."""
         record = self._node.ledger[tree.path]
-        rejected = rejected_in(record.history)
-        return replace(self._node.pending, parent_ns=record.version.at_ns, changes=change_count, rejected_ns=rejected)
+        return replace(
+            self._node.pending,
+            parent_ns=record.version.at_ns,
+            changes=len(changes),
+            rejected_ns=rejected_in(record.history),
+            deployed=deployed_after({*deployed_in(record.history), *deployed}, changes),
+        )
 
-    def next_release(self, tree: SharedTree, changes: Changes) -> Version:
+    def next_release(self, tree: SharedTree, changes: Changes, deployed: Collection[str] = ()) -> Version:
         """Return the version for new files that go from node to node, and so can have a migration."""
         migrates = any(release.migrate for release in changed_releases(tree.config, significant(changes)))
-        return replace(self.next_version(tree, len(changes)), has_migration=migrates)
+        return replace(self.next_version(tree, changes, deployed), has_migration=migrates)
 
     def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
         """Add a path, which `transaction` has taken already."""

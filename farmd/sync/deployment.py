@@ -48,7 +48,7 @@ class ReleaseJob:
             nodes.refuse_older()
             manifest, changes = self._read()
             if changes:
-                version = nodes.next_release(self._tree, changes)
+                version = nodes.next_release(self._tree, changes, [self._site])
                 nodes.transaction.take(self._tree, version, manifest, self._site)
                 nodes.offer(self._tree, version, manifest, self._site)
             if nodes.prepare():

@@ -23,6 +23,7 @@ from farmd.model.sync import SharedPathData
 from farmd.sync import copying, trees, wire
 from farmd.sync.changes import ChangeKind, Changes, directories_of, first_of, inverted, significant, some_names
 from farmd.sync.comparing import compare
+from farmd.sync.deployed import deployed_in
 from farmd.sync.extracting import TreeExtractor
 from farmd.sync.live import LiveDirectory
 from farmd.sync.loading import NOTHING_PENDING, load
@@ -154,6 +155,20 @@ class SyncNode:
             raise NOT_SHARED.error(path=unknown[0], known=list(self.trees))
         found = {names[str(Path(path))].path for path in paths}
         return [tree for tree in self.trees.values() if not paths or tree.path in found]
+
+    def named_folders(self, paths: Sequence[str]) -> dict[str, set[str]]:
+        """Return the folders that `paths` name, by shared path: deployed ones, or "" for itself. Raises NotFound."""
+        known = {}
+        for tree in self.trees.values():
+            for folder in ("", *deployed_in(self.ledger[tree.path].history)):
+                known[tree.live.place / folder] = known[Path(tree.path, folder)] = tree.path, folder
+        named: dict[str, set[str]] = {}
+        for path in paths:
+            if Path(path) not in known:
+                raise NOT_SHARED.error(path=path, known=list(self.trees))
+            shared, folder = known[Path(path)]
+            named.setdefault(shared, set()).add(folder)
+        return named
 
     # -- the others -------------------------------------------------------------------------------------------------
 

@@ -20,9 +20,10 @@ from farmd.findings.catalogue.sync import (
 from farmd.model.rolling import CheckOutcome
 from farmd.sync import trees
 from farmd.sync.agent_calls import SyncRequest
-from farmd.sync.changes import ChangeKind, Changes, first_of, significant
+from farmd.sync.changes import ChangeKind, Changes, first_of, significant, some_names
 from farmd.sync.check_results import ResultsByNode, fails_only_on, newly_failing
 from farmd.sync.coordinator import LOCK_S, CommitCoordinator, NodeStep
+from farmd.sync.deployed import changed_folders, deployed_in, spared_changes, without
 from farmd.sync.loading import pending_load
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.transaction import ReportStep
@@ -43,7 +44,8 @@ class Publication:
         self._node = node
         self._request = request
         self._on_step = on_step
-        self._trees = node.chosen(request.paths)
+        self._named = node.named_folders(request.paths)
+        self._trees = node.chosen(list(self._named))
         self._all = CommitCoordinator(node, self._trees, request, on_step)
         self.turns = SteeredTurns(on_step)
         """For a request with a `roll`."""
@@ -52,7 +54,8 @@ class Publication:
         """Only report what `publish` would publish."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S):
             for tree in self._trees:
-                self._report_changes(tree, self._changes_of(tree))
+                self._report_changes(tree, self._changes_to_publish(tree))
+                self._report_deployed(tree)
 
     def publish(self) -> None:
         """Make this node's directories the next version, and roll that back if it breaks a check."""
@@ -62,6 +65,8 @@ class Publication:
             if self._request.prefers_turns and self._needs_turns(changed):
                 self._all.report("needs-turns")
                 return
+            for tree in self._trees:
+                self._report_deployed(tree)
             self._snapshot(changed)
             if not self._all.prepare():
                 return
@@ -81,6 +86,7 @@ class Publication:
 
     def roll_back(self, rejected: Version | None = None) -> None:
         """Make an earlier version the next one. `rejected` has broken a check, and must still be the current one."""
+        self._node.chosen(self._request.paths)  # It refuses a deployed folder: only a whole path has versions.
         with self._all.locked():
             if rejected and any(self._node.ledger[tree.path].version != rejected for tree in self._trees):
                 raise SYNC_BUSY.error(me=self._node.me, work="a later version")
@@ -101,9 +107,12 @@ class Publication:
         node = self._node
         with node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction as transaction:
             for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
-                self._report_changes(tree, changes := self._changes_of(tree))
+                local = self._changes_of(tree)
+                named = self._named.get(tree.path, {""})
+                spared = self._spared(tree, local) if self._request.spares_deployed or "" not in named else {}
+                self._report_changes(tree, changes := without(local, spared))
                 if (changes or node.state_of(tree) == "unmounted") and (current := node.current(tree)):
-                    transaction.take(tree, node.ledger[tree.path].version, current)
+                    transaction.take(tree, node.ledger[tree.path].version, current, spared=spared)
             transaction.prepare(may_overwrite=True, keeps_additions=False)
             transaction.commit()
 
@@ -118,6 +127,31 @@ class Publication:
             names = [entry.name for entry in live.place.iterdir()] if live.place.exists() else []
         return {name: ChangeKind.ADDED for name in names if not trees.is_excluded(live.patterns, name)}
 
+    def _spared(self, tree: SharedTree, local: Changes) -> Changes:
+        """Return those of a path's changes that the request leaves alone."""
+        record = self._node.ledger[tree.path]
+        named = self._named.get(tree.path, {""})
+        if "empty" in self._request.accept and "" in named and tree.live.loss(record):
+            return {}
+        return spared_changes(local, deployed_in(record.history), self._named.get(tree.path, ()))
+
+    def _changes_to_publish(self, tree: SharedTree) -> Changes:
+        local = self._changes_of(tree)
+        return without(local, self._spared(tree, local))
+
+    def _report_deployed(self, tree: SharedTree) -> None:
+        """Report the changes in each deployed folder, and whether they are published."""
+        local = tree.live.local
+        spared = self._spared(tree, local)
+        deployed = deployed_in(self._node.ledger[tree.path].history)
+        by_folder: dict[tuple[str, str], list[str]] = {}
+        for name, kind in significant(local).items():
+            step = "deployed-spared" if name in spared else "deployed-changed"
+            for folder in changed_folders({name: kind}, deployed):
+                by_folder.setdefault((step, folder), []).append(name)
+        for (step, folder), names in sorted(by_folder.items()):
+            self._all.report(step, path=tree.path, folder=str(tree.live.place / folder), names=some_names(names))
+
     def _report_changes(self, tree: SharedTree, changes: Changes) -> None:
         report_changes(self._all.report, tree, changes, is_first=not self._node.ledger[tree.path].version)
 
@@ -130,7 +164,7 @@ class Publication:
             if record.version and (loss := tree.live.loss(record)) and "empty" not in self._request.accept:
                 raise SYNC_SOURCE_LOST.error(path=tree.path, state=loss, me=node.me, accept="empty")
             is_stale = self._all.is_stale(tree)
-            if (changes := self._changes_of(tree)) or is_stale:
+            if (changes := self._changes_to_publish(tree)) or is_stale:
                 found.append((tree, changes))
         return found
 
@@ -148,9 +182,7 @@ class Publication:
             self._report_changes(tree, changes)
         for tree, changes in changed:
             is_in_turn = bool(self._request.roll)
-            version = (
-                self._all.next_release(tree, changes) if is_in_turn else self._all.next_version(tree, len(changes))
-            )
+            version = self._all.next_release(tree, changes) if is_in_turn else self._all.next_version(tree, changes)
             self._all.offer(tree, version, self._all.transaction.snapshot(tree, version, changes))
 
     def _goals(self) -> dict[str, Version]:
@@ -194,7 +226,7 @@ class Publication:
             self._all.report("migrated", path=tree.path, versions=migrated)
         if goal.at_ns in rejected_in(record.history):
             self._all.report("was-rejected", path=tree.path, version=goal.number)
-        version = self._all.next_version(tree, len(changes))
+        version = self._all.next_version(tree, changes, goal.deployed or ())
         if rejected:
             version = replace(version, rejected_ns=(*version.rejected_ns, rejected.at_ns))
         version = replace(version, note=version.note or f"rollback to {self._request.version or goal.number}")

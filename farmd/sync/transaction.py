@@ -41,6 +41,7 @@ from farmd.sync.changes import (
     whole,
 )
 from farmd.sync.comparing import compare
+from farmd.sync.deployed import deployed_in, untouched_changes, without
 from farmd.sync.fetching import fetch
 from farmd.sync.loading import NOTHING_PENDING, PendingLoad, pending_load
 from farmd.sync.manifest import Manifest
@@ -129,13 +130,20 @@ class Transaction:
 
     # -- where the version comes from -------------------------------------------------------------------------------
 
-    def take(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
-        """From this node's store."""
+    def take(
+        self,
+        tree: SharedTree,
+        version: Version,
+        manifest: Manifest,
+        site: str | None = None,
+        spared: Changes | None = None,
+    ) -> None:
+        """Take a version from this node's store. The directory keeps its changes `spared`."""
         self._touch(tree)
-        self._plans.append(_PathPlan(tree, version, manifest, site))
+        self._plans.append(_PathPlan(tree, version, manifest, site, staying=spared or {}))
 
     def snapshot(self, tree: SharedTree, version: Version, changes: Changes) -> Manifest:
-        """From this node's directory, which has these changes."""
+        """Make a version of these changes in this node's directory. Its other changes stay unpublished."""
         began_ns = time.time_ns() - trees.TICK_NS
         base = self._node.current(tree)
         with self._node.failing(tree.path):
@@ -143,7 +151,9 @@ class Transaction:
             for old, new in tree.live.lost_exclusions(base, changes) if base else ():  # A rollback would delete it.
                 raise SYNC_EXCLUSION_LOST.error(path=tree.path, old=readable(old), new=readable(new))
         manifest = self.record(tree, tree.live.real, lambda one: one.changed(base, changes) if base else one.whole())
-        self._plans.append(_PathPlan(tree, version, manifest, recorded_ns=began_ns))
+        self._plans.append(
+            _PathPlan(tree, version, manifest, recorded_ns=began_ns, staying=without(tree.live.local, changes))
+        )
         return manifest
 
     def record(self, tree: SharedTree, source: Path, read: Callable[[TreeRecorder], Manifest]) -> Manifest:
@@ -189,7 +199,10 @@ class Transaction:
             with node.failing(plan.tree.path):
                 old = node.current(plan.tree)
                 if not plan.recorded_ns:
-                    _compare(plan, old, keeps_additions=keeps_additions)
+                    # A node that catches up may have lost its files, and must get all of them back.
+                    is_sync = node.work is SyncWork.PUBLISHING and plan.site is None
+                    deployed = deployed_in(node.ledger[plan.tree.path].history) if is_sync else ()
+                    _compare(plan, old, deployed, keeps_additions=keeps_additions)
                     self._stage(plan, may_overwrite=may_overwrite, is_first=old is None)
                 plan.tree.store.packs.seal()
                 _flush_own(plan, is_first=old is None)
@@ -208,7 +221,9 @@ class Transaction:
         has_turn = bool(self.roll) or plan.site is not None
         if shared.auto and not has_turn:
             return
-        changed = significant(plan.tree.live.local if plan.recorded_ns and has_turn else plan.todo)
+        changed = significant(
+            without(plan.tree.live.local, plan.staying) if plan.recorded_ns and has_turn else plan.todo
+        )
         if has_turn or self._node.work is SyncWork.CATCHING_UP:
             plan.pending = pending_load(shared, plan.tree.live.place, changed, plan.site)
         elif not shared.reload:
@@ -338,7 +353,7 @@ class Transaction:
         path = plan.tree.path
         if plan.lost:
             self._report("kept", path=path, count=len(plan.lost), folder=str(plan.kept or ""))
-        if own := significant(plan.staying):
+        if not plan.recorded_ns and (own := significant(plan.staying)):
             self._report("staying", path=path, names=some_names(own))
         if mounted := plan.tree.stage.outdated_mounts():
             data = {"path": path, "names": some_names(mounted)}
@@ -375,8 +390,11 @@ class Transaction:
         }
 
 
-def _compare(plan: _PathPlan, old: Manifest | None, *, keeps_additions: bool) -> None:
-    """Find what must be done to the directory, and what that does to its own changes."""
+def _compare(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *, keeps_additions: bool) -> None:
+    """Find what must be done to the directory, and what that does to its own changes.
+
+    The folders `deployed` are left alone, unless the version changes them.
+    """
     live = plan.tree.live
     live.locate()
     if old is None:
@@ -384,8 +402,9 @@ def _compare(plan: _PathPlan, old: Manifest | None, *, keeps_additions: bool) ->
         plan.lost = {n: kind for n, kind in significant(plan.todo).items() if n and kind is not ChangeKind.ADDED}
         return
     changes = plan.manifest.changes_since(old)
-    plan.staying = staying(live.local, changes, plan.site or "", keeps_additions=keeps_additions)
-    local = {name: kind for name, kind in live.local.items() if name not in plan.staying}
+    plan.staying |= staying(live.local, changes, plan.site or "", keeps_additions=keeps_additions)
+    plan.staying |= untouched_changes(live.local, changes, deployed)
+    local = without(live.local, plan.staying)
     plan.todo = inverted(compare(plan.manifest, live.real, merged(changes, local), live.patterns))
     plan.lost = overwritten(local, plan.todo)
 
@@ -394,7 +413,7 @@ def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:
     """Make durable what the directory has of the version already. Editors do not, and a power cut would empty it."""
     live = plan.tree.live
     replaced = whole(plan.todo)
-    own = {name: kind for name, kind in live.local.items() if name not in plan.staying}
+    own = without(live.local, plan.staying)
     if own or is_first:
         names = trees.covered(live.real, None if is_first else own, live.patterns)
         trees.flush(live.real, (name for name in names if not is_within(name, replaced)))

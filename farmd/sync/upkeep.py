@@ -17,6 +17,7 @@ from farmd.model.sync import SharedPathData
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.catch_up import ask_others, catch_up
 from farmd.sync.changes import significant
+from farmd.sync.deployed import deployed_in, spared_changes, without
 from farmd.sync.node import SharedTree, SyncNode, SyncWork
 from farmd.sync.publication import Publication
 from farmd.sync.versions import PeerVersions
@@ -154,6 +155,9 @@ class SyncUpkeep:
     def _is_due(self, tree: SharedTree, now_s: float) -> bool:
         live = tree.live
         if not tree.config.auto or not significant(live.local) or now_s - live.changed_s < QUIET_S:
+            return False
+        spared = spared_changes(live.local, deployed_in(self._node.ledger[tree.path].history), named=[""])
+        if not significant(without(live.local, spared)):
             return False
         tried_s = self._tried_s.get(tree.path, -inf)
         return (tried_s < live.changed_s or now_s - tried_s > _RETRY_S) and self._node.state_of(tree) == "current"

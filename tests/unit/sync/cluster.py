@@ -9,6 +9,7 @@ import time
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from tempfile import TemporaryDirectory
 
 import pytest
@@ -18,6 +19,7 @@ from farmd.base.errors import FarmError
 from farmd.channel.keys import make_from_farm
 from farmd.config.shared_paths import SharedPath
 from farmd.sync.agent_calls import SyncRequest
+from farmd.sync.deployment import ReleaseJob
 from farmd.sync.node import SyncNode, SyncWork, ViewSeen
 from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
@@ -104,6 +106,28 @@ class Agent:
         self.upkeep.poll(time.monotonic() + 20)
         self.upkeep.survey()
         return self.upkeep.paths[0] if self.upkeep.paths else None
+
+
+class Deploying:
+    def __init__(self, agent, source, target="site", **wanted):
+        self.steps = SimpleQueue()
+        request = SyncRequest([target], source=str(source), **wanted)
+        self.job = ReleaseJob(agent.node, request, lambda step, _, values: self.steps.put((step, values)))
+        self.ended = in_thread(self.job.deploy)
+
+    def until(self, wanted):
+        while (step := self.steps.get(timeout=60))[0] != wanted:
+            pass
+        return step[1]
+
+    def tell(self, command, node):
+        self.job.turns.commands.put((command, node))
+        return self.until("steered")
+
+    def end(self, command):
+        self.job.turns.commands.put((command, ""))
+        error = self.ended.exception(60)
+        return error and error.finding
 
 
 class Cluster:

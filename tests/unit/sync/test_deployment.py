@@ -13,37 +13,15 @@ from queue import SimpleQueue
 
 import pytest
 
-from farmd.sync import deployment, turns
+from farmd.sync import turns
 from farmd.sync.agent_calls import SyncRequest
 from farmd.sync.publication import Publication
 from farmd.sync.sandbox import in_thread
 from farmd.sync.transaction import Transaction
-from tests.unit.sync.cluster import SITE, assert_equal, contents
+from tests.unit.sync.cluster import SITE, Deploying, assert_equal, contents
 
 pytestmark = pytest.mark.root
 RELOAD = 'cd "$FARMD_PATH"; cat index.html > ../loaded; ! grep -q unloadable index.html'
-
-
-class Deploying:
-    def __init__(self, agent, source, target="site", **wanted):
-        self.steps = SimpleQueue()
-        request = SyncRequest([target], source=str(source), **wanted)
-        self.job = deployment.ReleaseJob(agent.node, request, lambda step, _, values: self.steps.put((step, values)))
-        self.ended = in_thread(self.job.deploy)
-
-    def until(self, wanted):
-        while (step := self.steps.get(timeout=60))[0] != wanted:
-            pass
-        return step[1]
-
-    def tell(self, command, node):
-        self.job.turns.commands.put((command, node))
-        return self.until("steered")
-
-    def end(self, command):
-        self.job.turns.commands.put((command, ""))
-        error = self.ended.exception(60)
-        return error and error.finding
 
 
 @pytest.fixture
