@@ -7,6 +7,8 @@ import ctypes
 import io
 from typing import IO, TYPE_CHECKING
 
+from farmd.base.libc import load_library
+
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
 
@@ -25,7 +27,7 @@ class ZstdReader(io.RawIOBase):
     _context = None
 
     def __init__(self, source: IO[bytes]) -> None:
-        self._library = library = ctypes.CDLL("libzstd.so.1")
+        self._library = library = load_library("libzstd.so.1")
         library.ZSTD_createDStream.restype = ctypes.c_void_p
         library.ZSTD_decompressStream.restype = ctypes.c_size_t
         library.ZSTD_getErrorName.restype = ctypes.c_char_p

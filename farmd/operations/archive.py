@@ -18,8 +18,8 @@ from farmd.findings.catalogue.releases import ARCHIVE_NOT_UNPACKED, ARCHIVE_TOO_
 from farmd.operations.archive_formats import (
     MOST_BYTES,
     MOST_ENTRIES,
+    ArchivedKind,
     ArchiveEntry,
-    EntryKind,
     read_entries,
     read_piece,
 )
@@ -92,17 +92,17 @@ class _Unpacker:
         for folder in reversed(name.parents):
             self._make_folder(folder, name)
         path = self._top / name
-        if entry.kind is EntryKind.FOLDER:
+        if entry.kind is ArchivedKind.FOLDER:
             self._make_folder(name, name)
             self._folders[name] = entry.mode & _MODE
             return
-        original = _inside(entry.link) if entry.kind is EntryKind.HARD_LINK else None
+        original = _inside(entry.link) if entry.kind is ArchivedKind.HARD_LINK else None
         if original == name and name in self._files:
             return  # tar was given this file twice.
         if name in self._folders:
             raise BAD_ARCHIVE.error(cause=f"{printable(entry.name)} is both a folder and a file")
         path.unlink(missing_ok=True)
-        if entry.kind is EntryKind.SYMBOLIC_LINK and entry.link and "\0" not in entry.link:
+        if entry.kind is ArchivedKind.SYMBOLIC_LINK and entry.link and "\0" not in entry.link:
             path.symlink_to(entry.link)
         elif original is not None and original in self._files:
             os.link(self._top / original, path, follow_symlinks=False)

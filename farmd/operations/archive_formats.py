@@ -60,7 +60,7 @@ _END_BYTES = 2 * tarfile.BLOCKSIZE
 _LONGEST_LINK_BYTES = 4096
 
 
-class EntryKind(StrEnum):
+class ArchivedKind(StrEnum):
     """The type of an archive's entry."""
 
     FOLDER = "folder"
@@ -75,7 +75,7 @@ class ArchiveEntry:
     """One entry, as the archive describes it. Nothing in it is checked."""
 
     name: str
-    kind: EntryKind
+    kind: ArchivedKind
     mode: int
     size: int = 0
     link: str = ""
@@ -152,13 +152,13 @@ def _is_tar(head: bytes) -> bool:
 
 def _tar_entries(stream: _CountedStream) -> Iterator[ArchiveEntry]:
     kinds = {
-        tarfile.DIRTYPE: EntryKind.FOLDER,
-        tarfile.SYMTYPE: EntryKind.SYMBOLIC_LINK,
-        tarfile.LNKTYPE: EntryKind.HARD_LINK,
+        tarfile.DIRTYPE: ArchivedKind.FOLDER,
+        tarfile.SYMTYPE: ArchivedKind.SYMBOLIC_LINK,
+        tarfile.LNKTYPE: ArchivedKind.HARD_LINK,
     }
     with _reporting_damage(), tarfile.open(fileobj=cast(IO[bytes], stream), mode="r|") as archive:
         for entry in archive:
-            kind = EntryKind.FILE if entry.isreg() else kinds.get(entry.type, EntryKind.OTHER)
+            kind = ArchivedKind.FILE if entry.isreg() else kinds.get(entry.type, ArchivedKind.OTHER)
             contents = archive.extractfile(entry) if entry.isreg() else None
             yield ArchiveEntry(entry.name, kind, entry.mode, entry.size, entry.linkname, contents)
         # tarfile takes a cut between two files, or a damaged header, for the end.
@@ -183,7 +183,7 @@ def _zip_entries(stream: _CountedStream, scratch: Path) -> Iterator[ArchiveEntry
             if min((entry.header_offset for entry in entries), default=0) or (not entries and listed):
                 raise zipfile.BadZipFile("it does not end as a zip does")
             if entries and (top := re.match(r"[^/]+/(?=.*[^/]$)", _zip_name(entries[0]))):
-                yield ArchiveEntry(top[0], EntryKind.FOLDER, 0o755)  # Windows lists no folder that has files.
+                yield ArchiveEntry(top[0], ArchivedKind.FOLDER, 0o755)  # Windows lists no folder that has files.
             for entry in entries:
                 yield from _zip_entry(archive, entry)
 
@@ -197,15 +197,15 @@ def _zip_entry(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> Iterator[Arc
         method = _OTHER_ZIP_METHODS.get(entry.compress_type, f"method {entry.compress_type}")
         raise ARCHIVE_NOT_READ.error(cause=f"it is a zip that is compressed by {method}, and not by deflate")
     if name.endswith("/"):
-        yield ArchiveEntry(name, EntryKind.FOLDER, mode or 0o755)
+        yield ArchiveEntry(name, ArchivedKind.FOLDER, mode or 0o755)
         return
     with archive.open(entry) as contents:  # It reads no more than `file_size`, and checks the CRC.
         if stat.S_ISLNK(mode) and entry.file_size <= _LONGEST_LINK_BYTES:
-            yield ArchiveEntry(name, EntryKind.SYMBOLIC_LINK, mode, link=os.fsdecode(contents.read(entry.file_size)))
+            yield ArchiveEntry(name, ArchivedKind.SYMBOLIC_LINK, mode, link=os.fsdecode(contents.read(entry.file_size)))
         elif stat.S_IFMT(mode) in (0, stat.S_IFREG):
-            yield ArchiveEntry(name, EntryKind.FILE, mode or 0o644, entry.file_size, contents=contents)
+            yield ArchiveEntry(name, ArchivedKind.FILE, mode or 0o644, entry.file_size, contents=contents)
         else:
-            yield ArchiveEntry(name, EntryKind.OTHER, mode)
+            yield ArchiveEntry(name, ArchivedKind.OTHER, mode)
 
 
 def _zip_name(entry: zipfile.ZipInfo) -> str:

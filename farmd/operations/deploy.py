@@ -72,17 +72,17 @@ def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
                     yield from rollout.run()
     except FarmError:
         if order.action == "publish" and rollout is not None and rollout.is_rejected:
-            yield from _set_edit_aside(cluster, order.paths or release.paths)
+            yield from _set_edit_aside(cluster, order.paths or release.paths, roll.leases.ident)
         raise
     finally:
         if order.is_unpacked:
             remove_unpacked(order.source)
 
 
-def _set_edit_aside(cluster: Clients, paths: list[str]) -> Steps[None]:
+def _set_edit_aside(cluster: Clients, paths: list[str], roll: str) -> Steps[None]:
     """Move a rejected edit to `kept`. Left in place, it would be loaded by this node's next reload."""
     try:
-        steps = run(sync(cluster, "discard", paths, spares_deployed=True))
+        steps = run(sync(cluster, "discard", paths, roll=roll))
     except FarmError as error:
         yield Progress("back", f"the edit is still on this node: {error.cause}", kind="warning")
         return

@@ -33,11 +33,9 @@ class SyncRequest:
     owner: Annotated[str, SPARSE] = ""
     """USER or USER:GROUP, to whom a deployment gives its files."""
     roll: Annotated[str, SPARSE] = ""
-    """The rolling operation that steers the job from node to node."""
+    """The rolling operation that steers the job from node to node. Its discard undoes only what it tried to publish."""
     prefers_turns: Annotated[bool, SPARSE] = False
     """Only report the step `needs-turns`, if a rolling operation would serve clients better."""
-    spares_deployed: Annotated[bool, SPARSE] = False
-    """A discard leaves the deployed folders alone that `paths` does not name, as a publication does."""
 
 
 class SyncAgentCall(DeclaredCall[Reply]):

@@ -109,7 +109,7 @@ class Publication:
             for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
                 local = self._changes_of(tree)
                 named = self._named.get(tree.path, {""})
-                spared = self._spared(tree, local) if self._request.spares_deployed or "" not in named else {}
+                spared = self._spared(tree, local) if self._request.roll or "" not in named else {}
                 self._report_changes(tree, changes := without(local, spared))
                 if (changes or node.state_of(tree) == "unmounted") and (current := node.current(tree)):
                     transaction.take(tree, node.ledger[tree.path].version, current, spared=spared)

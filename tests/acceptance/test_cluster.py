@@ -203,7 +203,7 @@ def test_a_power_cut_of_the_primary_loses_no_commit_and_the_node_returns_with_th
     Farm(lab).wait(
         "both say what is at risk", lambda: all(verdicts(lab, node).items() >= at_risk for node in left), seconds=30
     )
-    must(lab, "node3", f"echo third >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync")
+    must(lab, "node3", f"echo third >{PAGE}.new; mv {PAGE}.new {PAGE}; farmctl sync /var/www/html")
     assert visitors.take_failed() == []
 
     database.get_power(lab, primary)

@@ -40,7 +40,9 @@ http = "http://{VIP}:{PORT}/health"
 SHARED = """
 [[shared]]
 path = "www"
-reload_command = 'cd "$FARMD_PATH/.."; cp www/shop/bad-setting . || rm -f bad-setting; kill -HUP $(cat web.pid)'
+reload_command = '''
+cd "$FARMD_PATH/.."; [ ! -e www/refuses-reload ] || exit 1
+cp www/shop/bad-setting . || rm -f bad-setting; kill -HUP $(cat web.pid)'''
 """
 START = f"""
 cat > web.conf <<END
@@ -179,19 +181,43 @@ def a_script_stops_at_its_first_failure(farm, _):
     assert [(home(farm, node) / "updated").read_text() for node in NODES] == ["good\n", "bad\n", "good\n"]
 
 
-def sync_refuses_a_source_that_fails(farm, _):
-    (home(farm, "node1") / "www/shop/broken").touch()
-    assert failure(farm, "sync")["finding"] == "sync-source-unhealthy"
+def deployed_shop(farm, build):
+    """Deploy the shop, whichever tests have run before. Return its folder on node1."""
+    (build / "release").write_text(str(build))
+    must(farm, "node1", *deploy(farm, build))
+    return home(farm, "node1") / "www/shop"
+
+
+def test_sync_leaves_a_deployed_folder_alone_also_when_it_sets_a_rejected_edit_aside(farm, build):
+    shop = deployed_shop(farm, build)
+    (shop / ".env").write_text("secret")
+    done = farmctl(farm, "node1", "sync")
+    assert (done.returncode, f"farmctl sync {shop}" in done.stdout + done.stderr) == (0, True), done.stderr
+
+    (shop.parent / "refuses-reload").touch()
+    assert failure(farm, "sync")["finding"] == "sync-failed"
+
+    assert not (shop.parent / "refuses-reload").exists()
+    assert [(home(farm, node) / "www/shop/.env").exists() for node in NODES] == [True, False, False]
+    must(farm, "node1", "sync", "discard", str(shop))
+    assert not (shop / ".env").exists()
+
+
+def sync_refuses_a_source_that_fails(farm, build):
+    shop = deployed_shop(farm, build)
+    (shop / "broken").touch()
+    assert failure(farm, "sync", str(shop))["finding"] == "sync-source-unhealthy"
     must(farm, "node1", "sync", "discard")
 
 
-def sync_goes_back_if_checks_fail_after_the_reload(farm, _):
+def sync_goes_back_if_checks_fail_after_the_reload(farm, build):
+    shop = deployed_shop(farm, build)
     (home(farm, "node1") / "www/shop/bad-setting").touch()
     with nobody_fails(farm):
-        assert failure(farm, "sync")["finding"] == "sync-undone"
+        assert failure(farm, "sync", str(shop))["finding"] == "sync-undone"
     assert not (home(farm, "node1") / "www/shop/bad-setting").exists()
     (home(farm, "node1") / "www/shop/bad-setting").touch()
-    assert failure(farm, "sync", "--together")["finding"] == "sync-undone"
+    assert failure(farm, "sync", str(shop), "--together")["finding"] == "sync-undone"
     assert not (home(farm, "node2") / "www/shop/bad-setting").exists()
     must(farm, "node1", "sync", "discard")
 

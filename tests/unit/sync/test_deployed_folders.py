@@ -120,7 +120,7 @@ def test_a_folder_whose_removal_was_published_is_no_longer_deployed_unless_that_
     [
         ({}, []),
         ({"paths": ["site/shop"]}, ["news"]),
-        ({"paths": ["site"], "spares_deployed": True}, ["shop/.env"]),
+        ({"paths": ["site"], "roll": "rejected"}, ["shop/.env"]),
     ],
 )
 def test_a_discard_undoes_all_or_a_named_folder_or_what_a_sync_would_publish(cluster, request_, left):
