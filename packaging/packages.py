@@ -143,12 +143,19 @@ def _write_tree(tree: Path, architecture: str, wheel: Path, share: Path) -> None
     shutil.copytree(libraries.locked(architecture, CACHE), folder, dirs_exist_ok=True)
 
 
+def _maintainer() -> str:
+    """Return whoever builds the packages, from the variables that Debian's tools use."""
+    name = os.environ.get("DEBFULLNAME") or "farmd developers"
+    return f"{name} <{os.environ.get('DEBEMAIL') or 'farmd@localhost'}>"
+
+
 def _words(tree: Path, version: str) -> dict[str, str]:
     """What the templates of both kinds need."""
     compiled = b"".join(file.read_bytes() for file in tree.rglob("*.so"))
     summary, _, description = (HERE / "description").read_text().strip().partition("\n")
     return {
         "VERSION": version,
+        "MAINTAINER": _maintainer(),
         "SUMMARY": summary,
         "DESCRIPTION": description,
         "GLIBC": f"2.{max(map(int, re.findall(rb'GLIBC_2[.]([0-9]+)', compiled)))}",
@@ -161,7 +168,7 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     """Build the .deb. This adds Debian's own files to `tree`."""
     debian, control, version = HERE / "debian", tree / "DEBIAN", words["VERSION"]
     changelog = f"farmd ({version}) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n"
-    changelog += f" -- farmd developers <farmd@localhost>  {email.utils.formatdate(localtime=True)}\n"
+    changelog += f" -- {words['MAINTAINER']}  {email.utils.formatdate(localtime=True)}\n"
     _write(tree / "usr/share/doc/farmd/changelog.gz", gzip.compress(changelog.encode(), mtime=0))
     _write(tree / "usr/share/lintian/overrides/farmd", (debian / "lintian-overrides").read_bytes())
     layout.note_kind(tree, Kind.DEB)

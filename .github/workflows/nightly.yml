@@ -13,6 +13,20 @@ concurrency:
   group: ${{ github.workflow }}-${{ github.ref }}
 
 jobs:
+  # The packages bring these libraries with them, so no distribution watches them.
+  audit:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        lock: [requirements, development]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: pipx run pip-audit==2.10.1 --strict --disable-pip --require-hashes -r packaging/${{ matrix.lock }}.lock
+
   long:
     runs-on: ubuntu-24.04
     timeout-minutes: 330

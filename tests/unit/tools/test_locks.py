@@ -9,6 +9,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+import yaml
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 
@@ -18,6 +19,14 @@ ROOT = Path(__file__).parents[3]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 SHIPPED = PROJECT["project"]["dependencies"]
 WANTED = {"requirements.lock": SHIPPED, "development.lock": [*SHIPPED, *PROJECT["dependency-groups"]["dev"]]}
+
+
+def test_each_lock_is_audited_at_night_and_a_policy_says_where_to_report():
+    audit = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())["jobs"]["audit"]
+
+    assert {f"{name}.lock" for name in audit["strategy"]["matrix"]["lock"]} == WANTED.keys()
+    assert re.search(r"pip-audit.* -r packaging/\$\{\{ matrix.lock }}.lock", audit["steps"][-1]["run"])
+    assert "Report a vulnerability" in (ROOT / "SECURITY.md").read_text()
 
 
 def pins(lock: str) -> dict[str, tuple[str, str]]:
