@@ -43,7 +43,8 @@ def with_short_names(checks: Sequence[ModuleCheck], unnamed: Sequence[bool], fai
     renamed = []
     for check, is_unnamed in zip(checks, unnamed, strict=True):
         name = default_name(check.kind, check.target)
-        is_in_a_rule = re.search(rf"{re.escape(check.resource)}(?![\w.-])", failover)
+        # A rule names the resource `CLASS.NAME`, or replaces the default rule `CLASS_NAME`.
+        is_in_a_rule = re.search(rf"{check.kind}[._]{re.escape(check.name)}(?![\w.-])", failover)
         if not is_unnamed or name == check.name or is_in_a_rule:
             renamed.append(check)
             continue

@@ -40,8 +40,9 @@ def test_checks_that_differ_only_in_a_secret_get_numbers():
     assert [check.name for check in module.checks] == ["shop-2", "shop", "shop-3"]
 
 
-def test_a_rule_that_uses_the_full_name_still_finds_its_check():
-    rule = 'failover = "deep: if (http.shop-deep-1 == down) then restart();"'
+@pytest.mark.parametrize("start", ["deep: if (http.shop-deep-1 == down)", "http_shop-deep-1: if (http.? == down)"])
+def test_a_rule_that_uses_the_full_name_still_finds_its_check(start):
+    rule = f'failover = "{start} then restart();"'
     module = module_with(("http", "http://shop/?deep=1"), ("http", "http://shop/?deep"), top=rule)
 
     check_rules(module)
