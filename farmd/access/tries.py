@@ -1,16 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Limits how often an address may guess a password. Pure."""
+"""Limits how often an address may guess a password, and how often that is logged. Pure."""
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from ipaddress import IPv6Address
+from math import inf
 
 from farmd.findings.catalogue.accounts import TOO_MANY_LOGINS
 
 FREE = 5
 """Wrong passwords from one address before it has to wait."""
 WAIT_S = 60.0
+REPORT_S = 300.0
 _MOST_ADDRESSES = 4096
 
 
@@ -40,6 +42,28 @@ class LoginTries:
         self._wrong.move_to_end(place)
         while len(self._wrong) > _MOST_ADDRESSES:
             self._wrong.popitem(last=False)
+
+
+class FailedLogins:
+    """Sums up wrong passwords for the event log, so that a guesser cannot push other events out of it."""
+
+    def __init__(self) -> None:
+        self._count = 0
+        self._last = ("", "")
+        self._quiet_until_s = -inf
+
+    def add(self, account: str, address: str) -> None:
+        """Count a wrong password. `account` is "" for an unknown name, which may be a password in the wrong field."""
+        self._count += 1
+        self._last = (account, address)
+
+    def take_due(self, now_s: float) -> tuple[int, str, str] | None:
+        """Return the count since the last report, and the last account and address; at most once in `REPORT_S`."""
+        if not self._count or now_s < self._quiet_until_s:
+            return None
+        count, self._count = self._count, 0
+        self._quiet_until_s = now_s + REPORT_S
+        return count, *self._last
 
 
 def _place(address: str) -> str:

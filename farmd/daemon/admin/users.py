@@ -17,7 +17,7 @@ from starlette.requests import Request
 from farmd.access import accounts, secrets
 from farmd.access.accounts import Accounts
 from farmd.access.authenticator import Authenticator, token_text
-from farmd.access.tries import LoginTries
+from farmd.access.tries import FailedLogins, LoginTries
 from farmd.base.errors import BadRequest, FarmError, reason, writing
 from farmd.base.files.durable import replace_file
 from farmd.base.net.codec import to_json
@@ -31,6 +31,7 @@ from farmd.model.callers import AccessRole
 
 FILE = "accounts.json"
 _WRONG_S = 0.2
+_LONGEST_ADDRESS = 64
 _MOST_BYTES = 1 << 20
 """Largest list of accounts. It is large because removed accounts stay in it, so that all nodes learn of removals."""
 _COMPARE_S = 30.0
@@ -69,6 +70,7 @@ class Users(Controller):
         self._nodes = nodes
         self._tries, self._saving = LoginTries(), asyncio.Lock()
         self._one_at_a_time = asyncio.Lock()
+        self._failed_logins = FailedLogins()
         try:
             self._guard.accounts = accounts.parse(self._file.read_text())
         except FileNotFoundError:
@@ -79,6 +81,7 @@ class Users(Controller):
 
     async def step(self) -> StepResult:
         """Ask a random peer for changes that this node has missed."""
+        self._emit_failed_logins()
         if others := self._nodes.others:
             with suppress(FarmError, OSError):
                 answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
@@ -102,12 +105,21 @@ class Users(Controller):
             session = await asyncio.to_thread(self._guard.log_in, name, password)
             if session is None:
                 self._tries.wrong(address, time.monotonic())
+                self._failed_logins.add(name if name in self._guard.accounts else "", address[:_LONGEST_ADDRESS])
+                self._emit_failed_logins()
         if session is None:
             await asyncio.sleep(_WRONG_S)  # Outside of the lock, so that other logins do not wait.
             raise WRONG_PASSWORD.error()
         account = self._guard.accounts[name]
         self._emit("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
+
+    def _emit_failed_logins(self) -> None:
+        if due := self._failed_logins.take_due(time.monotonic()):
+            count, account, address = due
+            what = "a wrong password" if count == 1 else f"{count:,} wrong passwords, the last one"
+            text = f"{what} for {account or 'an unknown name'}, from {address or 'this node'}"
+            self._emit("user.login_failed", text, {"count": count, "user": account, "from": address})
 
     async def _who(self, request: Request) -> Mapping[str, Any]:
         """The caller's name and role. This renews the session."""

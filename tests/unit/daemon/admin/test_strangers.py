@@ -26,11 +26,12 @@ from starlette.types import Message
 
 from farmd.access import accounts, authenticator, passes, secrets
 from farmd.access.authenticator import Authenticator
-from farmd.access.tries import FREE, LoginTries
+from farmd.access.tries import FREE, REPORT_S, LoginTries
 from farmd.base.errors import NotPermitted
 from farmd.base.net.httpd import ClientLimits, HttpServer, listening_at
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery
+from farmd.daemon.admin import users
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server as api
 from farmd.daemon.membership.join import ClusterAdmission
@@ -98,6 +99,31 @@ async def test_garbage_is_no_fault_of_farmd(tmp_path: Path, path: str, body: byt
     status, _, _ = await send(api_of(tmp_path), "POST", path, {}, body)
 
     assert status in (400, 403)
+
+
+async def test_wrong_passwords_leave_few_events_and_nothing_that_was_typed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    events, clock = [], SimpleNamespace(monotonic=lambda: 0.0)
+    monkeypatch.setattr(users, "time", clock)
+    known = Authenticator(KeyRing.new())
+    known.accounts = accounts.changed({}, "ops", AccessRole.ADMIN, secrets.of_password("the right password"))
+    people = Users(tmp_path, known, SimpleNamespace(others=[]), lambda *event: events.append(event))
+    app = api.from_network(api.build(FakeFarmd(tmp_path), people.routes, known))
+
+    for name in ("SECRET", "SECRET", "ops"):
+        body = json.dumps({"name": name, "password": "SECRET"}).encode()
+        assert (await send(app, "POST", "/v1/sessions", {"farmd-client": "192.0.2.7"}, body))[0] == 403
+    await people.step()
+    assert len(events) == 1
+    clock.monotonic = lambda: REPORT_S
+    await people.step()
+
+    assert [event[:2] for event in events] == [
+        ("user.login_failed", "a wrong password for an unknown name, from 192.0.2.7"),
+        ("user.login_failed", "2 wrong passwords, the last one for ops, from 192.0.2.7"),
+    ]
+    assert "SECRET" not in str(events)
 
 
 async def test_a_pass_is_for_its_request_and_a_strangers_body_is_not_even_read(tmp_path: Path) -> None:
