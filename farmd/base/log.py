@@ -10,6 +10,8 @@ import sys
 from contextlib import suppress
 
 from farmd.base.clock import utc_text
+from farmd.base.privacy import hide_private
+from farmd.base.terminal import printable
 
 
 class _ToLog(logging.Handler):
@@ -27,12 +29,12 @@ def log_libraries(node: str) -> None:
 
 
 def log(node: str, event: str, text: str) -> None:
-    """Write `text` about `node`; `event` is a stable name that a search can rely on.
+    """Write `text` about `node`; `event` is a stable name that a search can rely on. Private parts are hidden.
 
     Never fails, and never waits for a reader: if the disk is full, the terminal closed or the reader hangs, the line is
     lost. If standard error is a file, the call waits for that file's disk.
     """
-    quoted = text.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+    quoted = hide_private(printable(text)).replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
     line = f'{utc_text()} node={node} event={event} "{quoted}"\n'.encode(errors="replace")
     # AttributeError: standard error was closed before we started.
     with suppress(OSError, ValueError, AttributeError):

@@ -14,6 +14,7 @@ from urllib.parse import quote, urldefrag, urljoin, urlsplit
 from farmd.base.errors import reason
 from farmd.base.net import tls
 from farmd.base.net.http_client import HttpAnswer, HttpLine
+from farmd.base.privacy import with_private_query
 from farmd.checks.probe import CheckFailed, CheckSymptom, ModuleProbe
 from farmd.checks.tcp import connect, hang_up
 from farmd.config.module.proxying import forwarded_headers
@@ -86,7 +87,7 @@ class HttpCheck(ModuleProbe):
         while (target := self._redirect(asked[-1], answer)) and target not in asked and len(asked) <= _MOST_REDIRECTS:
             asked.append(target)
             answer = await self._ask(target)
-        page = f"{self._name}{asked[-1]}"
+        page = with_private_query(f"{self._name}{asked[-1]}")
         took_s = time.monotonic() - began
         status, body = answer.status, answer.body
         if (status != self._status) if self._status is not None else not 200 <= status < 400:

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable
 from ipaddress import ip_address
 
+from farmd.base.privacy import with_private_query
 from farmd.checks.address import AddressCheck
 from farmd.checks.dns import DnsCheck
 from farmd.checks.http import HttpCheck
@@ -33,13 +34,20 @@ def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
     return _MAKERS[check.kind](check, around)
 
 
+def subject_of(check: ModuleCheck) -> str:
+    """Return what messages call the check's target. A command line or a URL may hold a password."""
+    if check.kind is CheckKind.COMMAND:
+        return check.name
+    return with_private_query(check.target) if check.kind is CheckKind.HTTP else check.target
+
+
 async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
     """Return what one poll of `check` has seen. Raises CheckFailed, also at the check's timeout."""
     try:
         async with asyncio.timeout(check.timeout_s):
             return await build(check, around).poll()
     except TimeoutError:
-        raise CheckFailed(f"{check.target} does not answer within {check.timeout_s:g} s") from None
+        raise CheckFailed(f"{subject_of(check)} does not answer within {check.timeout_s:g} s") from None
 
 
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:

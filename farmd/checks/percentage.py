@@ -8,6 +8,7 @@ import re
 from collections import deque
 from collections.abc import Callable
 
+from farmd.base.privacy import unmarked
 from farmd.checks.probe import ModuleProbe
 
 _RUNS = 5
@@ -51,7 +52,7 @@ class PercentageCheck(ModuleProbe):
         """The check's last line."""
         line = await self._check.poll()
         before = self._steady.percent
-        if self._steady.add(percentage_in(line)) != before:
+        if self._steady.add(percentage_in(unmarked(line))) != before:
             self._on_change(self._steady.percent)
         return line
 

@@ -7,6 +7,7 @@ import asyncio
 import os
 
 from farmd.base.phrases import last_line
+from farmd.base.privacy import private
 from farmd.checks.probe import CheckContext, CheckFailed, ModuleProbe
 from farmd.checks.runner.calls import RunProgram
 from farmd.checks.runner.client import run_outside
@@ -49,7 +50,7 @@ class ProgramCheck(ModuleProbe):
 
     async def _run(self) -> str:
         status, output = await run_outside(self._call)
-        last = last_line(output.encode())[:200]
+        last = private(last_line(output.encode())[:200])
         if status:
             raise CheckFailed(f"{self._name} says: {last}" if last else f"{self._name} ended with status {status}")
         return last or f"{self._name} says it is healthy"

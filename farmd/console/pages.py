@@ -357,7 +357,7 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/", overview_page, AccessRole.MONITOR),
     ("/nodes/{name}", node, AccessRole.MONITOR),
     ("/modules/{name}", service, AccessRole.MONITOR),
-    ("/modules/{name}/output/{node}", output, AccessRole.MONITOR),
+    ("/modules/{name}/output/{node}", output, AccessRole.ADMIN),
     ("/rules/{name}", service, AccessRole.MONITOR),
     ("/mirrors/{name}", service, AccessRole.MONITOR),
     ("/events", events, AccessRole.MONITOR),

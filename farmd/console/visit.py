@@ -207,17 +207,19 @@ class ClusterPoller:
 
     def __init__(self) -> None:
         self._one_at_a_time = asyncio.Lock()
-        self._last: Seen | None = None
-        self._at_s = 0.0
+        self._last: dict[bool, tuple[float, Seen]] = {}
+        """The last poll and its time, by whether an administrator made it: only theirs has the private texts."""
         self._histories: dict[str, tuple[float, ClusterHistory]] = {}
 
     async def poll(self, visit: Visit) -> Seen:
         """The cluster as it is now. Raises FarmError if this server's farmd does not answer."""
         async with self._one_at_a_time:
-            if self._last is None or time.monotonic() - self._at_s > _POLL_S:
-                self._last = await _poll(visit)
-                self._at_s = time.monotonic()
-            return self._last
+            is_admin = visit.role is AccessRole.ADMIN
+            at_s, seen = self._last.get(is_admin, (-inf, None))
+            if seen is None or time.monotonic() - at_s > _POLL_S:
+                seen = await _poll(visit)
+                self._last[is_admin] = (time.monotonic(), seen)
+            return seen
 
     async def history(self, visit: Visit, seen: Seen, seconds: int, service: str | None = None) -> ClusterHistory:
         """The traffic of one service or of each, on all nodes. They are asked again when they have a new point."""

@@ -15,6 +15,7 @@ from starlette.types import ASGIApp
 from farmd.access.authenticator import Authenticator
 from farmd.base.errors import FarmError
 from farmd.base.log import log
+from farmd.base.privacy import with_private_causes
 from farmd.base.service_manager import show_life
 from farmd.client import network_socket
 from farmd.cluster.engine.config_store import KeyedConfig
@@ -82,6 +83,9 @@ class Daemon:
         log(self.server.name, kind, text)
         self.events.append(kind, text, data)
 
+    def _emit_rejected(self, error: FarmError) -> None:
+        self.emit("config.rejected", str(with_private_causes(error)), event_of(error))
+
     def notify(self, kind: str, data: Mapping[str, Any]) -> None:
         """Pass an event on to the controllers. Every event that is recorded comes here."""
         for controller in self.controllers:
@@ -106,7 +110,7 @@ class Daemon:
                 view = await self.view()
                 warned = await asyncio.to_thread(self.farm.reloader.warnings, edited, view)
         if faults:
-            self.emit("config.rejected", str(faults[0]), event_of(faults[0]))
+            self._emit_rejected(faults[0])
             raise faults[0]
         self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
@@ -124,7 +128,7 @@ class Daemon:
         if self._is_read_only():
             self._held_up = asyncio.create_task(self._reload_when_writable(self._files()), name="held-up reload")
             refusal = self._read_only("Make it writable: farmd then goes on with the new revision by itself")
-            self.emit("config.rejected", str(refusal), event_of(refusal))
+            self._emit_rejected(refusal)
             raise refusal
         self.reload()
 
@@ -176,7 +180,7 @@ class Daemon:
             if self._is_read_only():
                 raise self._read_only("Make it writable, then reload again")
         except FarmError as error:
-            self.emit("config.rejected", str(error), event_of(error))
+            self._emit_rejected(error)
             raise
         self.checked = files
         self.emit("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")

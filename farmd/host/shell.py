@@ -9,6 +9,21 @@ from collections.abc import Mapping
 from farmd.host.cgroups import ControlGroup
 
 _LAUNCH, _COMMAND = "FARMD_LAUNCH", "FARMD_COMMAND"
+_RUN_COMMAND = f'eval "${_COMMAND}"'
+
+
+def invocation(command: str, environment: Mapping[str, str], options: str = "-c") -> tuple[list[str], dict[str, str]]:
+    """Return the arguments and the environment of a shell that runs `command`.
+
+    The command travels in the environment: it may hold a password, and every user can read a process's arguments.
+    """
+    return ["/bin/sh", options, _RUN_COMMAND], {**environment, _COMMAND: command}
+
+
+def with_variables(command: str, environment: Mapping[str, str]) -> str:
+    """Return a line of a script that runs `command` with these variables. Unlike `env`, it shows them to no user."""
+    names = [name for name in environment if name.isascii() and name.isidentifier()]
+    return f"({shlex.join(['export', *(f'{name}={environment[name]}' for name in names)])}; {command})"
 
 
 def launcher(
@@ -19,7 +34,7 @@ def launcher(
     The command and the module's name travel in the environment. Among the arguments of a process that waits for the
     command, they would make `pgrep -f haproxy` succeed forever.
     """
-    run = f'eval "${_COMMAND}"'
+    run = _RUN_COMMAND
     if user:
         name, _, primary = user.partition(":")
         name = shlex.quote(name)

@@ -15,6 +15,7 @@ from glob import glob
 from pathlib import Path
 
 from farmd.base.errors import FarmError, KernelError, TimedOut, reason
+from farmd.base.privacy import private
 from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import (
     DROP_IN_NOT_DELETED,
@@ -63,6 +64,13 @@ exec 2>>"$FARMD_WAITER/fd/2" >>"$FARMD_WAITER/fd/1" <"$FARMD_WAITER/fd/0"
 """
 """The unit opens the waiter's streams itself: `--pipe` would send them over the bus, which SELinux forbids on RHEL.
 If the waiter was killed, the command does not begin, and the waiter's number may be another process's by now."""
+_COPY_VARIABLES = r"""farmd_exports=$(LC_ALL=C sed -znE \
+    "/^(@NAMES@)=/ { s/'/'\\\\''/g; s/=/='/; s/.*/command export &';/p }" \
+    "$FARMD_WAITER/environ" | tr -d '\0')
+[ -n "$farmd_exports" ] || exit 1
+eval "$farmd_exports"
+"""
+"""The unit reads the variables from the waiter, too: systemd shows a unit's own variables to every user."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,8 +147,11 @@ def unconfined(
     # No connection to the journal: its disk may hang.
     options += ["--property=StandardOutput=null", "--property=StandardError=null"]
     options.append("--property=KillMode=process" if timeout_s is None else f"--property=RuntimeMaxSec={timeout_s}")
-    options += [f"--setenv={name}" for name in (*names, "FARMD_WAITER")]
-    return ["/bin/sh", "-c", _NAME_WAITER, "sh", *_transient(argv, description, options, _OPEN_STREAMS)]
+    options.append("--setenv=FARMD_WAITER")
+    prelude = _OPEN_STREAMS
+    if variables := [name for name in names if name.isascii() and name.isidentifier()]:
+        prelude += _COPY_VARIABLES.replace("@NAMES@", "|".join([*variables, "FARMD_WAITER"]))
+    return ["/bin/sh", "-c", _NAME_WAITER, "sh", *_transient(argv, description, options, prelude)]
 
 
 async def run_unconfined(
@@ -318,7 +329,8 @@ def _programs(text: str) -> list[str]:
 async def last_words(invocation: str) -> str:
     """Why a service ended, as it said itself in its last run; "" if it said nothing of that kind."""
     written = await _written(invocation, 30)
-    return next((line.strip()[:_MOST_CHARACTERS] for line in written.splitlines() if _NAMES_A_CAUSE.search(line)), "")
+    cause = next(filter(_NAMES_A_CAUSE.search, written.splitlines()), "")
+    return private(cause.strip()[:_MOST_CHARACTERS])
 
 
 async def last_line(invocation: str) -> str:

@@ -17,7 +17,7 @@ from farmd.config.module import store
 from farmd.config.module.folder import load_any
 from farmd.config.module.values import ModuleConfig, ModuleMode
 from farmd.findings.catalogue.files import WORKS_OUTSIDE_MIRROR
-from farmd.host import datafolders, systemd
+from farmd.host import datafolders, shell, systemd
 from farmd.modules import catalogue
 from farmd.modules.machine import RUNNING, ScriptCall, Transition, WaitReason
 from farmd.modules.ocf.application import ApplicationAgents
@@ -111,10 +111,11 @@ class ApplicationRunner:
     def last_will(self) -> str:
         """A shell script that ends the application when no farmd runs any more."""
         scripts, words = self._scripts, ["env", "-C", str(self._config.scripts)]
-        words += [f"{name}={value}" for name, value in scripts.environment.items()]
         stops = [name for name in ("stop_sec", "stop_prim", _STOP) if scripts.has(name)]
         lines = [f"systemctl stop --no-block -- {shlex.quote(unit)}" for unit in reversed(self._config.services)]
-        lines += [f"timeout 20 {shlex.join([*words, f'./{name}', 'ALONE', 'STOP', 'stop'])}" for name in stops]
+        for name in stops:
+            stop = shlex.join(["timeout", "20", *words, f"./{name}", "ALONE", "STOP", "stop"])
+            lines.append(shell.with_variables(stop, scripts.environment))
         lines += (agents := self._agents.stop_commands())
         if scripts.has(_START) or agents:
             lines.append(f"echo 1 >{shlex.quote(str(scripts.group.path / 'cgroup.kill'))}")

@@ -8,7 +8,8 @@ from collections.abc import Callable, Collection
 from functools import partial
 from urllib.parse import urlsplit
 
-from farmd.checks.kinds import build
+from farmd.base.privacy import private
+from farmd.checks.kinds import build, subject_of
 from farmd.checks.looping import LoopingScript
 from farmd.checks.percentage import PercentageCheck
 from farmd.checks.probe import BrokenCheck, CheckContext, CheckSymptom
@@ -207,7 +208,7 @@ class ModuleChecks:
     def _fault(self, check: ModuleCheck) -> str:
         """Why `check` cannot be built; "" if it can. `module add` refuses such a check, but a stored one may be so."""
         if fault := build_fault(check):
-            return fault.as_error().cause
+            return private(fault.as_error().cause)  # It quotes the check's arguments.
         if check.goes_on and not os.path.isfile(self._config.scripts / check.target):
             return f"{check.target} cannot be run: the file is missing"
         return ""
@@ -218,7 +219,7 @@ class ModuleChecks:
             try:
                 return self._built(check, patience)
             except Exception as error:
-                fault = f"the check cannot be built: {type(error).__name__}: {error}"
+                fault = f"the check cannot be built: {type(error).__name__}: {private(str(error))}"
         pace = PollPace(check.interval_s, check.timeout_s, rise=1, fall=1)
         return CheckWatch(BrokenCheck(fault), pace, lambda: self._news(check.resource))
 
@@ -243,8 +244,7 @@ class ModuleChecks:
         if check.sets_weight:
             probe = PercentageCheck(probe, partial(self._note_percentage, check.resource))
         pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
-        subject = check.name if check.kind is CheckKind.COMMAND else check.target
-        return CheckWatch(probe, pace, lambda: self._news(check.resource), subject, was_held or never_held)
+        return CheckWatch(probe, pace, lambda: self._news(check.resource), subject_of(check), was_held or never_held)
 
     def _is_condition(self, check: ModuleCheck) -> bool:
         """Whether it says where the module should run, and is not about an application that farmd has started."""

@@ -16,6 +16,7 @@ from farmd.base.clock import utc_text
 from farmd.base.errors import writing
 from farmd.base.files.durable import replace_file
 from farmd.base.phrases import last_line_of
+from farmd.base.privacy import private
 from farmd.config.module.values import ModuleConfig
 from farmd.config.safekit.document import render_xml
 from farmd.config.safekit.package import is_package, load_package
@@ -52,7 +53,7 @@ class ScriptEnd:
             return f"{self.script} took longer than {self.seconds:.0f} s and was ended"
         if not self.status:
             return ""
-        last = self.complaint or last_line_of(self.log)[:200]
+        last = self.complaint or private(last_line_of(self.log)[:200])
         return f"{self.script} ended with status {self.status}{f': {last}' if last else ''}"
 
 

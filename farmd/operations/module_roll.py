@@ -64,7 +64,7 @@ def run_in_turn(
             # farmd ends a script that takes too long.
             yield from wait(lambda: not roll.leases.state(node)["script_runs"], inf, what=script, ignores=())
             if (failure := roll.leases.state(node)["script_failure"]) != "":
-                cause = printable(failure or f"farmd has restarted while {script} ran, so its result is unknown")
+                cause = failure or f"farmd has restarted while {script} ran, so its result is unknown"
                 raise ROLL_SCRIPT_FAILED.error(module=module, node=node, cause=cause)
             if restarts and before[node]["wanted"]:
                 yield from _restart(roll, node, module, "restart", pace.check_s, is_result=False)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from farmd.base import programs
 from farmd.base.errors import reason
-from farmd.base.terminal import printable
+from farmd.base.privacy import private
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
 from farmd.config.module.values import CertificateSource
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_LACKS_CERTIFICATE
@@ -159,4 +159,4 @@ def _cause(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
         cause = f"`{lines[int(place[1]) - 1].strip()}`: {cause[place.end() :]}"
     for name in sorted(files.links, key=len, reverse=True):
         cause = cause.replace(name, str(files.links[name]))
-    return printable(cause[:600]).rstrip(". ")
+    return private(cause[:600].rstrip(". "))  # `lines` may hold a password.

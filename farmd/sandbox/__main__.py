@@ -28,6 +28,7 @@ from farmd.base.files.owners import give_to_local_owners
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.rpc_format import Message, answer_line
 from farmd.base.phrases import duration, in_bytes
+from farmd.base.terminal import printable_line
 from farmd.checks.probe import CheckFailed
 from farmd.findings.catalogue.agent import SANDBOX_FAILED
 from farmd.findings.catalogue.trials import QUERY_IMPOSSIBLE, SANDBOX_OUT_OF_MEMORY, SANDBOX_OUT_OF_ROOM
@@ -109,7 +110,7 @@ def _try_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[P
         said = asyncio.run(application.start(wanted, job.request.within_s))
     except CheckFailed as error:
         status = 1
-        said = quoted(str(error))
+        said = printable_line(str(error))
     own, of_systemd = application.logged()
     _log([*own, *of_systemd])
     if status:

@@ -23,6 +23,7 @@ from farmd.base.files.links import open_folder
 from farmd.base.files.owners import give_to_local_owners
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.phrases import duration
+from farmd.host import shell
 from farmd.mirror.datapath.kernel_mounts import remount
 from farmd.sandbox import files
 from farmd.sandbox.application import tail
@@ -83,7 +84,8 @@ def main() -> None:
     os.chdir("/")
     for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
         signal.signal(ignored_by_python, signal.SIG_DFL)
-    os.execve("/bin/sh", ["sh", "-ec", job.backup.command, "backup", *job.clones], job.request.environment)
+    argv, environment = shell.invocation(job.backup.command, job.request.environment, "-ec")
+    os.execve(argv[0], [*argv, "backup", *job.clones], environment)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from farmd.base.terminal import printable
+from farmd.base.privacy import private
 
 _GRAVE = re.compile(r"\b(fatal|panic|emerg|crit(ical)?)\b|\[error\]|error:|level=error", re.IGNORECASE)
 _BAD = re.compile(
@@ -29,8 +29,8 @@ def cause_in(lines: Sequence[str]) -> str:
 
 
 def quoted(line: str) -> str:
-    """Return a line in a form that fits into a finding."""
-    return printable(" ".join(line.split())[:_MOST_CHARACTERS])
+    """Return a program's line in a form that fits into a finding, marked as private."""
+    return private(" ".join(line.split())[:_MOST_CHARACTERS])
 
 
 def paths_in(text: str) -> tuple[str, ...]:

@@ -16,6 +16,7 @@ from urllib.parse import SplitResult, unquote_to_bytes, urlsplit
 from farmd.base.errors import FarmError, reason
 from farmd.base.net import tls
 from farmd.base.net.blocking_http import HttpEndpoint
+from farmd.base.privacy import hide_private
 from farmd.config.farm.values import Notify
 from farmd.config.text_file import decode_anyhow
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT, RECIPIENTS_REFUSED, WEBHOOK_FAILED
@@ -29,6 +30,7 @@ _WORKFLOW_HOSTS = (".logic.azure.com", ".logic.azure.us", ".api.powerplatform.co
 
 def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
     """Send `story` to everybody in `notify`, and yield what failed. The others get it all the same."""
+    story = hide_private(story)
     if notify.mail:
         server = ":".join(map(str, notify.smtp))
         try:

@@ -13,8 +13,10 @@ from contextlib import suppress
 
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
+from farmd.base.privacy import private
 from farmd.base.terminal import printable
 from farmd.config.shared_paths import ReleaseCommands
+from farmd.host import shell
 
 _MOST_LINES = 1000
 _LONGEST_LINE = 500
@@ -30,11 +32,12 @@ def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], No
         return f"there is no user {release.user}"
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": release.path}
     environment |= {"HOME": user.pw_dir, "USER": user.pw_name, "LOGNAME": user.pw_name}
+    argv, environment = shell.invocation(command, environment, "-ec")
     # Not a pipe: a program that the command leaves running would keep that open.
     with scoped(os.memfd_create("output")) as file:
         try:
             process = subprocess.Popen(
-                ["/bin/sh", "-ec", command],
+                argv,
                 stdin=subprocess.DEVNULL,
                 stdout=file,
                 stderr=file,
@@ -60,7 +63,7 @@ def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], No
     if is_late:
         return f"it did not end within {release.timeout_s:g} s"
     if process.returncode:
-        return f"exit status {process.returncode}" + (f": {output.last_line}" if output.last_line else "")
+        return f"exit status {process.returncode}" + (f": {private(output.last_line)}" if output.last_line else "")
     return ""
 
 

@@ -21,7 +21,8 @@ from typing import TypeVar
 from farmd.base import libc
 from farmd.base.errors import reason_and_file
 from farmd.base.files.handles import scoped
-from farmd.base.terminal import printable
+from farmd.base.privacy import private
+from farmd.host import shell
 
 _T = TypeVar("_T")
 
@@ -111,10 +112,11 @@ def _mount_privately(mounts: Sequence[tuple[Path, Path]]) -> None:
 
 def _run(command: str, place: Path) -> str:
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": str(place)}
+    argv, environment = shell.invocation(command, environment)
     # Not a pipe: a program that the command leaves running would keep that open.
     with scoped(os.memfd_create("output")) as output:
         process = subprocess.Popen(
-            ["/bin/sh", "-c", command],
+            argv,
             stdin=subprocess.DEVNULL,
             stdout=output,
             stderr=output,
@@ -130,4 +132,4 @@ def _run(command: str, place: Path) -> str:
             process.wait()
             return f"it did not end within {COMMAND_S:.0f} s"
         said = os.pread(output, _SAID_BYTES, max(0, os.fstat(output).st_size - _SAID_BYTES))
-    return " ".join(printable(said.decode(errors="replace")).split()) or f"exit status {process.returncode}"
+    return private(" ".join(said.decode(errors="replace").split())) or f"exit status {process.returncode}"

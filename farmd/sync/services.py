@@ -17,7 +17,6 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from farmd.base.errors import FarmError
-from farmd.base.terminal import printable
 from farmd.findings.catalogue.releases import RELEASE_DOES_NOT_START
 from farmd.host import cgroups, processes, systemd
 from farmd.model.rolling import START_S
@@ -117,10 +116,10 @@ async def _restart(service: LoadedService, outdated: str, me: str) -> None:
             await systemd.restart(unit)
             state = await systemd.show(unit)
     except FarmError as error:
-        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=printable(error.cause)) from error
+        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=error.cause) from error
     if not (state.runs and await _comes_up(service, state)):
         cause = await systemd.last_words(state.invocation) or "it has ended right after its start"
-        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=printable(cause))
+        raise RELEASE_DOES_NOT_START.error(unit=unit, me=me, cause=cause)
 
 
 async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.privacy import private
 from farmd.lab.farm import Farm
 from farmd.lab.newcomers import Fate, Newcomers
 from tests.lab.application import PORT, LabModule
@@ -210,7 +211,7 @@ def test_one_that_does_not_start_stops_for_good_and_says_why(make_farm: MakeFarm
     web.farm.wait("its clients are elsewhere", lambda: web.serving() == {"node1"})
 
     assert (
-        "after 2 restarts that did not help: start_both ended with status 1: the disk is full"
+        f"after 2 restarts that did not help: start_both ended with status 1: {private('the disk is full')}"
         in (web.data("node2")["trouble"])
     )
     first = web.farm.status("node2")["problems"][0]

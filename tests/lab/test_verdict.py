@@ -1,8 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The cluster tells of a fault that moves nothing: once, by the API, an event, a story and a mail."""
 
-import email
-import email.policy
 import socketserver
 import threading
 import time
@@ -15,6 +13,7 @@ from farmd.lab.pool import PoolFault
 from farmd.lab.pool_site import PoolSite
 from farmd.model.storydata import WHOLE_CLUSTER
 from tests.lab.reloads import reload, rewrite
+from tests.support.lab.inbox import Inbox
 
 pytestmark = [pytest.mark.root, pytest.mark.lab]
 
@@ -22,17 +21,6 @@ NODES = ("node1", "node2", "node3")
 RATE = 30
 QUIET_S = 20
 """Long enough for a second mail about an outage."""
-
-
-class Inbox(socketserver.StreamRequestHandler):
-    def handle(self):
-        self.wfile.write(b"220 mail\r\n")
-        for line in self.rfile:
-            if line.upper().startswith(b"DATA"):
-                self.wfile.write(b"354 go on\r\n")
-                text = b"".join(iter(self.rfile.readline, b".\r\n"))
-                self.server.mails.append(email.message_from_bytes(text, policy=email.policy.default).get_content())
-            self.wfile.write(b"221 bye\r\n" if line.upper().startswith(b"QUIT") else b"250 fine\r\n")
 
 
 @pytest.fixture

@@ -29,6 +29,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import opened, request_line
+from farmd.base.privacy import unmarked
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.mirror.node import trial
@@ -107,7 +108,7 @@ def test_a_clone_is_the_replica_at_one_moment_and_what_happens_to_it_stays_in_it
             for _ in range(3):
                 told = result(nodes.two, want(nodes.two, LOOK))
                 assert told["good"], (told, (nodes.two.state / "m/trial.log").read_text())
-                a, b = map(int, told["said"].split())
+                a, b = map(int, unmarked(told["said"]).split())
                 assert 0 < b <= a <= b + 1, "each number is in `a` before it is in `b`"
             assert max(took) < DEADLINE_S / 10, "the primary's writes go on"
         seen = (nodes.two.state / "m/trial.log").read_text()
@@ -223,7 +224,7 @@ echo mine >ring; sync ring
                     before = int(os.pread(fd, 10, 0)) - 1
                     told = result(nodes.two, want(nodes.two, look))
                     assert told["good"], told
-                    oldest, newest = map(int, told["said"].split())
+                    oldest, newest = map(int, unmarked(told["said"]).split())
                     assert (newest - oldest, newest >= before) == (places - 1, True)
             finally:
                 ended.set()

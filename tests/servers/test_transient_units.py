@@ -80,6 +80,17 @@ def test_a_command_has_the_callers_streams_and_the_journal_gets_no_secret(server
     assert "hunter2" not in sh(server, "journalctl --sync; journalctl --output=json --all")
 
 
+def test_other_users_cannot_read_a_commands_variables(server: Server) -> None:
+    look = "systemctl show 'run-*'; cat /run/systemd/transient/* /proc/[0-9]*/cmdline /proc/[0-9]*/environ; true"
+    as_nobody = ["setpriv", "--reuid=nobody", "--regid=nogroup", "--clear-groups", "env", "-i", "sh", "-c", look]
+    line = unconfined(*as_nobody, names=("PASSWORD",))
+
+    seen = server.run(["sh", "-c", f"PASSWORD=hunter$((1 + 1)) {line} | tr -cd '[:print:]'"]).stdout
+
+    assert "Description=a test" in seen
+    assert "hunter2" not in seen
+
+
 def test_a_command_that_ends_before_systemd_runs_again_keeps_its_status(server: Server) -> None:
     line = unconfined("sh", "-c", "exit 7")
     stutter = "while :; do kill -STOP $0; sleep 0.05; kill -CONT $0; sleep 0.001; done"

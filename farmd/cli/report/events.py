@@ -10,7 +10,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
-from farmd.base.terminal import printable
 from farmd.cli.output import age, local_clock, note, say, say_json, table
 from farmd.cli.session import Session, amended, verb
 from farmd.operations.progress import is_restarting, retry
@@ -104,4 +103,4 @@ def _print(session: Session, page: Sequence[EventData]) -> None:
 
 def _text(event: EventData) -> str:
     by = event["data"].get("by")
-    return printable(f"{event['text']} (by {by})" if by else event["text"])
+    return f"{event['text']} (by {by})" if by else event["text"]

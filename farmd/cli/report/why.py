@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import NotFound, Refused
 from farmd.base.phrases import listed
-from farmd.base.terminal import printable
 from farmd.cli.output import age, local_clock, table
 from farmd.cli.session import Session, amended, names_in, verb
 
@@ -90,7 +89,7 @@ def _decided(module: ModuleData) -> str:
         lines.append(f"{module['name']} {module['trouble']}")
     if module["waits_for"]:
         lines.append(f"{module['name']} waits: {module['waits_for']}")
-    return printable("\n".join(lines))
+    return "\n".join(lines)
 
 
 def _print_story(session: Session, story_id: str) -> None:

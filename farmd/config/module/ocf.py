@@ -16,6 +16,7 @@ from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.base.packages import install_advice
 from farmd.base.phrases import last_line, listed, suggestion
+from farmd.base.privacy import private
 from farmd.config.durations import seconds
 from farmd.config.module.values import ModuleConfig, OcfAgent
 from farmd.config.positions import EntryPart, ValidationError
@@ -184,5 +185,5 @@ def _ask(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:
     except TimeoutError:
         raise ValueError(f"it takes longer than {META_DATA_S:g} s") from None
     if done.status:
-        raise ValueError(last_line(done.errors.encode())[:200] or f"it ends with status {done.status}")
+        raise ValueError(private(last_line(done.errors.encode())[:200]) or f"it ends with status {done.status}")
     return parse_meta_data(done.output.encode())

@@ -19,6 +19,7 @@ from starlette.requests import Request
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError
 from farmd.base.phrases import listed, state_word
+from farmd.base.privacy import with_private_query
 from farmd.base.tasks import Tasks
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
@@ -293,7 +294,7 @@ class TimedSwaps(Controller):
         config = next(known for known in self._config.modules if known.name == module)
         # Behind a balancer this node may not be able to reach the VIP as a client does.
         check = clients_check(config) if self._config.filters else None
-        asked = check.target if check else ""
+        asked = with_private_query(check.target) if check else ""
         self._last[module] = TimedSwapData(
             asked=asked, running=True, pause_ms=0, trouble="the module has not left this node yet"
         )

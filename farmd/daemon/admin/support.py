@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import asyncio
 import base64
+import json
 import os
 import sys
 import time
@@ -15,6 +16,7 @@ from typing import Any
 from farmd.base.clock import utc_text
 from farmd.base.errors import FarmError, KernelError
 from farmd.base.files.bundle import bundle
+from farmd.base.privacy import hide_private
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
@@ -53,7 +55,8 @@ _SYSTEM = {
     "routing-rules.txt": "ip rule",
     "neighbours.txt": "ip neighbour",
     "firewall.txt": "nft list ruleset",
-    "units.txt": "systemctl --no-pager --full status farm*",
+    "units.txt": "systemctl --no-pager show farm* "  # Not `status`, which lists the arguments of users' commands.
+    "--property=Id,ActiveState,SubState,Result,StateChangeTimestamp,NRestarts,MainPID,MemoryCurrent,CPUUsageNSec",
 }
 """Nothing here shows keys, passwords, or what clients send."""
 
@@ -111,4 +114,12 @@ async def _answer(argv: list[str], left_s: float) -> str:
         return f"{argv[0]}: {error.cause}\n"
     except TimeoutError:
         return f"{argv[0]} did not end within {min(_COMMAND_S, left_s):.0f} s\n"
-    return (end.output + end.errors)[-_MOST_CHARACTERS:]
+    return (_without_private(end.output) + hide_private(end.errors))[-_MOST_CHARACTERS:]
+
+
+def _without_private(output: str) -> str:
+    """Hide the private parts of a command's output. JSON stays valid."""
+    try:
+        return json.dumps(hide_private(json.loads(output)), ensure_ascii=False, indent=2) + "\n"
+    except ValueError:
+        return hide_private(output)

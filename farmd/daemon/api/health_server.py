@@ -18,6 +18,7 @@ from starlette.types import Receive, Scope, Send
 
 from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.base.net.httpd import ClientLimits, HttpServer, inherited, listening_at, pass_on
+from farmd.base.privacy import hide_private
 from farmd.base.shared import SharedAnswer
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig, Listen
@@ -137,10 +138,11 @@ class HealthServer:
             roles = "for a module of mode mirror also NAME/primary and NAME/secondary"
             return PlainTextResponse(f"no such health URL: there are {paths}; {roles}\n", 404)
         status = 200 if found.healthy else 503
+        reason = hide_private(found.reason)
         wanted = request.headers.get("accept", "")
         if request.query_params.get("format") == "json" or "application/json" in wanted.lower():
-            return JSONResponse({"node": self._checks.node, "healthy": found.healthy, "reason": found.reason}, status)
-        return PlainTextResponse(f"{found.reason}\n", status)
+            return JSONResponse({"node": self._checks.node, "healthy": found.healthy, "reason": reason}, status)
+        return PlainTextResponse(f"{reason}\n", status)
 
 
 def _inherited(place: Listen) -> socket.socket | None:

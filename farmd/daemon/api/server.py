@@ -29,6 +29,7 @@ from farmd.access import passes
 from farmd.access.authenticator import Authenticator
 from farmd.base.envelope import envelope, error_data
 from farmd.base.errors import ConfigError, FarmError
+from farmd.base.privacy import CLOSE, OPEN, hide_private, with_private_causes
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.controller import EmitEvent
@@ -54,7 +55,7 @@ from farmd.findings.catalogue.api import (
     WRONG_METHOD,
 )
 from farmd.model.answers import EventList, Operation, PredictionData
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.callers import ANONYMOUS, AccessRole, Caller
 from farmd.model.explanation import Explanation
 from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.question import PacketKind, Question
@@ -192,7 +193,7 @@ class _Api:
                     if self._emit is not None and not command.has_event:
                         text = f"{path.method} {request.url.path}" if isinstance(data, Response) else data.get("text")
                         self._emit("order.given", str(text or f"{path.method} {request.url.path}"))
-            return data if isinstance(data, Response) else self._envelope(path.kind, data)
+            return _for_caller(request, data if isinstance(data, Response) else self._envelope(path.kind, data))
 
         return answer
 
@@ -250,12 +251,14 @@ class _Api:
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
         return await self._backend.leave(force, within_seconds)
 
-    async def on_farm_error(self, _: Request, error: FarmError) -> Response:
+    async def on_farm_error(self, request: Request, error: FarmError) -> Response:
+        if not _is_from_admin(request):
+            error = with_private_causes(error)
         data: dict[str, Any] = dict(error_data(error))
         if isinstance(error, ConfigError):
             data["problems"] = [str(problem) for problem in error.problems]
             data["places"] = [asdict(problem) for problem in error.problems]
-        return self._envelope("Error", data, HTTP_STATUS.get(error.code, 500))
+        return _for_caller(request, self._envelope("Error", data, HTTP_STATUS.get(error.code, 500)))
 
     async def on_http_error(self, request: Request, error: HTTPException) -> Response:
         if error.status_code == 404 and not self._backend.is_member:
@@ -273,13 +276,25 @@ class _Api:
         method, path = request.method, request.url.path
         _log.error("%s %s failed inside farmd", method, path, exc_info=error)
         fault = INTERNAL_ERROR.error(method=method, path=path, exception=type(error).__name__, cause=error)
-        return self._envelope("Error", error_data(fault), 500)
+        return _for_caller(request, self._envelope("Error", error_data(fault), 500))
 
     def _envelope(
         self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None
     ) -> Response:
         warnings = self._backend.warnings()
         return JSONResponse(envelope(kind, data, node=self._backend.name, warnings=warnings), status, headers)
+
+
+def _is_from_admin(request: Request) -> bool:
+    return getattr(request.state, "caller", ANONYMOUS).role is AccessRole.ADMIN
+
+
+def _for_caller(request: Request, response: Response) -> Response:
+    """Hide the private parts of an answer, unless an administrator has asked."""
+    body = bytes(response.body)
+    if _is_from_admin(request) or not (OPEN.encode() in body or CLOSE.encode() in body):
+        return response
+    return JSONResponse(hide_private(json.loads(body)), response.status_code)
 
 
 async def _digest(request: Request) -> str:

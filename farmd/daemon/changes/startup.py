@@ -9,6 +9,7 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, FarmError, KernelError
 from farmd.base.log import log
+from farmd.base.privacy import with_private_causes
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
@@ -36,7 +37,8 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
     try:
         install(path, archive)
     except FarmError as error:
-        log("farmd", "configuration.late", f"this node starts with its previous configuration: {error}")
+        cause = with_private_causes(error)
+        log("farmd", "configuration.late", f"this node starts with its previous configuration: {cause}")
     newest, files, checked = None, None, archive.take_checked() if as_ordered else None
     with suppress(FarmError):
         newest, files = load_files(path)
@@ -62,7 +64,7 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
 def _with_reason(error: FarmError, edit: str) -> str:
     """The event for an edit that farmd has put aside: first why, then where the edit is."""
     stop = "" if str(error).endswith((".", "?")) else "."
-    return f"{error}{stop} {edit}"
+    return f"{with_private_causes(error)}{stop} {edit}"
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:

@@ -12,6 +12,7 @@ from typing import Any
 
 from starlette.requests import Request
 
+from farmd.base.terminal import printable_line
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.modules import plan as module_plan
 from farmd.daemon.modules.footprint import InstallationData, installation
@@ -60,7 +61,8 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
     async def command(request: Request, module: str, verb: str, body: CommandBody) -> Operation:
         if body.accept and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ACCEPT_NEEDS_ADMIN.error(accept=body.accept, role=AccessRole.ADMIN)
-        return await host.command(module, verb, body.cause, body.accept, force=body.force)
+        # The cause also becomes a part of the module's state.
+        return await host.command(module, verb, printable_line(body.cause), body.accept, force=body.force)
 
     async def run_checks(*, within_ms: int = 0, modules: list[str] | None = None) -> CheckOutcomes:
         """Run the checks that decide about clients now, and say what each has seen.
@@ -86,7 +88,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         """A script records an event."""
         if severity not in _SEVERITIES:
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
-        scripts, text = host.supervisor(module).scripts, text[:2000]
+        scripts, text = host.supervisor(module).scripts, printable_line(text[:2000])
         if severity == "error":
             scripts.complain(text)
         host.emit_about(module, f"module.script_{severity}", f"says: {text}")
@@ -154,7 +156,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         return Operation(accepted=True, text=f"{module} may be backed up")
 
     return (
-        ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output),
+        ApiRoute("/v1/modules/{module}/output", "ModuleOutput", output, least=ADMIN),
         ApiRoute("/v1/checks", "CheckOutcomes", run_checks, "POST", CONTROL, is_command=False),
         ApiRoute("/v1/catalogue", "ModuleCatalogue", partial(_catalogue, host)),
         ApiRoute("/v1/catalogue/{module}", "ModulePlan", plan, "POST", is_command=False),

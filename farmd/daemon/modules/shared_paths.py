@@ -44,6 +44,7 @@ from farmd.findings.catalogue.sync import (
 from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
+from farmd.model.callers import AccessRole
 from farmd.model.events import EventType
 from farmd.model.nodes import Role
 from farmd.model.sync import CONSOLE_LINK, SyncData
@@ -80,7 +81,7 @@ class SharedPaths(Controller):
         self.routes = (
             ApiRoute("/v1/sync", "Sync", self._get),
             ApiRoute("/v1/sync", "SyncJob", self._begin, "POST"),
-            ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._job),
+            ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._job, least=AccessRole.ADMIN),
             ApiRoute("/v1/sync/jobs/{job}", "SyncJob", self._steer, "POST", is_command=False),
             ApiRoute("/v1/sync/history", "SyncHistory", self._history),
         )

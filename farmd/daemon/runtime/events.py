@@ -28,6 +28,7 @@ from farmd.base.errors import reason
 from farmd.base.files.writer import PatientWriter
 from farmd.base.log import log
 from farmd.base.places import EVENTS_FILE
+from farmd.base.terminal import map_texts, printable_line
 from farmd.base.waiting import is_set_within
 from farmd.findings.catalogue import codes_by_event
 from farmd.model.answers import EventData
@@ -143,7 +144,7 @@ class EventLog:
         values = dict(data or {}) if by is None else {"by": by, **(data or {})}
         if code := codes_by_event().get(kind):
             values.setdefault("code", code)
-        event = EventData(id=self.last_id + 1, at=at, type=kind, text=text, data=values)
+        event = _cleaned(EventData(id=self.last_id + 1, at=at, type=kind, text=text, data=values))
         self._ring.append(event)
         self._store()
         self.wake()
@@ -153,7 +154,8 @@ class EventLog:
 
     def note(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
         """Remember something that only matters if there is a failover soon: in memory, without an id."""
-        self._notes.append(EventData(id=0, at=utc_text(self._now()), type=kind, text=text, data=dict(data or {})))
+        event = EventData(id=0, at=utc_text(self._now()), type=kind, text=text, data=dict(data or {}))
+        self._notes.append(_cleaned(event))
 
     def during(self, since: str, until: str) -> list[EventData]:
         """Events and notes from one moment to another, both as `utc_text` says them, in order of time."""
@@ -242,6 +244,11 @@ class EventLog:
         self._lines += 1
 
 
+def _cleaned(event: EventData) -> EventData:
+    """Make each text of an event one printable line. Texts come from people and programs, and go to terminals."""
+    return map_texts(printable_line, event)
+
+
 def _open(path: Path) -> int:
     """`path` for appending, without a torn last line: what is appended next starts on a line of its own."""
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
@@ -278,4 +285,4 @@ def _parse(line: bytes) -> EventData | None:
     except (ValueError, KeyError, TypeError, RecursionError):
         return None
     texts = (event["at"], event["type"], event["text"])
-    return event if type(event["id"]) is int and all(isinstance(text, str) for text in texts) else None
+    return _cleaned(event) if type(event["id"]) is int and all(isinstance(text, str) for text in texts) else None

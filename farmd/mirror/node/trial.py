@@ -40,6 +40,7 @@ from farmd.base.net.declared import Reply
 from farmd.base.net.rpc import Line
 from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
 from farmd.base.phrases import last_line_of
+from farmd.base.privacy import private
 from farmd.base.waiting import is_set_within
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig, load
 from farmd.findings.catalogue.agent import (
@@ -204,7 +205,7 @@ async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
         await process.wait()
     os.truncate(log, log_bytes)  # `unshare` complains about the kill.
     if not said:
-        raise SANDBOX_FAILED.error(cause=last_line_of(log) or "it was killed")
+        raise SANDBOX_FAILED.error(cause=private(last_line_of(log)) or "it was killed")
     if isinstance(answer := opened(json.loads(said)), FarmError):
         raise answer
     return from_json(TrialOutcome, answer)

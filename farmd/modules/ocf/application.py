@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shlex
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
@@ -13,6 +12,7 @@ from dataclasses import asdict, replace
 from farmd.base.errors import FarmError, reason
 from farmd.base.phrases import last_line_of
 from farmd.config.module.values import ModuleConfig, OcfAgent
+from farmd.host import shell
 from farmd.modules.memory import MemoryFile
 from farmd.modules.ocf import launch
 from farmd.modules.ocf.calls import GRACE_S, AgentEnd, OcfCalls
@@ -67,8 +67,8 @@ class ApplicationAgents:
 
     def stop_commands(self) -> list[str]:
         """`stop` as lines of a shell script."""
-        names = " ".join(shlex.quote(f"{name}={value}") for name, value in self._scripts.environment.items())
-        return [f"env {names} sh -c {shlex.quote(self._calls.command(one, 'stop'))}" for one in self._started()[::-1]]
+        stops = [self._calls.command(agent, "stop") for agent in reversed(self._started())]
+        return [shell.with_variables(stop, self._scripts.environment) for stop in stops]
 
     def _started(self) -> Sequence[OcfAgent]:
         with suppress(ValueError, TypeError):

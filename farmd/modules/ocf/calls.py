@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import last_line
+from farmd.base.privacy import private
 from farmd.checks.probe import CheckFailed, CheckNotRun, ModuleProbe
 from farmd.checks.runner.calls import RunProgram
 from farmd.checks.runner.client import run_outside
@@ -69,7 +70,7 @@ class AgentEnd:
         if not self.status:
             return f"{self.action} of agent {self.agent.name} has succeeded"
         meaning = f" ({_MEANINGS[self.status]})" if self.status in _MEANINGS else ""
-        said = f": {self.said[:240]}" if self.said else ""
+        said = f": {private(self.said[:240])}" if self.said else ""
         return f"{self.action} of agent {self.agent.name} ended with status {self.status}{meaning}{said}"
 
 

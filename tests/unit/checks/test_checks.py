@@ -22,6 +22,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.privacy import private
 from farmd.checks import looping
 from farmd.checks import watch as watching
 from farmd.checks.dns import DnsCheck, addresses
@@ -249,7 +250,7 @@ async def test_the_host_is_named_in_the_handshake(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("location", "settings", "expected"),
     [
-        ("start?id=1#top", {"host": "wiki"}, "/start?id=1 answered 500"),
+        ("start?id=1#top", {"host": "wiki"}, f"/start?{private('id=1')} answered 500"),
         ("http://wiki:PORT/start", {"host": "wiki"}, "/start answered 500"),
         ("https://wiki:PORT/start", {"host": "wiki"}, "302 in"),
         ("//other/start", {"host": "wiki"}, "302 in"),
@@ -304,9 +305,10 @@ async def test_scripts(tmp_path: Path) -> None:
     script.chmod(0o755)
     around = CheckContext(tmp_path, {"WHO": "me"})
 
-    assert await look(CheckKind.SCRIPT, "look", around, arguments="0 well") == "well me"
+    assert await look(CheckKind.SCRIPT, "look", around, arguments="0 well") == private("well me")
     assert (
-        await look(CheckKind.SCRIPT, "look", around, arguments="3 'queue full'") == "failed: look says: queue full me"
+        await look(CheckKind.SCRIPT, "look", around, arguments="3 'queue full'")
+        == f"failed: look says: {private('queue full me')}"
     )
     assert "cannot be run" in await look(CheckKind.SCRIPT, "other", around)
 
@@ -317,7 +319,7 @@ async def test_a_script_is_heard_to_its_end(tmp_path: Path) -> None:
     script.write_text("#!/bin/sh\necho first; sleep 0.2; seq 100000; echo last\n")
     script.chmod(0o755)
 
-    assert await look(CheckKind.SCRIPT, "look", CheckContext(tmp_path, {})) == "last"
+    assert await look(CheckKind.SCRIPT, "look", CheckContext(tmp_path, {})) == private("last")
 
 
 async def test_another_module() -> None:

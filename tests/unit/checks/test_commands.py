@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.privacy import private, unmarked
 from farmd.checks.probe import CheckContext, CheckFailed, CheckNotRun
 from farmd.checks.runner import client
 from farmd.checks.runner.variables import may_read_module
@@ -80,7 +81,7 @@ def shared(group, tmp_path):
 
 
 async def test_a_command_runs_as_its_user_and_does_not_find_itself(command, group):
-    assert await command("id -un | tr a-z A-Z", user="nobody").poll() == "NOBODY"
+    assert await command("id -un | tr a-z A-Z", user="nobody").poll() == private("NOBODY")
     with pytest.raises(CheckFailed, match="status 1"):
         await command(f"pgrep -f {group.name}").poll()
     with pytest.raises(CheckFailed, match="status 137"):
@@ -105,11 +106,11 @@ async def test_a_run_that_is_cut_off_loses_its_children_but_not_its_daemon(comma
     pids = group.processes()
     polling.cancel()
     await until(lambda: list(filter(processes.find, pids)) == [int((tmp_path / "daemon").read_text())])
-    assert await command("kill -0 $(cat $T/daemon) && echo lives").poll() == "lives"
+    assert await command("kill -0 $(cat $T/daemon) && echo lives").poll() == private("lives")
 
 
 async def test_a_check_that_leaks_a_process_at_each_run_does_not_fill_the_server(command):
-    pids = [int(await command("sleep 600 & echo $!").poll()) for _ in range(35)]
+    pids = [int(unmarked(await command("sleep 600 & echo $!").poll())) for _ in range(35)]
     await until(lambda: list(filter(processes.find, pids)) == pids[:32])
 
 
@@ -118,7 +119,7 @@ async def test_the_end_of_the_runner_fails_no_check(command, group, runners, tmp
     polling = asyncio.create_task(command("if mkdir $T/first; then sleep 600; fi; echo well").poll())
     await until((tmp_path / "first").exists)
     runners[0].send_signal(how)
-    assert await polling == "well"
+    assert await polling == private("well")
     await until(lambda: not group.processes())
 
 
@@ -128,7 +129,7 @@ async def test_a_runner_that_hangs_is_replaced(command, runners, monkeypatch):
     monkeypatch.setattr(client, "_GRACE_S", 0)
     with pytest.raises(TimeoutError):
         await command("true", timeout_s=0.1).poll()
-    assert await command("echo well").poll() == "well"
+    assert await command("echo well").poll() == private("well")
 
 
 async def test_without_a_runner_the_result_is_unknown(command, monkeypatch):
@@ -141,7 +142,7 @@ async def test_twelve_modules_count_each_run_once(shared, tmp_path):
     probes = [shared(f"m{number}", "echo >>$T/runs; wc -l <$T/runs") for number in range(12)]
     watches = [CheckWatch(probe, PollPace(600, 30, 1, 1), lambda: None) for probe in probes]
     for runs in (1, 2, 3):
-        await until(lambda runs=runs: {(one.text, len(one.took_ms)) for one in watches} == {(str(runs), runs)})
+        await until(lambda runs=runs: {(one.text, len(one.took_ms)) for one in watches} == {(private(str(runs)), runs)})
         watches[runs].recheck()
     for watch in watches:
         watch.stop()
@@ -155,14 +156,14 @@ async def test_a_run_outlasts_the_module_that_began_it_and_does_not_count_for_a_
     polls[0].cancel()
     late.expire()
     (tmp_path / "go").touch()
-    assert await asyncio.gather(polls[1], late.poll()) == ["1", "2"]
+    assert await asyncio.gather(polls[1], late.poll()) == [private("1"), private("2")]
 
 
 async def test_commands_whose_results_may_differ_run_for_each_module(shared):
     probes = [shared(name, "echo $SAFEMODULE") for name in "ab"]
     probes += [shared(name, "echo $X", {"X": name}) for name in "cd"]
     probes += [shared(name, "id -un", user=name) for name in ("root", "nobody")]
-    assert await asyncio.gather(*(probe.poll() for probe in probes)) == [*"abcd", "root", "nobody"]
+    assert await asyncio.gather(*(probe.poll() for probe in probes)) == list(map(private, [*"abcd", "root", "nobody"]))
 
 
 @pytest.mark.parametrize("line", ["outer", "'{}/outer' -q", "sh '{}/inner'"])

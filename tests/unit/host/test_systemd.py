@@ -13,6 +13,7 @@ from unittest.mock import AsyncMock, call
 import pytest
 
 from farmd.base.errors import KernelError
+from farmd.base.privacy import private
 from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import UNIT_FAILED
 from farmd.host import command, systemd
@@ -84,7 +85,7 @@ async def test_a_unit_that_does_not_start_says_why_itself(monkeypatch: pytest.Mo
 
     monkeypatch.setattr(command, "run", run)
     monkeypatch.setattr(systemd, "_systemctl", systemctl)
-    with raises_kind(UNIT_FAILED, unit="nginx", cause=why):
+    with raises_kind(UNIT_FAILED, unit="nginx", cause=private(why)):
         await systemd.start("nginx")
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.privacy import private, unmarked
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import OcfAgent, OtherModule
 from farmd.host import systemd
@@ -92,7 +93,9 @@ async def test_debians_agents_are_started_watched_restarted_and_stopped(bench: B
         assert link.is_symlink()
         state.unlink()
         await until(lambda: bench.told("module.restart") and supervisor.serving)
-        assert bench.told("module.restart")[0].endswith("status 7 (not running): No process state file found")
+        assert bench.told("module.restart")[0].endswith(
+            f"status 7 (not running): {private('No process state file found')}"
+        )
         assert state.exists()
         await stop(supervisor)
     assert not link.is_symlink()
@@ -125,7 +128,7 @@ async def test_a_failed_start_ends_the_row_and_says_why(bench: Bench, on_start: 
     async with bench.farmd(own("a", f'on_start = "{on_start}"', more), own("b")) as supervisor:
         await until(lambda: bench.told("module.stopstart"))
         await stop(supervisor)
-    assert bench.told("module.stopstart")[0].endswith(words)
+    assert unmarked(bench.told("module.stopstart")[0]).endswith(words)
     assert "start shop-b" not in bench.calls()
 
 
@@ -149,7 +152,7 @@ async def test_only_the_agent_sees_a_secret(bench: Bench) -> None:
         logs = "".join(log.read_text() for log in supervisor.scripts.logs.iterdir())
     assert bench.calls()[0] == "start shop-a hun$ter '2"
     assert "it is ***" in logs
-    assert bench.told("module.stopped")[0].endswith("it is ***")
+    assert bench.told("module.stopped")[0].endswith(private("it is ***"))
     seen = [logs, str(bench.events), (bench.folder / "state.json").read_text(), str((bench.run / "argv").read_bytes())]
     assert not any("hun$ter" in one for one in seen)
 

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 
+from farmd.base.privacy import private
 from farmd.config.shared_paths import ReleaseCommands, SharedPath
 from farmd.host import systemd
 from farmd.sync.loading import pending_load
@@ -61,7 +62,7 @@ def test_a_command_runs_in_its_folder_as_its_user_and_shows_plain_lines():
 
     assert lines[:3] == ["nobody", "65534", "/usr"]
     assert (len(lines), "\x1b" in lines[3]) == (4, False)
-    assert failure == f"exit status 1: {lines[3].strip()}"
+    assert failure == f"exit status 1: {private(lines[3].strip())}"
 
 
 @pytest.mark.root
@@ -69,4 +70,4 @@ def test_a_command_has_limits():
     assert ran("sleep 100", timeout_s=0.2) == ("it did not end within 0.2 s", [])
     assert ran("true", user="nobody-here")[0] == "there is no user nobody-here"
     failure, lines = ran("seq 5000; exit 3")
-    assert (failure, len(lines), lines[-1]) == ("exit status 3: 5000", 1001, "and 4,000 more lines")
+    assert (failure, len(lines), lines[-1]) == (f"exit status 3: {private('5000')}", 1001, "and 4,000 more lines")

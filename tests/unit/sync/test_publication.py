@@ -14,6 +14,7 @@ from dataclasses import replace
 import pytest
 
 from farmd.base.files.owners import user_id
+from farmd.base.privacy import private
 from farmd.config.shared_paths import SharedPath
 from farmd.sync import manifest, packs, stage, store, trees
 from farmd.sync.sandbox import confined
@@ -160,7 +161,7 @@ def test_no_node_switches_if_one_rejects_the_version_that_it_sees_at_the_path(ma
 
     error = refusal(one)
 
-    assert (error.finding, error.values["me"], error.values["said"]) == ("sync-invalid", "node3", "bad")
+    assert (error.finding, error.values["me"], error.values["said"]) == ("sync-invalid", "node3", private("bad"))
     assert [each.poll()["version"] for each in cluster.agents] == [1, 1, 1]
     assert contents(two.site) == before == two.stored()
     assert one.poll()["change_count"] == 2

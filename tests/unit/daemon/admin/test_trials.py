@@ -20,6 +20,7 @@ import pytest
 from farmd.base.clock import seconds_until
 from farmd.base.errors import ConfigError, Refused
 from farmd.base.net.rpc_format import answer_line
+from farmd.base.privacy import private
 from farmd.config.mirror.reader import IMAGE_FILE, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules import trial
@@ -233,7 +234,7 @@ async def test_a_module_that_can_have_no_trial_says_why_and_has_no_problem(tmp_p
     ],
 )
 def test_the_cause_is_the_first_grave_line_of_the_log(log, cause):
-    assert cause_in(log.splitlines()) == cause
+    assert cause_in(log.splitlines()) == "; ".join(map(private, cause.split("; ")))
 
 
 @pytest.mark.parametrize("seed", range(5))

@@ -49,6 +49,17 @@ def test_an_event_carries_its_time_in_utc_and_its_data(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "events.jsonl").read_text()) == event
 
 
+def test_each_text_is_one_printable_line_also_from_an_older_log(tmp_path: Path) -> None:
+    typed, clean = "x\x1b]0;TITLE\x07\x1b[2Jy\nFORGED\ud800", "xy FORGED\\ud800"
+    stored = {"id": 1, "at": "2026-08-01T12:00:00.000Z", "type": "a", "text": typed, "data": {"causes": [typed]}}
+    (tmp_path / "events.jsonl").write_text(json.dumps(stored) + "\n")
+    log = EventLog(tmp_path)
+    log.append("a", typed, {"causes": [typed]})
+    log.note("a", typed, {"causes": [typed]})
+
+    assert [(event["text"], event["data"]) for event in log.during("0", "9")] == [(clean, {"causes": [clean]})] * 3
+
+
 def test_since_gives_the_oldest_first_and_no_more_than_asked(log: EventLog) -> None:
     for number in range(1, 8):
         log.append("n", str(number))

@@ -1,0 +1,238 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Settings and commands' output hold markers. Nobody but an administrator gets one, and no text commands a terminal."""
+
+from __future__ import annotations
+
+import http.client
+import io
+import itertools
+import json
+import re
+import socketserver
+import ssl
+import tarfile
+import threading
+from base64 import b64decode
+from contextlib import suppress
+from urllib.parse import quote
+
+import pytest
+
+from farmd.base.errors import FarmError, TimedOut
+from farmd.base.privacy import HIDDEN
+from farmd.client import Client
+from farmd.console.pages import PAGES
+from farmd.console.visit import COOKIE
+from farmd.lab import netns
+from farmd.lab.plan import VIP
+from tests.lab.reloads import file_of, rewrite
+from tests.support.lab.inbox import Inbox
+from tests.support.lab.sync import farmctl, home, must
+
+pytestmark = [pytest.mark.root, pytest.mark.lab, pytest.mark.timeout(900)]
+
+NODES = ("node1", "node2")
+PASSWORD = "a long enough password"
+MARKER = re.compile(r"secret[_-]of[_-]\w+", re.IGNORECASE)
+QUOTED = {"query", "check", "script", "start", "hook", "agent", "validate", "rejected"}
+"""The markers that administrators get. They show that each command has run, and that its cause is not lost."""
+
+FARM = """
+[metrics]
+listen = "0.0.0.0:4805"
+[health]
+[notify]
+mail = ["ops@example.com"]
+sender = "farm@example.com"
+smtp = "{client}:2525"
+webhooks = ["http://ops:SECRET_of_webhook_login@{client}:9/SECRET_of_webhook_path"]
+[[shared]]
+path = "site"
+validate_command = 'A=SECRET_of_validate_line; echo SECRET_of_validate; test ! -e "$FARMD_PATH/bad"'
+reload_command = "A=SECRET_of_reload_line; echo SECRET_of_reload"
+"""
+MODULES = {
+    "shop": f"""
+environment = {{ PASSWORD = "SECRET_of_environment" }}
+[[vip]]
+address = "{VIP}"
+[[rule]]
+port = 81
+[[check]]
+http = "http://probe:SECRET_of_login@{VIP}/?token=SECRET_of_query"
+status = 418
+action = "none"
+[[check]]
+command = "A=SECRET_of_check_line echo SECRET_of_check; false"
+action = "none"
+[[check]]
+script = "look"
+arguments = "SECRET_of_argument"
+action = "none"
+[[check]]
+process = "absent"
+arguments = "SECRET_of_pattern"
+action = "none"
+""",
+    "broken": 'environment = { PASSWORD = "SECRET_of_start" }\n',
+    "job": """
+mode = "light"
+[[hook]]
+command = "A=SECRET_of_hook_line; echo SECRET_of_hook; false"
+""",
+    "agent": '[[ocf]]\nagent = "bin/own"\nparameters = { url = "SECRET_of_agent" }\n',
+}
+SCRIPTS = {
+    "shop/bin/look": "echo SECRET_of_script",
+    "broken/bin/start_both": 'echo "$PASSWORD"; exit 1',
+    "broken/bin/stop_both": "true",
+    "agent/bin/own": """case $1 in
+meta-data) echo '<resource-agent><parameters><parameter name="url"/></parameters></resource-agent>' ;;
+start) echo "$OCF_RESKEY_url"; exit 1 ;;
+monitor) exit 7 ;;
+esac""",
+}
+
+
+class Cluster:
+    """Two nodes whose commands print markers, and a client that asks the first node."""
+
+    def __init__(self, farm, mails):
+        self.farm, self.mails = farm, mails
+        self.sessions = {}
+
+    def ask(self, role, path, method="GET", body=None, port=4807):
+        """Return the text of the answer to a person with this role; None is a stranger."""
+        plan = self.farm.lab.plan
+        address = str(plan.host("node1").addresses[0].ip)
+        headers = {"Content-Type": "application/json"}
+        if role:
+            headers |= {"Authorization": f"Bearer {self.sessions[role]}", "Cookie": f"{COOKIE}={self.sessions[role]}"}
+        line = http.client.HTTPConnection(address, port, timeout=120)
+        if port == 4807:
+            trust = ssl.create_default_context(cafile=file_of(self.farm, "node1", "ca.pem"))
+            line = http.client.HTTPSConnection(address, port, timeout=120, context=trust)
+        netns.in_namespace(plan.client_hosts[0].namespace, line.connect)
+        try:
+            line.request(method, path, None if method == "GET" else json.dumps(body or {}), headers)
+            return line.getresponse().read().decode()
+        finally:
+            line.close()
+
+    def data(self, role, path, method="GET", body=None):
+        return json.loads(self.ask(role, path, method, body))["data"]
+
+    def quoted_to_admin(self):
+        paths = ("status", "events?limit=1000", "nodes/node2/events?limit=1000", f"sync/jobs/{self.sync_job}")
+        texts = [self.ask("admin", f"/v1/{path}") for path in paths]
+        return {marker.removeprefix("SECRET_of_") for marker in MARKER.findall("".join(texts))}
+
+    def paths_for(self, pattern):
+        """Return a route's or a page's path with each value of its parameters. One that is not listed gets `1`."""
+        stories = [story["id"] for story in self.data("admin", "/v1/stories")["stories"]][:3]
+        values = {
+            "module": MODULES,
+            "name": [*MODULES, "node1", *stories],
+            "story": stories,
+            "member": ["node2"],
+            "node": ["node2"],
+            "errand": ["checkup", "restart"],
+            "path": ["status", "events?limit=1000", "modules/broken/output"],
+            "verb": ["start"],
+            "what": ["drain?nodes=node2", "restart?modules=broken"],
+            "job": [self.sync_job],
+        }
+        choices = [values.get(name, ["1"]) for name in re.findall(r"{(\w+)}", pattern)]
+        return [re.sub(r"{\w+}", "{}", pattern).format(*chosen) for chosen in itertools.product(*choices)]
+
+
+@pytest.fixture(scope="module")
+def cluster(module_farm):
+    farm = module_farm(nodes=2, clients=1, console=True, timing="slow")
+    client = farm.lab.plan.client_hosts[0]
+    address = (str(client.addresses[0].ip), 2525)
+    with netns.in_namespace(client.namespace, lambda: socketserver.ThreadingTCPServer(address, Inbox)) as server:
+        server.mails = []
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        cluster = Cluster(farm, server.mails)
+        add_markers(cluster, FARM.format(client=address[0]))
+        yield cluster
+        server.shutdown()
+
+
+def add_markers(cluster, tables):
+    farm, folder = cluster.farm, home(cluster.farm, "node1")
+    api = Client(farm.lab.api("node1").path, 120)
+    for role in ("monitor", "control", "admin"):
+        api._call("PUT", f"/v1/users/{role}", "User", {"role": role, "password": PASSWORD})
+        cluster.sessions[role] = cluster.data(None, "/v1/sessions", "POST", {"name": role, "password": PASSWORD})[
+            "session"
+        ]
+    files = {f"{name}/module.toml": text for name, text in MODULES.items()}
+    files |= {name: f"#!/bin/sh\n{text}\n" for name, text in SCRIPTS.items()}
+    for name, text in files.items():
+        (folder / "modules" / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / "modules" / name).write_text(text)
+        (folder / "modules" / name).chmod(0o700)
+    (folder / "modules/job/module.toml").write_text('[[check]]\nhttp = "htp://ops:SECRET_of_rejected@shop"\n')
+    with pytest.raises(FarmError, match="not a URL"):
+        api.reload()
+    (folder / "modules/job/module.toml").write_text(MODULES["job"])
+    rewrite(farm, ["node1"], lambda text: text + tables)
+    (folder / "site").mkdir()
+    (folder / "site/page").touch()
+    must(farm, "node1", "apply", "--yes")
+    farm.wait("the path is published", lambda: not farmctl(farm, "node1", "sync").returncode, seconds=120)
+    (folder / "site/bad").touch()
+    cluster.sync_job = api.begin_sync().data["job"]
+    cluster.ask(None, "/v1/sessions", "POST", {"name": "SECRET_of_name", "password": "SECRET_of_password"})
+    cluster.ask("control", "/v1/checkup", "POST")
+    cluster.ask("control", "/v1/restarts/broken", "POST", {"force": True})
+    farm.wait("a mail has a hidden cause", lambda: any(HIDDEN in mail for mail in cluster.mails), seconds=180)
+    with suppress(TimedOut):  # The first test names what is missing.
+        farm.wait("all commands have run", lambda: cluster.quoted_to_admin() >= QUOTED, seconds=60)
+
+
+def test_an_administrator_gets_each_cause(cluster):
+    assert QUOTED - cluster.quoted_to_admin() == set()
+
+
+def test_text_from_the_role_control_stays_one_line_of_text(cluster):
+    text = "x\x1b]0;TITLE\x07\x1b[2Jy\nFORGED line"
+    farm = cluster.farm
+    assert cluster.data("control", "/v1/modules/shop/restart", "POST", {"cause": text})["accepted"]
+    assert cluster.data("control", "/v1/members/node1/drain", "POST", {"force": True, "reason": text + "\ud800"})
+    farm.wait("both are logged", lambda: must(farm, "node1", "events").count("xy FORGED") >= 2, seconds=60)
+
+    for words in ("status", "status --verbose", "status shop", "events", "why", "why last", "why shop", "module list"):
+        done = farmctl(farm, "node1", *words.split())
+        assert not re.search(r"(?m)\x1b|^FORGED", done.stdout + done.stderr), words
+    cluster.ask("control", "/v1/members/node1/undrain", "POST")
+
+
+def test_nobody_but_an_administrator_gets_a_marker(cluster):
+    texts = {"mails": "\n".join(cluster.mails), "metrics": cluster.ask(None, "/metrics", port=4805)}
+    for node in NODES:
+        texts[f"log of {node}"] = file_of(cluster.farm, node, "farmd.log").read_text()
+    for module in MODULES:
+        texts[f"health of {module}"] = cluster.ask(None, f"/health/module/{module}", port=4806)
+    with tarfile.open(fileobj=io.BytesIO(b64decode(cluster.data("admin", "/v1/support")["file"]))) as support:
+        for member in filter(tarfile.TarInfo.isfile, support):
+            texts[member.name.partition("/")[2]] = support.extractfile(member).read().decode()
+    for pattern, _, _ in PAGES:
+        for path in cluster.paths_for(pattern):
+            cluster.ask("admin", path)  # The console keeps what it has polled for one visitor.
+            texts[f"page {path}"] = cluster.ask("monitor", path) + cluster.ask("control", path)
+    routes = json.loads(cluster.ask(None, "/v1/openapi"))["paths"]
+    calls = [(method.upper(), pattern) for pattern, methods in routes.items() for method in methods]
+    for method, pattern in sorted(calls, key=lambda call: call[0] != "GET"):  # Commands change what there is to see.
+        for path in cluster.paths_for(pattern) if "{" in pattern else [pattern]:
+            # The role control gets all that monitor gets.
+            texts[f"{method} {path}"] = cluster.ask("control", quote(path, safe="/?="), method)
+
+    assert {place: set(MARKER.findall(text)) for place, text in texts.items() if MARKER.search(text)} == {}
+    searched = ("mails", "log of node1", "node2/status.json", "page /modules/shop", "GET /v1/nodes/node2/status")
+    assert [place for place in searched if HIDDEN not in texts[place]] == []
+    assert 'check="command.echo"' in texts["metrics"]
+    assert json.loads(texts["node1/status.json"])
+    assert "a wrong password for an unknown name" in texts["GET /v1/events"] + texts["node1/events.txt"]
