@@ -26,20 +26,20 @@ class LoginTries:
         self._wrong: OrderedDict[str, tuple[int, float]] = OrderedDict()
 
     def check(self, address: str, now_s: float) -> None:
-        """Raises NotPermitted if `address` has to wait."""
-        place = _place(address)
-        count, last_s = self._wrong.get(place, (0, 0.0))
+        """Raise NotPermitted if `address` has sent too many wrong passwords and must still wait."""
+        key = _place(address)
+        count, last_s = self._wrong.get(key, (0, 0.0))
         left_s = last_s + WAIT_S - now_s
         if left_s <= 0:
-            self._wrong.pop(place, None)
+            self._wrong.pop(key, None)
         elif count >= FREE:
             raise TOO_MANY_LOGINS.error(count=count, left_s=left_s)
 
     def wrong(self, address: str, now_s: float) -> None:
-        """A password from there was wrong."""
-        place = _place(address)
-        self._wrong[place] = (self._wrong.get(place, (0, 0.0))[0] + 1, now_s)
-        self._wrong.move_to_end(place)
+        """Count a wrong password from `address`."""
+        key = _place(address)
+        self._wrong[key] = (self._wrong.get(key, (0, 0.0))[0] + 1, now_s)
+        self._wrong.move_to_end(key)
         while len(self._wrong) > _MOST_ADDRESSES:
             self._wrong.popitem(last=False)
 
@@ -67,8 +67,9 @@ class FailedLogins:
 
 
 def _place(address: str) -> str:
+    """Return the key under which wrong passwords from `address` are counted: its /64 for IPv6, else itself."""
     try:
-        known = IPv6Address(address)
+        ipv6 = IPv6Address(address)
     except ValueError:
         return address
-    return address if known.ipv4_mapped else known.packed[:8].hex()
+    return address if ipv6.ipv4_mapped else ipv6.packed[:8].hex()

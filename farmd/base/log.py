@@ -15,21 +15,24 @@ from farmd.base.terminal import printable
 
 
 class _ToLog(logging.Handler):
+    """A `logging` handler that passes the warnings of libraries to `log`."""
+
     def __init__(self, node: str) -> None:
         super().__init__(logging.WARNING)
         self._node = node
 
     def emit(self, record: logging.LogRecord) -> None:
+        """Write the `logging` record as one of farmd's log lines."""
         log(self._node, record.name, self.format(record))
 
 
 def log_libraries(node: str) -> None:
-    """Pass the warnings of `logging` to `log`. Its own handlers would wait for a reader that hangs."""
+    """Route the warnings of Python's `logging` to `log`. Its own handlers would block on a reader that hangs."""
     logging.lastResort = _ToLog(node)
 
 
 def log(node: str, event: str, text: str) -> None:
-    """Write `text` about `node`; `event` is a stable name that a search can rely on. Private parts are hidden.
+    """Write one log line with `text` about `node` to standard error. `event` is a stable name to search for.
 
     Never fails, and never waits for a reader: if the disk is full, the terminal closed or the reader hangs, the line is
     lost. If standard error is a file, the call waits for that file's disk.

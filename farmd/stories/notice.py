@@ -29,7 +29,10 @@ _WORKFLOW_HOSTS = (".logic.azure.com", ".logic.azure.us", ".api.powerplatform.co
 
 
 def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
-    """Send `story` to everybody in `notify`, and yield what failed. The others get it all the same."""
+    """Send `story` to all mail addresses and webhooks in `notify`, and yield an error for each failure.
+
+    One failure does not keep the others from getting it.
+    """
     story = hide_private(story)
     if notify.mail:
         server = ":".join(map(str, notify.smtp))
@@ -52,7 +55,7 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
 
 
 def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
-    """Returns the recipients that the server refused while it took others, each with its answer."""
+    """Send `story` by SMTP to the addresses in `notify`, and return those that were refused, with the answers."""
     message = EmailMessage()
     first = re.sub(r"\s+", " ", story["sentences"][0]).strip()
     message["Subject"] = f"[{farm}] {first}"[:200]
@@ -80,15 +83,18 @@ def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
         if notify.user and notify.password_file is not None:
             server.login(notify.user, decode_anyhow(notify.password_file.read_bytes()).strip())
         refused = server.send_message(message)
-    return [f"{to} ({code} {' '.join(said.decode(errors='replace').split())})" for to, (code, said) in refused.items()]
+    return [
+        f"{to} ({code} {' '.join(answer.decode(errors='replace').split())})" for to, (code, answer) in refused.items()
+    ]
 
 
 def _faults(story: StoryData) -> str:
-    """A line for each fault, so that the story of one never hides another."""
+    """Return a line "Wrong now: ..." for each open fault in `story`, so that one fault's story hides no other."""
     return "".join(f"Wrong now: {fault}\n" for fault in story.get("faults", ()))
 
 
 def _split(url: str) -> SplitResult:
+    """Split a webhook's `url` into its parts. Raises ValueError if it or its port is malformed."""
     parts = urlsplit(url)
     if parts.port == 0:  # Reading the port checks it.
         raise ValueError("port 0")
@@ -96,7 +102,7 @@ def _split(url: str) -> SplitResult:
 
 
 def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
-    """What a webhook at `host` is sent."""
+    """Return the JSON body that tells a webhook at `host` of `story`; for Microsoft Teams with a card."""
     text = f"{farm}: {story['text']}\n{_faults(story)}".rstrip()
     body: dict[str, object] = {"text": text, "story": {key: value for key, value in story.items() if key != "rows"}}
     if host.endswith(_WORKFLOW_HOSTS):
@@ -109,6 +115,7 @@ def webhook_body(host: str, farm: str, story: StoryData) -> dict[str, object]:
 
 
 def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
+    """Post `story` as JSON to the webhook whose URL is `parts`. Raises OSError unless it answers with 2xx."""
     server = HttpEndpoint(
         parts.hostname or "", parts.port, _PATIENCE_S, tls.public() if parts.scheme == "https" else None
     )
@@ -123,4 +130,5 @@ def _post(parts: SplitResult, farm: str, story: StoryData) -> None:
 
 
 def _reason(error: Exception) -> str:
+    """Return the text that says why a notice could not be sent."""
     return error.cause if isinstance(error, FarmError) else reason(error)
