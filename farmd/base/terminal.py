@@ -16,7 +16,7 @@ _T = TypeVar("_T")
 
 
 def printable(text: str) -> str:
-    """`text` without escape sequences. Other control characters but tab and line end are spelt out, as `\\x07`."""
+    """Return `text` without escape sequences. Other control characters but tab and newline are spelt out: `\\x07`."""
     lines = _SEQUENCE.sub("", text).replace("\r\n", "\n").replace("\r", "\n")
     return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], lines)
 
