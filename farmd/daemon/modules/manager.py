@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 from farmd.base.errors import FarmError
+from farmd.base.privacy import with_private_query
 from farmd.checks.sharing import SharedCommands
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.pair import mirror_of
@@ -364,7 +365,8 @@ class ModuleManager(Controller):
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
             blind = supervisor.checks.blind()
-            findings += [CHECK_BLIND(module=name, check=check, url=url[:200]) for check, url in blind.items()]
+            for check, url in blind.items():  # A redirect often repeats the check's query.
+                findings.append(CHECK_BLIND(module=name, check=check, url=with_private_query(url[:200])))
         return ControllerStatus(await self._completed(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
