@@ -132,7 +132,7 @@ def _site_networks(config: FarmConfig, replica: BlockReplica) -> dict[PackedNetw
 
 def _trusted_proxies_among(networks: set[PackedNetwork], config: FarmConfig) -> list[str]:
     """Return the parts of a proxy module's `trusted_proxies` that these networks cover."""
-    covered = set()
+    covered: set[PackedNetwork] = set()
     for module in config.modules:
         for trusted in map(pack_network, module.proxy.trusted_proxies if module.proxy else ()):
             covered.update(network for network in networks if contains(trusted, network))
