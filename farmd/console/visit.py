@@ -30,13 +30,13 @@ from farmd.traffic.history import STEPS_S, ClusterHistory
 
 COOKIE = "__Host-farmd"
 _POLL_S = 0.4
-"""For this long one poll of the cluster serves everybody."""
+"""Seconds for which one poll of the cluster is reused for all open pages."""
 _OTHERS_S = 1.0
-"""Other nodes have so long to say how they are."""
+"""Seconds that other nodes have to report their status."""
 _EVENTS = 60
 _SEARCHED, _SEARCH_S = 1000, 5.0
 RULES = "default-src 'self'; object-src 'none'; base-uri 'none'; form-action 'self'; frame-ancestors 'none'"
-"""What a page may load and do (Content-Security-Policy)."""
+"""The Content-Security-Policy of the console's pages."""
 HEADERS = {
     "Cache-Control": "no-store",
     "Referrer-Policy": "same-origin",
@@ -44,40 +44,41 @@ HEADERS = {
 }
 _MOST_FORM_BYTES = 1 << 20
 _COMMAND_S = 60.0
-"""Another server is made primary meanwhile."""
+"""Timeout of a command. Long enough for another node to become primary."""
 
 
 class AsksFarmd(Protocol):
-    """This server's farmd."""
+    """A connection to the API of this node's farmd."""
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-        """One request; farmd judges the headers."""
+        """Send one HTTP request to farmd, which authenticates the caller from `headers`."""
 
 
 class Visit:
-    """A person who has logged in, for one request or one open page."""
+    """A logged-in user's access to the API, for one request or one open page."""
 
     def __init__(self, farmd: AsksFarmd, session: str, renewed: str, name: str, role: AccessRole) -> None:
         self.name = name
         self.role = role
         self.renewed = renewed
-        """The session with this use of it: for the browser."""
+        """The session token with its lifetime extended by this request, to be sent back to the browser."""
         self._farmd = farmd
         self._session = session
 
     def may(self, role: str) -> bool:
-        """Whether this person's role includes `role`."""
+        """Return whether the user's role includes the rights of `role`."""
         return self.role.may(AccessRole(role))
 
     async def get(self, path: str, *, within_s: float | None = None) -> Answer[Any]:
-        """What farmd answers to `/v1/...`. Raises FarmError."""
+        """Send a GET request for the API path `path` with the user's session. Raises FarmError."""
         return await ask(self._farmd, "GET", path, session=self._session, within_s=within_s)
 
     async def get_of_nodes(self, seen: Seen, nodes: Iterable[str], path: str, within_s: float) -> dict[str, Any]:
-        """Ask `nodes` for `/v1/PATH`, all at once. Returns the data of those that answer, by node."""
+        """Request `/v1/PATH` from all `nodes` concurrently, and return the data of those that answer, by node."""
         answers = {}
 
         async def ask_node(node: str) -> None:
+            """Store the answer of `node` in `answers`, unless the request fails."""
             with suppress(FarmError):
                 answers[node] = (await self.get(f"{seen.api(node)}/{path}", within_s=within_s)).data
 
@@ -85,12 +86,15 @@ class Visit:
         return answers
 
     async def ticket(self, client: str) -> str:
-        """A text that signs this person in at another server's console, from the same address. Raises FarmError."""
+        """Return a ticket that signs the user in at another node's console from the address `client`.
+
+        Raises FarmError.
+        """
         answer = await ask(self._farmd, "GET", "/v1/ticket", session=self._session, client=client)
         return str(answer.data["ticket"])
 
     async def command(self, method: str, path: str, body: Mapping[str, Any]) -> Answer[Any]:
-        """Change something. Raises FarmError."""
+        """Send an API request that changes something, with the user's session. Raises FarmError."""
         return await ask(self._farmd, method, path, body, session=self._session, within_s=_COMMAND_S)
 
 
@@ -104,7 +108,10 @@ async def ask(
     client: str = "",
     within_s: float | None = None,
 ) -> Answer[Any]:
-    """Ask farmd as the bearer of `session`, or as an unauthenticated client at `client`. Raises FarmError."""
+    """Send an API request to farmd and return the decoded answer. Raises FarmError.
+
+    The request is authenticated by `session`; without a session it is anonymous. `client` is the browser's address.
+    """
     headers = {"Authorization": f"Bearer {session}"} if session else {}
     headers |= {"Farmd-Client": client} if client else {}
     headers |= {"Farmd-Within": f"{within_s:g}"} if within_s else {}
@@ -118,15 +125,15 @@ async def ask(
 
 
 async def visit_of(farmd: AsksFarmd, request: Request) -> Visit | None:
-    """Who sends this request; None if nobody is logged in."""
+    """Return the logged-in user who sent `request`, or None if its cookie holds no valid session."""
     session = request.cookies.get(COOKIE)
     if not session or not session.isprintable():  # Quoted cookies may have any character.
         return None
     try:
-        who = (await ask(farmd, "GET", "/v1/session", session=session)).data
+        login = (await ask(farmd, "GET", "/v1/session", session=session)).data
     except NotPermitted:
         return None
-    return Visit(farmd, session, who["session"], who["name"], AccessRole(who["role"]))
+    return Visit(farmd, session, login["session"], login["name"], AccessRole(login["role"]))
 
 
 def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLResponse:
@@ -135,8 +142,8 @@ def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLRespo
 
 
 def remember(response: Response, session: str) -> None:
-    """Give the browser its session, or (empty) take it away."""
-    # No end by the browser's clock: farmd knows when a session ends.
+    """Set the session cookie in `response`, or delete the cookie if `session` is empty."""
+    # The cookie outlives any session: farmd decides when a session ends, not the browser's clock.
     if session:
         response.set_cookie(COOKIE, session, max_age=30 * 86400, secure=True, httponly=True, samesite="lax")
     else:
@@ -144,7 +151,7 @@ def remember(response: Response, session: str) -> None:
 
 
 def is_ours(request: Request) -> bool:
-    """Whether a page of this console sent the request, and not another site in the same browser."""
+    """Return whether a page of this console sent `request`, and not another site in the same browser."""
     site = request.headers.get("sec-fetch-site")
     if site is not None:
         return site in ("same-origin", "none")
@@ -152,12 +159,12 @@ def is_ours(request: Request) -> bool:
 
 
 def client_of(request: Request) -> str:
-    """The browser's address."""
+    """Return the IP address of the browser that sent `request`, or "somebody" if it is unknown."""
     return request.client.host if request.client else "somebody"
 
 
 async def form_of(request: Request) -> dict[str, str]:
-    """The fields of a form, as browsers send them."""
+    """Read the URL-encoded form in the body of `request`, and return its fields."""
     raw = await read_bytes(request, _MOST_FORM_BYTES) or b""
     return dict(parse_qsl(raw.decode("utf-8", "replace"), keep_blank_values=True))
 
@@ -168,33 +175,33 @@ class FormFile:
     def __init__(self, request: Request) -> None:
         self._request = request
         self.name = ""
-        """As its sender calls it: known with the first piece."""
+        """The file name that the browser sent. Set once the first piece has been read."""
 
     async def pieces(self, most: int) -> AsyncIterator[bytes]:
-        """Its contents, in pieces of at most `most` bytes. Raises BadRequest."""
+        """Yield the uploaded file's contents in pieces of at most `most` bytes. Raises BadRequest."""
         boundary = re.search('boundary="?([^";]+)', self._request.headers.get("content-type", ""))
         if boundary is None:
             raise FORM_WITHOUT_FILE.error()
         end = b"\r\n--" + boundary[1].encode()
-        held, has_begun = b"", False
+        buffer, has_begun = b"", False
         async for chunk in self._request.stream():
-            held += chunk
+            buffer += chunk
             if not has_begun:
-                head, gap, rest = held.partition(b"\r\n\r\n")
-                has_begun, held = bool(gap), rest if gap else head[-_MOST_FORM_BYTES:]
+                head, gap, rest = buffer.partition(b"\r\n\r\n")
+                has_begun, buffer = bool(gap), rest if gap else head[-_MOST_FORM_BYTES:]
                 if gap and (named := re.search(rb'filename="([^"\r\n]*)"', head)):
                     self.name = named[1].decode(errors="replace")
-            if has_begun and (at := held.find(end)) >= 0:
+            if has_begun and (at := buffer.find(end)) >= 0:
                 for start in range(0, at, most):
-                    yield held[start : min(start + most, at)]
+                    yield buffer[start : min(start + most, at)]
                 return
-            while has_begun and len(held) >= most + len(end):
-                yield held[:most]
-                held = held[most:]
+            while has_begun and len(buffer) >= most + len(end):
+                yield buffer[:most]
+                buffer = buffer[most:]
         raise UPLOAD_INCOMPLETE.error()
 
     async def whole(self, most: int) -> bytes:
-        """All of it. Raises BadRequest if it has more than `most` bytes."""
+        """Return the whole uploaded file. Raises BadRequest if it is empty or reaches `most` bytes."""
         async for data in self.pieces(most):
             if len(data) == most:
                 raise UPLOAD_TOO_LARGE.error(most_kib=most >> 10)
@@ -212,7 +219,10 @@ class ClusterPoller:
         self._histories: dict[str, tuple[float, ClusterHistory]] = {}
 
     async def poll(self, visit: Visit) -> Seen:
-        """The cluster as it is now. Raises FarmError if this server's farmd does not answer."""
+        """Return the current status and events of all nodes, reusing a poll that is younger than `_POLL_S`.
+
+        Raises FarmError if this node's farmd does not answer.
+        """
         async with self._one_at_a_time:
             is_admin = visit.role is AccessRole.ADMIN
             at_s, seen = self._last.get(is_admin, (-inf, None))
@@ -222,7 +232,10 @@ class ClusterPoller:
             return seen
 
     async def history(self, visit: Visit, seen: Seen, seconds: int, service: str | None = None) -> ClusterHistory:
-        """The traffic of one service or of each, on all nodes. They are asked again when they have a new point."""
+        """Return all nodes' traffic of the last `seconds`, for `service` or (None) for every service.
+
+        The result is cached until the nodes have a new data point.
+        """
         query = urlencode({"seconds": seconds} | ({} if service is None else {"service": service}))
         at_s, history = self._histories.get(query) or (-inf, ClusterHistory())
         now_s = time.monotonic()
@@ -236,28 +249,30 @@ class ClusterPoller:
 
 
 async def with_old_events(seen: Seen, visit: Visit) -> Seen:
-    """With the last thousand events of each server that answers, for somebody who searches."""
+    """Return `seen` with the last thousand events of each node that answers, for a search of the events."""
     answers = await visit.get_of_nodes(seen, seen.events, f"events?after=-{_SEARCHED}&limit={_SEARCHED}", _SEARCH_S)
     old = {node: data["events"] for node, data in answers.items()}
     return replace(seen, events={**seen.events, **old})
 
 
 async def _poll(visit: Visit) -> Seen:
-    here = await visit.get("/v1/status")
+    """Fetch the status and the recent events of every node, with the rights of `visit`."""
+    local = await visit.get("/v1/status")
     events: dict[str, list[EventData]] = {}
     others: dict[str, Any] = {}
 
     async def ask_node(name: str, prefix: str) -> None:
+        """Store the events and status of the node `name`, whose API paths begin with `prefix`."""
         try:
             events[name] = (await visit.get(f"{prefix}/events?after=-{_EVENTS}", within_s=_OTHERS_S)).data["events"]
-            if name != here.node:
+            if name != local.node:
                 others[name] = (await visit.get(f"{prefix}/status", within_s=_OTHERS_S)).data
         except FarmError:
             events.pop(name, None)  # The page says who did not answer.
 
     async with asyncio.TaskGroup() as tasks:
-        tasks.create_task(ask_node(here.node, "/v1"))
-        for name in nodes_to_ask(here.data):
+        tasks.create_task(ask_node(local.node, "/v1"))
+        for name in nodes_to_ask(local.data):
             tasks.create_task(ask_node(name, f"/v1/nodes/{name}"))
-    know_longest([here.data, *others.values()])
-    return Seen(here.node, here.generated_at, here.data, others, events)
+    know_longest([local.data, *others.values()])
+    return Seen(local.node, local.generated_at, local.data, others, events)

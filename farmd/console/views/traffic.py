@@ -45,9 +45,9 @@ def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
     lines = []
     for service in services(seen):
         if (row := seen.rows.get(service.name)) and row.traffic:
-            whole = _whole(seen, history.of(service.name))
-            tones = _tones(row.traffic, is_slow=any(one.state is NodeStanding.SLOW for one in row.nodes))
-            lines.append(TrafficLine(service.title, service.href, _figures(row.traffic), tones, _spark(whole, [whole])))
+            total = _whole(seen, history.of(service.name))
+            tones = _tones(row.traffic, is_slow=any(node_row.state is NodeStanding.SLOW for node_row in row.nodes))
+            lines.append(TrafficLine(service.title, service.href, _figures(row.traffic), tones, _spark(total, [total])))
     return lines
 
 
@@ -57,27 +57,37 @@ def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[Traff
         return []
     series = history.of(service.name)
     lines = []
-    for one in row.nodes:
-        shares = {"assigned": percent_text(one.assigned_share, " "), "measured": percent_text(one.measured_share, " ")}
-        tones = _tones(one.traffic, is_slow=one.state is NodeStanding.SLOW)
-        spark = _spark(series.get(one.node, ()), list(series.values()))
-        lines.append(TrafficLine(one.node, node_href(one.node), shares | _figures(one.traffic), tones, spark))
-    whole = _whole(seen, series)
+    for node_row in row.nodes:
+        shares = {
+            "assigned": percent_text(node_row.assigned_share, " "),
+            "measured": percent_text(node_row.measured_share, " "),
+        }
+        tones = _tones(node_row.traffic, is_slow=node_row.state is NodeStanding.SLOW)
+        spark = _spark(series.get(node_row.node, ()), list(series.values()))
+        lines.append(
+            TrafficLine(node_row.node, node_href(node_row.node), shares | _figures(node_row.traffic), tones, spark)
+        )
+    total = _whole(seen, series)
     tones = _tones(row.traffic, is_slow=False)
-    return [*lines, TrafficLine(say("traffic.all"), "", _figures(row.traffic), tones, _spark(whole, [whole]))]
+    return [*lines, TrafficLine(say("traffic.all"), "", _figures(row.traffic), tones, _spark(total, [total]))]
 
 
 def chart_history(seen: Seen, series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
-    """Return one of `MEASURES` for a chart."""
+    """Return the chart data of `measure`, a key of `MEASURES`, for each node over the last `span_s` seconds."""
     points = []
-    for moment in zip_longest(*(one[::-1] for one in series.values())):
+    for moment in zip_longest(*(node_series[::-1] for node_series in series.values())):
         values = {node: MEASURES[measure](point) for node, point in zip(series, moment, strict=True) if point}
-        points.append({node: round(one, 1 if one < 10 else None) for node, one in values.items() if one is not None})
+        points.append(
+            {node: round(value, 1 if value < 10 else None) for node, value in values.items() if value is not None}
+        )
     return NodeHistory(span_s, span_s / POINTS, points[::-1], _unknown_ages(seen, series, span_s / POINTS))
 
 
 def _unknown_ages(seen: Seen, series: Mapping[str, TrafficSeries], step_s: float) -> dict[str, range]:
-    """Find the steps between each node's last answer and its end. A node takes its history with it when it dies."""
+    """Return, by node, the ages (in steps of `step_s`) of the points whose traffic is unknown.
+
+    They lie between a node's last answer and its failure: a node takes its history with it when it dies.
+    """
     unknown = {}
     for node, points in series.items():
         missed = next((age for age, point in enumerate(reversed(points)) if point), len(points))
@@ -91,13 +101,14 @@ def _unknown_ages(seen: Seen, series: Mapping[str, TrafficSeries], step_s: float
 
 
 def _whole(seen: Seen, series: Mapping[str, TrafficSeries]) -> TrafficSeries:
-    """Add the nodes' series up. The sum has a gap where a node's part of it is unknown."""
+    """Return the sum of the nodes' series, with a gap wherever a node's traffic is unknown."""
     unknown = set().union(*_unknown_ages(seen, series, STEPS_S[0]).values())
     newest_first = sum_of_series(series.values())[::-1]
     return [None if age in unknown else point for age, point in enumerate(newest_first)][::-1]
 
 
 def _figures(rates: TrafficRates | None) -> dict[str, str]:
+    """Format `rates` as the texts of a table row, by column. Empty if nothing was measured."""
     if rates is None:
         return {}
     return {
@@ -112,17 +123,21 @@ def _figures(rates: TrafficRates | None) -> dict[str, str]:
 
 
 def _tones(rates: TrafficRates | None, *, is_slow: bool) -> dict[str, str]:
+    """Return the highlight colours of a row by column: "bad" for errors, "warn" for slow response times."""
     tones = {"errors": "bad"} if rates and rates.errors_per_second else {}
     return tones | dict.fromkeys(("mean", "p95") if is_slow else (), "warn")
 
 
 def _spark(series: TrafficSeries, scale: Sequence[TrafficSeries]) -> str:
-    """Draw the requests; the bytes of a service that has none, as with UDP."""
-    known = [point for one in scale for point in one[-_SPARK_POINTS:] if point]
-    value = MEASURES["requests" if any(point.requests for point in known) else "bytes"]
-    top = max((value(point) or 0 for point in known), default=0) or 1
-    places = (
+    """Return the SVG path of a sparkline of the requests in `series`, scaled to the maximum in `scale`.
+
+    A service without requests, as with UDP, gets a sparkline of its bytes.
+    """
+    points = [point for other_series in scale for point in other_series[-_SPARK_POINTS:] if point]
+    value = MEASURES["requests" if any(point.requests for point in points) else "bytes"]
+    top = max((value(point) or 0 for point in points), default=0) or 1
+    coordinates = (
         f"{60 - 60 * age / (_SPARK_POINTS - 1):.1f},{20 - 20 * (value(point) or 0) / top:.1f}" if point else ""
         for age, point in enumerate(series[::-1][:_SPARK_POINTS])
     )
-    return "".join("M" + " ".join(run) for is_known, run in groupby(places, key=bool) if is_known)
+    return "".join("M" + " ".join(run) for is_known, run in groupby(coordinates, key=bool) if is_known)

@@ -23,7 +23,7 @@ from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY
 
 _WARNED_DAYS = 30
 _ENDING = {AUTHORITY: AUTHORITY_EXPIRES, NAMED: CONSOLE_CERTIFICATE_EXPIRES}
-"""The files of certificates that no server can renew by itself."""
+"""The certificate files that no node can renew by itself, each with the finding that warns of its expiry."""
 
 
 class ServerCertificate(Controller):
@@ -39,16 +39,18 @@ class ServerCertificate(Controller):
         self._config = config
         self._folder = config.path.absolute().parent
         self._address = str(config.me.addresses[0])
-        # Before the API answers: once it calls new keys "in force", servers that join trust only the new authority.
+        # Renew before the API answers: once it reports new keys as "in force", joining servers trust only the new
+        # authority.
         with suppress(OSError, ValueError):  # The first step tries again, and reports it.
             self._report(is_renewed=self._renew(self._address))
 
     async def step(self) -> StepResult:
-        """Renew the certificate if that is due."""
+        """Renew this node's certificate if it is invalid or expires soon."""
         self._report(is_renewed=await asyncio.to_thread(self._renew, self._address))
         return StepResult()
 
     def _report(self, *, is_renewed: bool) -> None:
+        """Emit the event `certificate.renewed` if `is_renewed`."""
         if is_renewed:
             self._emit("certificate.renewed", f"this node has a new certificate for {self._address}")
 
@@ -57,31 +59,39 @@ class ServerCertificate(Controller):
         findings = []
         for file, kind in _ENDING.items():
             with suppress(OSError, ValueError):
-                left = certificates.days_left((self._folder / file).read_text())
-                if left <= _WARNED_DAYS:
-                    findings.append(kind(days=max(round(left), 1) if left > 0 else 0, has_ended=left <= 0))
+                days_left = certificates.days_left((self._folder / file).read_text())
+                if days_left <= _WARNED_DAYS:
+                    findings.append(
+                        kind(days=max(round(days_left), 1) if days_left > 0 else 0, has_ended=days_left <= 0)
+                    )
         return ControllerStatus(findings=findings)
 
     async def _take_named(self, *, chain: str, key: str) -> Operation:
         """Store the certificate that the console shows to browsers that ask for a host name. Both are in PEM."""
         try:
-            fits = certificates.belong_together(chain, key)
+            key_matches = certificates.belong_together(chain, key)
         except ValueError as error:
             raise CERTIFICATE_INVALID.error(cause=error) from error
-        if not fits:
+        if not key_matches:
             raise CERTIFICATE_KEY_DIFFERS.error()
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(founding.show, self._folder, {NAMED_KEY: key, NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
 
     def _renew(self, address: str) -> bool:
+        """Issue this node a new certificate for `address` unless its present one is good. Return whether it did.
+
+        Does nothing in a cluster without a certificate authority.
+        """
         try:
             keys = {name: (self._folder / name).read_text() for name in (AUTHORITY, AUTHORITY_KEY)}
         except FileNotFoundError:
             return False
         with suppress(OSError, ValueError):
-            own, key = ((self._folder / name).read_text() for name in (CERTIFICATE, KEY))
-            if certificates.is_good(own, keys[AUTHORITY], address) and certificates.belong_together(own, key):
+            certificate, key = ((self._folder / name).read_text() for name in (CERTIFICATE, KEY))
+            if certificates.is_good(certificate, keys[AUTHORITY], address) and certificates.belong_together(
+                certificate, key
+            ):
                 return False
         founding.certify(self._folder, keys, self._config.me.name, address)
         return True

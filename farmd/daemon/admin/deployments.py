@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs each deployment in a unit of its own, and shows its steps. So it outlasts farmctl, ssh and farmd."""
+"""Runs each deployment in a systemd unit of its own, so that it outlasts farmctl, ssh and farmd."""
 
 from __future__ import annotations
 
@@ -33,13 +33,19 @@ _POLL_S = 0.05
 
 
 async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
-    """Start the operation that `words` name. `OperationRecord.read(output)` says how it goes."""
+    """Start `python -m farmd.operations` with the arguments `words`, detached in `unit`.
+
+    `OperationRecord.read(output)` returns the operation's progress.
+    """
     arguments = ["--socket", str(socket), "--steps", str(steps_file(output)), *words]
     await launcher.detach(unit, _PROGRAM.module, arguments, output)
 
 
 class DeploymentRoutes:
-    """A deployment is named by the time of its start. Its output may hold secrets, so only an admin sees it."""
+    """The API routes that start, show and cancel deployments.
+
+    A deployment is named by the time of its start. Its output may hold secrets, so only an admin sees it.
+    """
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
         self.routes = (
@@ -66,7 +72,10 @@ class DeploymentRoutes:
         return DeploymentData(deployment=output.stem, steps=[], is_running=True)
 
     async def _refuse_second(self) -> None:
-        """The process of the last one needs a moment to end, after it has given its result."""
+        """Raise `DEPLOYMENT_RUNS` if the previous deployment is still running.
+
+        Its process needs a moment to exit after it has written its result, so wait up to `_EXIT_S` for that.
+        """
         until_s = time.monotonic() + _EXIT_S
         for output in (await asyncio.to_thread(self._outputs))[-1:]:
             while await self._runs(output):
@@ -76,12 +85,15 @@ class DeploymentRoutes:
                 await asyncio.sleep(_POLL_S)
 
     async def _runs(self, output: Path) -> bool:
+        """Return whether a process still writes to `output`, or the deployment's unit is running."""
         return await asyncio.to_thread(is_written, output) or await self._launcher.runs(_PROGRAM)
 
     def _outputs(self) -> list[Path]:
+        """Return the output files of the stored deployments, oldest first."""
         return sorted(self._folder.glob("*.txt"))
 
     def _new_output(self) -> Path:
+        """Create and return the output file of a new deployment, and delete the files of all but the last `_KEPT`."""
         with writing(self._folder, "Make room there"):
             self._folder.mkdir(0o700, exist_ok=True)
             earlier = self._outputs()
@@ -93,13 +105,17 @@ class DeploymentRoutes:
         return output
 
     def _output(self, name: str) -> Path:
+        """Return the output file of the deployment `name`, which may be `LATEST`. Raises FarmError if there is none."""
         for output in reversed(self._outputs()):
             if name in (LATEST, output.stem):
                 return output
         raise NO_SUCH_DEPLOYMENT.error(me=self._config.me.name)
 
     async def _show(self, request: Request, deployment: str) -> DeploymentData:
-        """The steps of a deployment, or of the `latest`, after the first `after`. Waits up to a second for one."""
+        """Return the steps of a deployment (or of `latest`), skipping the first `after`.
+
+        Waits up to a second for a new step.
+        """
         after = Query(request, {"after"}).number("after", int, 0, low=0)
         output = await asyncio.to_thread(self._output, deployment)
         until_s = time.monotonic() + _WAIT_S
@@ -112,7 +128,7 @@ class DeploymentRoutes:
         return DeploymentData(deployment=output.stem, steps=steps, is_running=not steps[-1]["outcome"])
 
     async def _cancel(self, deployment: str, body: NoBody) -> Operation:
-        """Undo a deployment, unless it is being published already."""
+        """Cancel and undo a deployment, unless it is being published already."""
         output = await asyncio.to_thread(self._output, deployment)
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(cancel_file(output).touch)

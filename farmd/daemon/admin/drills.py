@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A drill: a module of mode mirror goes to its other node and back, for real, and is timed.
+"""Failover drills: a mirror module is really switched over to its standby and back, and the pauses are timed.
 
 In a standby drill the application only starts on a clone of the secondary's replica, unseen by clients.
 """
@@ -57,14 +57,16 @@ _REACH_S = 15.0
 """How long an application that is healthy on its own node may take until it answers the other node."""
 _SERVES, _FOLLOWS = ("PRIM", "Ready"), ("SECOND", "Ready")
 _TIMING_S = 210.0
-"""Seconds after which this node stops asking."""
+"""Seconds after which the timing of a switchover gives up."""
 _AGAIN_S = 0.02
-"""Seconds between two questions."""
+"""Seconds between two test requests while a switchover is timed."""
 _ENOUGH = 5
 """Answers in a row that end the timing. Few, because MySQL blocks an address after 100 connections without a login."""
 
 
 class _Drill(NamedTuple):
+    """A drill that a user has requested."""
+
     module: str
     primary: str
     standby: str
@@ -75,14 +77,14 @@ class _Drill(NamedTuple):
 class Drills(Controller):
     """Runs one drill at a time, and logs its result as an event.
 
-    Keeps how each module's last failover drill went, or why a drill broke off.
+    Stores the result of each module's last failover drill, or why a drill was aborted.
     """
 
     name = "drills"
     tolerates = ()
 
     def __init__(self, nodes: ClusterNodes, emit: EmitEvent, file: Path) -> None:
-        """`file` keeps each module's last result, also after the event log has dropped the event."""
+        """Load each module's last result from `file`, which keeps it after the event log has dropped the event."""
         super().__init__(emit)
         self._file = StateFile[dict[str, DrillData]](file, {})
         self._last = self._file.read()
@@ -92,55 +94,62 @@ class Drills(Controller):
         """The drill that runs, or is about to."""
 
     async def step(self) -> StepResult:
-        """Run the drill that somebody has asked for."""
+        """Run the requested drill, if there is one, and record why it failed if it is aborted."""
         if self._asked is None:
             return StepResult()
-        module, first, second, only_standby, by = self._asked
+        module, primary, standby, only_standby, by = self._asked
         try:
-            await (self._try if only_standby else self._drill)(module, first, second, by)
+            await (self._try if only_standby else self._drill)(module, primary, standby, by)
         except FarmError as error:
             states = _states(await self._modules(module))
-            now = _said(states)
-            if states.get(second, ("", ""))[0] in ("PRIM", "ALONE"):
-                now += f". To move it back, run `farmctl switchover {module}` on {second}"
-            self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {now}")
+            situation = _said(states)
+            if states.get(standby, ("", ""))[0] in ("PRIM", "ALONE"):
+                situation += f". To move it back, run `farmctl switchover {module}` on {standby}"
+            self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {situation}")
         finally:
             self._asked = None
         return StepResult()
 
     async def _begin(self, request: Request, module: str, *, standby: bool = False) -> Operation:
-        """`standby`: only start the application on a clone of the standby's replica."""
+        """Start a failover drill of a mirror module.
+
+        With `standby`, only start the application on a clone of the standby's replica.
+        """
         self._refuse_second(module)
-        first, second = await self._pair(module)
+        primary, standby_node = await self._pair(module)
         if standby:
-            await self._refuse_known_errors(module, second)
+            await self._refuse_known_errors(module, standby_node)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
         self._refuse_second(module)  # Another request may have come while the nodes were asked.
-        self._asked = _Drill(module, first, second, standby, by)
+        self._asked = _Drill(module, primary, standby_node, standby, by)
         self.wake()
         if standby:
-            return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {second}")
-        return Operation(accepted=True, text=f"{module} goes from {first} to {second} and back")
+            return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {standby_node}")
+        return Operation(accepted=True, text=f"{module} goes from {primary} to {standby_node} and back")
 
     def _refuse_second(self, module: str) -> None:
+        """Refuse a drill of `module` if another drill is running already."""
         if self._asked is not None:
             raise DRILL_RUNNING.error(module=module, running=self._asked.module)
 
     async def _refuse_known_errors(self, module: str, standby: str) -> None:
-        """Raises Refused if the standby has an error of the module that a trial cannot find, such as a firewall."""
+        """Raise Refused if `standby` reports an error of `module` that a standby drill would miss,
+        such as a firewall.
+        """
         for problem in (await self._nodes.call(standby, "GET", "/v1/status")).data["problems"]:
             is_error = problem.get("module") == module and problem["severity"] == "error"
             if is_error and not STANDBY_TEST_FAILED.matches(problem):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
+        """Switch `module` over from the node `first` to `second` and back, and record how long clients waited."""
         # A switchover refuses only for errors, and the application would answer without its data, too.
         if lacks := await self._standby_lacks(module, first, "unreplicated"):
             self._end(module, [], f"{module} cannot pass a drill, and stays on {first}: {lacks}")
             return
         await self._swap(module, first, second, by)
         try:
-            there = await self._timed(module, first, second)
+            outbound = await self._timed(module, first, second)
         except FarmError as error:
             back = f"The drill has moved it back to {first}"
             try:
@@ -149,15 +158,15 @@ class Drills(Controller):
                 back = f"The drill could not move it back: {failure.cause}"
             raise DRILL_FAILED.error(module=module, cause=error.cause, back=back) from error
         await self._swap(module, second, first, by)
-        ways = (there, await self._timed(module, second, first))
-        pauses_ms = [way["pause_ms"] for way in ways]
-        waited, asked = listed([f"{pause} ms" for pause in pauses_ms]), ways[0]["asked"]
-        seen = f"clients waited {waited} for an answer at {asked}" if asked else f"no node served it for {waited}"
-        text = f"{module} went from {first} to {second} and back in a drill: {seen}"
+        swaps = (outbound, await self._timed(module, second, first))
+        pauses_ms = [swap["pause_ms"] for swap in swaps]
+        waited, target = listed([f"{pause} ms" for pause in pauses_ms]), swaps[0]["asked"]
+        outcome = f"clients waited {waited} for an answer at {target}" if target else f"no node served it for {waited}"
+        text = f"{module} went from {first} to {second} and back in a drill: {outcome}"
         self._end(module, pauses_ms, text)
 
     async def show(self) -> ControllerStatus:
-        """The last drill of each module."""
+        """Return the result of each module's last drill, for the status."""
         return ControllerStatus(tuple(self._last.values()))
 
     def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
@@ -169,26 +178,31 @@ class Drills(Controller):
         self._file.try_write(self._last)  # The event has the result, even if the file lacks it.
 
     async def _swap(self, module: str, source: str, target: str, by: Caller) -> None:
+        """Start a timed switchover of `module` on `source`, and wait until `target` is primary and both are ready."""
         await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)
         await self._wait(module, {target: _SERVES, source: _FOLLOWS})
 
     async def _timed(self, module: str, node: str, primary: str) -> TimedSwapData:
-        """Wait for what `node`, the old primary, has measured. The new primary is ready before it answers clients."""
-        unwell_s = time.monotonic()
+        """Wait for the timing of a switchover from `node`, the old primary, and return it.
+
+        The new `primary` is ready before it answers clients. Raises FarmError if it never answers them.
+        """
+        last_unhealthy_s = time.monotonic()
         for _ in range(round(_ANSWER_S / _POLL_S)):
-            way: TimedSwapData = (await self._nodes.call(node, "GET", _swap_path(module))).data
-            if not way["running"]:
+            swap: TimedSwapData = (await self._nodes.call(node, "GET", _swap_path(module))).data
+            if not swap["running"]:
                 break
             if not (await self._nodes.call(primary, "GET", module_path(module))).data["serving"]:
-                unwell_s = time.monotonic()
-            elif time.monotonic() - unwell_s > _REACH_S:
-                raise DRILL_FIREWALL.error(primary=primary, node=node, trouble=way["trouble"])
+                last_unhealthy_s = time.monotonic()
+            elif time.monotonic() - last_unhealthy_s > _REACH_S:
+                raise DRILL_FIREWALL.error(primary=primary, node=node, trouble=swap["trouble"])
             await asyncio.sleep(_POLL_S)
-        if way["trouble"] or way["running"]:
-            raise DRILL_NO_ANSWER.error(node=node, trouble=way["trouble"] or f"no answer came within {_ANSWER_S:g} s")
-        return way
+        if swap["trouble"] or swap["running"]:
+            raise DRILL_NO_ANSWER.error(node=node, trouble=swap["trouble"] or f"no answer came within {_ANSWER_S:g} s")
+        return swap
 
     async def _try(self, module: str, primary: str, node: str, by: Caller) -> None:
+        """Have the standby `node` start `module` on a clone of its replica, wait for the result, and log it."""
         # The application would start, but with other data.
         if lacks := await self._standby_lacks(module, primary, "problems", "unreplicated"):
             self._emit(FAILED, lacks, {"module": module})
@@ -196,45 +210,54 @@ class Drills(Controller):
         await self._nodes.call(node, "POST", f"{module_path(module)}/trial", {}, caller=by)
         while True:
             await asyncio.sleep(_TRIAL_POLL_S)
-            trial: TrialData = (await self._nodes.call(node, "GET", module_path(module))).data["trial"]
-            if not trial["running"]:
+            drill: TrialData = (await self._nodes.call(node, "GET", module_path(module))).data["trial"]
+            if not drill["running"]:
                 break
-        if node in self._nodes.others:  # A trial on this node has logged its own event.
-            self._emit(PASSED if trial["good"] else FAILED, trial["text"], {"module": module})
+        if node in self._nodes.others:  # A standby drill on this node has logged its own event.
+            self._emit(PASSED if drill["good"] else FAILED, drill["text"], {"module": module})
 
     async def _standby_lacks(self, module: str, primary: str, *lists: str) -> str:
-        """Return the first problem in these `lists` of the primary's footprint, which it checks now; or ""."""
+        """Ask `primary` what the standby would lack to run `module`, and return the first problem's text, or "".
+
+        `lists` names the keys of the footprint answer to search. The primary checks its footprint anew for this
+        request.
+        """
         with suppress(FarmError):
-            said = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
+            footprint = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
             for name in lists:
-                for problem in said.data.get(name, ()):  # A primary of release 43bfc5d9 has only "problems".
+                for problem in footprint.data.get(name, ()):  # A primary of release 43bfc5d9 has only "problems".
                     return f"{problem['text']}. {problem['next_step']}"
         return ""
 
     async def _pair(self, module: str) -> tuple[str, str]:
-        """The names of the primary and the secondary. Raises Refused unless both are Ready and the module serves."""
+        """Return the names of `module`'s primary and standby. Raises Refused unless both are Ready and it serves."""
         modules = await self._modules(module)
         states = _states(modules)
-        found = {state: name for name, state in states.items()}
-        if found.keys() >= {_SERVES, _FOLLOWS}:
-            if not modules[found[_SERVES]]["serving"]:
-                raise DRILL_NOT_SERVING.error(module=module, primary=found[_SERVES])
-            return found[_SERVES], found[_FOLLOWS]
+        node_by_state = {state: name for name, state in states.items()}
+        if node_by_state.keys() >= {_SERVES, _FOLLOWS}:
+            if not modules[node_by_state[_SERVES]]["serving"]:
+                raise DRILL_NOT_SERVING.error(module=module, primary=node_by_state[_SERVES])
+            return node_by_state[_SERVES], node_by_state[_FOLLOWS]
         raise DRILL_NO_STANDBY.error(module=module, states=_said(states))
 
     async def _modules(self, module: str) -> dict[str, ModuleData]:
+        """Return the status of `module` on each node that answers, by node name."""
         answers = await self._nodes.call_all("GET", module_path(module))
         return {node: answer.data for node, answer in answers.items() if not isinstance(answer, FarmError)}
 
     async def _wait(self, module: str, wanted: Mapping[str, tuple[str, str]]) -> None:
+        """Wait until `module` has the `wanted` state and readiness on each node.
+
+        Raises FarmError if the module fails on a node, or after `_LONGEST_S`.
+        """
         states: Mapping[str, tuple[str, str]] = {}
         try:
             async with asyncio.timeout(_LONGEST_S):
                 while True:
-                    found = await self._modules(module)
-                    if (states := _states(found)) == wanted:
+                    statuses = await self._modules(module)
+                    if (states := _states(statuses)) == wanted:
                         return
-                    for node, data in found.items():
+                    for node, data in statuses.items():
                         if data["trouble"]:
                             raise DRILL_MODULE_FAILED.error(module=module, node=node, trouble=data["trouble"])
                     await asyncio.sleep(_POLL_S)
@@ -243,34 +266,41 @@ class Drills(Controller):
 
 
 def _swap_path(module: str) -> str:
+    """Return the API path of the timed switchover of `module`."""
     return f"/v1/drills/{quote(module, safe='')}/swap"
 
 
 def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
+    """Return a module's state and readiness by node, from its status on each node."""
     return {node: (data["state"], data["readiness"]) for node, data in found.items()}
 
 
 def _said(states: Mapping[str, tuple[str, str]]) -> str:
-    said = ", ".join(f"{name} is {state_word(state)} ({readiness})" for name, (state, readiness) in states.items())
-    return said or "no node that has it answers"
+    """Describe a module's state and readiness on each node in words, for a message."""
+    description = ", ".join(
+        f"{name} is {state_word(state)} ({readiness})" for name, (state, readiness) in states.items()
+    )
+    return description or "no node that has it answers"
 
 
 class ModulesHere(Protocol):
-    """This node's modules."""
+    """The part of this node's module manager that timed switchovers use."""
 
     def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
-        """The module's state on this node."""
+        """Return the state and readiness of the module `name` on this node."""
 
     async def command(self, name: str, verb: str, cause: str) -> Operation:
-        """Give the module a command. Raises FarmError."""
+        """Give the command `verb` to the module `name` on this node. Raises FarmError."""
 
 
 class TimedSwaps(Controller):
-    """Times swaps. The node that leads a drill asks the primary for a timed swap, and later for the result.
+    """Times the switchovers of a drill. The node that leads the drill asks the primary for one, and later for the
+    result.
 
-    The primary hands the module over, and asks it as a client meanwhile. Only the node that gives the module up can do
-    that. As soon as the application has ended there, what it sends to the VIP goes out to the network and through the
-    other node's filter (`local_routes`). The node that takes over would answer itself before any client gets through.
+    The primary hands the module over, and meanwhile sends it requests as a client would. Only the node that gives the
+    module up can do that. As soon as the application has ended there, what that node sends to the VIP goes out to the
+    network and through the other node's filter (`local_routes`). The node that takes over would answer itself before
+    any client gets through.
     """
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
@@ -290,36 +320,44 @@ class TimedSwaps(Controller):
         self._tasks.cancel()
 
     async def _begin(self, module: str) -> Operation:
-        done = await self._modules.command(module, "swap", "")
-        config = next(known for known in self._config.modules if known.name == module)
+        """Switch a module over to its standby, and begin to time how long clients wait."""
+        operation = await self._modules.command(module, "swap", "")
+        config = next(candidate for candidate in self._config.modules if candidate.name == module)
         # Behind a balancer this node may not be able to reach the VIP as a client does.
         check = clients_check(config) if self._config.filters else None
-        asked = with_private_query(check.target) if check else ""
+        target = with_private_query(check.target) if check else ""
         self._last[module] = TimedSwapData(
-            asked=asked, running=True, pause_ms=0, trouble="the module has not left this node yet"
+            asked=target, running=True, pause_ms=0, trouble="the module has not left this node yet"
         )
         self._tasks.start(self._time(config, check, self._last[module]))
-        return done
+        return operation
 
     async def _result(self, module: str) -> TimedSwapData:
+        """Return the timing of a module's last timed switchover from this node."""
         if module not in self._last:
             raise DRILL_NOT_TIMED.error(module=module)
         return self._last[module]
 
     async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
-        """Why there is no answer; "" if there is one. Without a `check`, the module's state decides."""
+        """Try `module` once as a client would, and return why it does not answer, or "" if it does.
+
+        Without a `check`, the module's state decides. `is_here` says that this node is still the primary.
+        """
         if check is not None:
             return await why_unanswered(check, from_afar=not is_here)
         assert module.pair is not None
         peer = next(node for node in module.pair.nodes if node != self._config.me.name)
         try:
-            is_well = is_here or (await self._nodes.call(peer, "GET", module_path(module.name))).data["serving"]
+            is_serving = is_here or (await self._nodes.call(peer, "GET", module_path(module.name))).data["serving"]
         except FarmError as error:
             return error.cause
-        return "" if is_well else f"it is not healthy on {peer}"
+        return "" if is_serving else f"it is not healthy on {peer}"
 
     async def _time(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
-        """Ask until the other node answers. The longest time between two answers is the pause."""
+        """Probe `module` during a switchover until the other node answers, and update `result` in place.
+
+        The pause is the longest time between two answers.
+        """
         answered_s, in_a_row, has_left = time.monotonic(), 0, False
         with suppress(TimeoutError):
             async with asyncio.timeout(_TIMING_S):

@@ -31,7 +31,7 @@ NodeNumbers = Mapping[str, int]
 
 
 class NodeSeries:
-    """The numbers in memory. Pure: `add` is called once a second."""
+    """A time series of numbers by node, held in memory. Reads no clock: `add` is called once a second."""
 
     def __init__(self) -> None:
         self._fine: deque[NodeNumbers] = deque(maxlen=FINE_S)
@@ -46,25 +46,32 @@ class NodeSeries:
             self._coarse.append(_greatest(list(self._fine)[-_STEP:]))
 
     def points(self, seconds: int, count: int) -> tuple[list[NodeNumbers], int]:
-        """The last `seconds` as at most `count` points, oldest first, and the seconds per point. Points are maxima."""
+        """Return the last `seconds` as at most `count` points, oldest first, and the seconds per point.
+
+        Each point holds the maxima of its interval.
+        """
         is_fine = seconds <= FINE_S
-        found = list(self._fine if is_fine else self._coarse)[-(seconds if is_fine else seconds // _STEP) :]
-        width = max(1, -(-len(found) // count))
-        points = [_greatest(found[at : at + width]) for at in range(0, len(found), width)]
+        samples = list(self._fine if is_fine else self._coarse)[-(seconds if is_fine else seconds // _STEP) :]
+        width = max(1, -(-len(samples) // count))
+        points = [_greatest(samples[at : at + width]) for at in range(0, len(samples), width)]
         return points, width if is_fine else width * _STEP
 
     def packed(self) -> list[list[tuple[int, NodeNumbers]]]:
-        """Both series for `unpack`, run-length encoded because shares seldom change."""
-        return [[(len(list(same)), one) for one, same in groupby(kept)] for kept in (self._fine, self._coarse)]
+        """Return the fine and the coarse series for `unpack`, run-length encoded because shares seldom change."""
+        return [
+            [(len(list(repeats)), numbers) for numbers, repeats in groupby(series)]
+            for series in (self._fine, self._coarse)
+        ]
 
     def unpack(self, packed: Sequence[Sequence[tuple[int, NodeNumbers]]]) -> None:
-        """Continue the series that `packed` returned."""
-        for kept, runs in zip((self._fine, self._coarse), packed, strict=True):
-            for count, one in runs:
-                kept.extend([one] * count)
+        """Restore both series from the run-length encoding that the method `packed` returned."""
+        for series, runs in zip((self._fine, self._coarse), packed, strict=True):
+            for count, numbers in runs:
+                series.extend([numbers] * count)
 
 
 def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
+    """Return each node's greatest number among the samples `moments`."""
     if all(moment is moments[0] for moment in moments):
         return moments[0]  # Reuse the object to save memory: shares seldom change, and a large farm has many.
     names = {name for moment in moments for name in moment}
@@ -72,7 +79,7 @@ def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
 
 
 class ConnectionHistory(Controller):
-    """Notes the connections and shares of each node every second."""
+    """Records each node's connections and share of clients every second."""
 
     name = "history"
     every_s = 1.0
@@ -99,19 +106,21 @@ class ConnectionHistory(Controller):
         self._file.try_write([self._connections.packed(), self._shares.packed()])
 
     async def step(self) -> StepResult:
-        """Note what heartbeats say."""
+        """Record the connections and shares from the engine's current report."""
         self._note(await self._report())
         return StepResult()
 
     def _note(self, report: EngineReport) -> None:
+        """Append each node's connections and share of clients in `report` to the two series."""
         # A silent node counts as having no connections.
         counts = ((peer.id, 0 if peer.state in SILENT else peer.connections) for peer in report.peers)
-        found = ((self._names.get(node), count) for node, count in counts)
-        self._connections.add({name: count for name, count in found if name is not None and count is not None})
+        named_counts = ((self._names.get(node), count) for node, count in counts)
+        self._connections.add({name: count for name, count in named_counts if name is not None and count is not None})
         if report.view is not None:
             self._shares.add(self._shares_in(report.view))
 
     def _shares_in(self, view: View) -> NodeNumbers:
+        """Return each node's percentage of each group's buckets in `view`, keyed "GROUP/NODE". Cached per ballot."""
         if view.ballot != self._ballot:
             self._ballot = view.ballot
             self._now = {
@@ -122,6 +131,7 @@ class ConnectionHistory(Controller):
         return self._now
 
     async def _answer(self, request: Request) -> Mapping[str, Any]:
+        """Return the history of each node's connections or, with `group`, of its share of that group's clients."""
         query = Query(request, {"seconds", "points", "group"})
         seconds = query.number("seconds", int, FINE_S, low=1, high=COARSE_S)
         count = query.number("points", int, 60, low=1, high=FINE_S)
@@ -129,7 +139,7 @@ class ConnectionHistory(Controller):
         points, step_s = (self._shares if group else self._connections).points(seconds, count)
         if group:
             points = [
-                {name.removeprefix(f"{group}/"): share for name, share in one.items() if name.startswith(f"{group}/")}
-                for one in points
+                {name.removeprefix(f"{group}/"): share for name, share in point.items() if name.startswith(f"{group}/")}
+                for point in points
             ]
         return {"seconds": seconds, "step_seconds": step_s, "points": points}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How busy this server is, and how full."""
+"""This server's CPU load, memory use and disk use."""
 
 from __future__ import annotations
 
@@ -16,19 +16,20 @@ _MEMORY = Path("/proc/meminfo")
 
 
 class ServerLoad(Controller):
-    """Figures of the whole server, for people who look at its page."""
+    """Reports the load, memory and disk of the whole server, for its page in the console."""
 
     def __init__(self, state_dir: Path) -> None:
-        """The figures of the disk are those of the file system that holds `state_dir`."""
+        """Report the disk use of the file system that holds `state_dir`."""
         super().__init__()
         self.name = "machine"
         self._state_dir = state_dir
 
     async def show(self) -> ControllerStatus:
-        """This server's figures, as a list with one entry."""
+        """Return this server's load, memory and disk use, as a list with one entry."""
         return ControllerStatus([self._figures()])
 
     def _figures(self) -> MachineData:
+        """Read this server's uptime, load, memory and disk use, and its versions of farmd and the kernel."""
         memory = dict(line.split(":", 1) for line in _MEMORY.read_text().splitlines())
         disk = shutil.disk_usage(self._state_dir if self._state_dir.exists() else "/")
         return MachineData(
@@ -45,4 +46,5 @@ class ServerLoad(Controller):
 
 
 def _kib(text: str) -> int:
+    """Convert a value of /proc/meminfo, such as "1024 kB", to bytes."""
     return int(text.split()[0]) << 10

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""People who sign in with their company's account. `farmd.access.openid` says how."""
+"""The API routes for signing in with a company account by OpenID Connect. See `farmd.access.openid`."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class OpenIdRoutes(Controller):
     def __init__(
         self, folder: Path, state_dir: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent
     ) -> None:
-        """`folder` has the provider's file; it is read each time."""
+        """Declare the routes. `folder` holds the provider's configuration file, which is read anew for each request."""
         super().__init__(emit)
         self.name = "openid"
         nobody = AccessRole.NOBODY
@@ -57,18 +57,25 @@ class OpenIdRoutes(Controller):
         self._tries = LoginTries()
 
     async def _show(self) -> Mapping[str, Any]:
-        """The provider's title; empty if people sign in only with the cluster's own passwords."""
+        """Return the OpenID provider's title, or "" if users sign in only with the cluster's own passwords."""
         provider = openid.read_provider(self._folder)
         return {"title": "" if provider is None else provider.title}
 
     async def _begin(self, request: Request, *, verifier: str, redirect: str) -> Mapping[str, Any]:
-        """`verifier` is the secret of one browser's sign-in, and `redirect` that browser's way back."""
+        """Begin an OpenID sign-in, and return the provider's URL to which the browser must go.
+
+        `verifier` is the secret of this browser's sign-in, and `redirect` the URL to which the provider sends it back.
+        """
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
         return {"url": await openid.sign_in_url(self._provider(), verifier, redirect)}
 
     async def _end(self, request: Request, *, code: str, state: str, verifier: str, redirect: str) -> Mapping[str, Any]:
-        """Takes what the provider has sent the browser back with, and the values with which the sign-in began."""
+        """Complete an OpenID sign-in, and return the account's name, role and new session.
+
+        `code` and `state` come from the provider; `verifier` and `redirect` are the values with which the sign-in
+        began.
+        """
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
         try:
@@ -83,16 +90,19 @@ class OpenIdRoutes(Controller):
         return {"name": name, "role": account.role, "session": session}
 
     async def _account_of(self, person: Person) -> str:
-        """The name of the person's account. The other nodes are asked first: this one may have been away."""
+        """Return the name of the account that belongs to `person`, and record a new ownership on all nodes.
+
+        The other nodes are asked for their ownerships first, because this node may have been down.
+        """
         async with self._one_at_a_time:
-            known = await self._compare(await self._keep(frozenset()))
-            name, new = owners.account_of(person, known, self._guard.accounts, int(time.time()))
-            if new != known:
-                await self._compare(await self._keep(new))
+            ownerships = await self._compare(await self._keep(frozenset()))
+            name, updated = owners.account_of(person, ownerships, self._guard.accounts, int(time.time()))
+            if updated != ownerships:
+                await self._compare(await self._keep(updated))
         return name
 
     async def _compare(self, known: Ownerships) -> Ownerships:
-        """Send the list to all nodes, and add theirs to it."""
+        """Send the account ownerships `known` to all nodes, merge theirs in, and store and return the result."""
         body = to_json(AccountsBody(owners.render(known)))
         for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
             if not isinstance(answer, FarmError):
@@ -103,26 +113,27 @@ class OpenIdRoutes(Controller):
     async def _take(self, body: AccountsBody) -> Mapping[str, Any]:
         """Add another node's list of the accounts' owners to this node's, and return the result."""
         try:
-            theirs = owners.parse(body.text)
+            received = owners.parse(body.text)
         except ValueError as error:
             raise OWNERS_UNREADABLE.error(file=OWNERS, cause=reason(error)) from error
-        return {"text": owners.render(await self._keep(theirs))}
+        return {"text": owners.render(await self._keep(received))}
 
     async def _keep(self, more: Ownerships) -> Ownerships:
-        """The list on the disk, after `more` was added to it."""
+        """Add `more` to the account ownerships on this node's disk, and return all of them."""
         async with self._saving:
             try:
-                known = owners.parse(self._file.read_text())
+                stored = owners.parse(self._file.read_text())
             except FileNotFoundError:
-                known = frozenset()
+                stored = frozenset()
             except (OSError, ValueError) as error:
                 raise OWNERS_UNREADABLE.error(file=self._file, cause=reason(error)) from error
-            if not more <= known:
+            if not more <= stored:
                 with writing(self._file, "Make room there"):
-                    await asyncio.to_thread(replace_file, self._file, owners.render(known | more).encode())
-            return known | more
+                    await asyncio.to_thread(replace_file, self._file, owners.render(stored | more).encode())
+            return stored | more
 
     def _provider(self) -> OpenIdProvider:
+        """Read the OpenID provider's configuration. Raises FarmError if none is configured."""
         provider = openid.read_provider(self._folder)
         if provider is None:
             raise NO_OPENID_PROVIDER.error(file=openid.FILE)

@@ -26,7 +26,10 @@ _RESTART = "restart"
 
 
 class OperationRoutes(Controller):
-    """Starts them as separate processes, because farmd may restart meanwhile, and shows their progress."""
+    """The API routes that start slow operations and show their progress.
+
+    Each operation is a separate process, because farmd may restart meanwhile.
+    """
 
     def __init__(self, config: FarmConfig, launcher: Launcher) -> None:
         super().__init__()
@@ -42,19 +45,20 @@ class OperationRoutes(Controller):
         self._launcher = launcher
 
     async def _show(self, errand: str) -> Mapping[str, Any]:
-        """The output and the steps so far of the last operation of this kind on this server."""
+        """Return the output and the steps so far of this node's last removal, checkup or restart."""
         if errand not in (_REMOVAL, _CHECKUP, _RESTART):
             raise NO_SUCH_OPERATION.error(name=errand, removal=_REMOVAL, checkup=_CHECKUP, restart=_RESTART)
         record = OperationRecord.read(self._output(errand))
         return {"text": record.text, "steps": record.steps}
 
     async def _examine(self, body: NoBody) -> Operation:
+        """Start `farmctl doctor` on this node in the background."""
         words = ["doctor", "--config", str(self._config.path)]
         await self._launcher.detach(f"farm-{_CHECKUP}", "farmd.cli", words, self._output(_CHECKUP))
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
     async def _remove(self, member: str, *, force: bool = False, alone: bool = False) -> Operation:
-        """Begin `farmctl node remove` with these options."""
+        """Start `farmctl node remove` for a node in the background."""
         if not re.fullmatch(r"\w[\w.-]{0,63}", member):  # The name goes into a command line.
             raise NO_SUCH_MEMBER.error(name=member)
         if member == self._config.me.name:
@@ -67,9 +71,9 @@ class OperationRoutes(Controller):
     async def _restart(
         self, module: str, *, stopstart: bool = False, force: bool = False, within_seconds: int = DRAIN_S
     ) -> Operation:
-        """Begin to restart a module on one node after the other."""
-        if module not in (known := [one.name for one in self._config.modules]):
-            raise NO_SUCH_MODULE.error(module=module, known=", ".join(known) or "none")
+        """Start a rolling restart of a module, one node after the other."""
+        if module not in (module_names := [config.name for config in self._config.modules]):
+            raise NO_SUCH_MODULE.error(module=module, known=", ".join(module_names) or "none")
         if within_seconds < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
         options = [f"--within={within_seconds}"] + ["--force"] * force
@@ -78,4 +82,5 @@ class OperationRoutes(Controller):
         return Operation(accepted=True, text=f"{module} restarts on one node after the other")
 
     def _output(self, name: str) -> Path:
+        """Return the path of the file that holds the output of the operation `name`."""
         return self._config.state_dir / f"{name}.txt"

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A node's part in `farmctl patch`: it runs the operation or its own command, each in a unit that outlasts farmd."""
+"""A node's part in `farmctl patch`: running the rolling operation, and the patch command on this node.
+
+Each of the two runs in a systemd unit that outlasts farmd.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,7 @@ _PIECE_BYTES = 64 << 10
 
 
 class Patching(Controller):
-    """All routes are an admin's: a command runs as root, and its output may hold secrets."""
+    """Starts, resumes and reports patches. All routes need an admin: commands run as root, and may print secrets."""
 
     name = "patch"
 
@@ -58,14 +61,14 @@ class Patching(Controller):
         self._may_go_on = True
 
     async def step(self) -> StepResult:
-        """Go on with a patch that has rebooted this node, and say if one is under way or has stopped."""
+        """Resume a patch that has rebooted this node, and report a patch that is under way or has stopped."""
         async with self._one_at_a_time:
             record = await asyncio.to_thread(read_record, self._folder)
             if record is None or record.is_done:
                 return StepResult()
             has_rebooted = record.node == self._config.me.name and record.old_boot not in ("", boot_id())
             if self._may_go_on and has_rebooted and not record.failure and not await self._runs():
-                await self._launch(keeps_cancel=True)  # A Ctrl-C during this node's turn still holds.
+                await self._launch(keeps_cancel=True)  # A Ctrl-C during this node's step still holds.
             self._may_go_on = False
             if await self._runs():
                 return StepResult([found.PATCH_UNDER_WAY(by=record.by, turn=record.node)], again_s=_POLL_S)
@@ -78,6 +81,7 @@ class Patching(Controller):
         return StepResult([found.PATCH_STOPPED(by=record.by, turn=record.node, cause=cause)], again_s=left_s)
 
     def _shown_for_s(self) -> float:
+        """Return how many more seconds a stopped patch is shown as a warning; zero or less if no longer."""
         return (self._folder / RECORD).stat().st_mtime + _SHOWN_S - time.time()
 
     # -- the operation ----------------------------------------------------------------------------------------------
@@ -96,13 +100,14 @@ class Patching(Controller):
         return Operation(accepted=True, text="the nodes are patched one after the other")
 
     def _write_new(self, record: PatchRecord) -> None:
+        """Store `record` as the new patch, taking over the list of nodes that the previous patch left drained."""
         if last := read_record(self._folder):  # Such as the same patch with a mistyped command.
             record.drained = last.drained
         self._prepare_folder()
         write_record(self._folder, record)
 
     async def _resume(self, body: NoBody) -> Operation:
-        """Go on with a patch that has stopped."""
+        """Resume a patch that has stopped."""
         async with self._one_at_a_time:
             if (record := await asyncio.to_thread(read_record, self._folder)) is None:
                 raise found.NO_PATCH.error()
@@ -111,13 +116,13 @@ class Patching(Controller):
         return Operation(accepted=True, text="the patch goes on")
 
     async def _cancel(self, body: NoBody) -> Operation:
-        """Stop the patch before the next node's turn."""
+        """Stop the patch before it goes on to the next node."""
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(cancel_file(self._folder / RECORD).touch)
         return Operation(accepted=True, text="the patch stops when this node has had its turn")
 
     async def _forget(self, body: NoBody) -> Operation:
-        """Forget a patch that has stopped, because one on another node has taken its place."""
+        """Delete the record of a stopped patch, because a patch begun on another node has replaced it."""
         async with self._one_at_a_time:
             if await self._runs():
                 raise found.PATCH_RUNS.error(node=self._config.me.name)
@@ -127,7 +132,13 @@ class Patching(Controller):
         return Operation(accepted=True, text="the patch is forgotten")
 
     async def _launch(self, *, keeps_cancel: bool = False) -> None:
+        """Start the process that patches one node after the other, with a new output file.
+
+        An earlier request to cancel is dropped, unless `keeps_cancel`.
+        """
+
         def new_output() -> Path:
+            """Create and return the next numbered output file, and drop a request to cancel unless it is kept."""
             with writing(self._folder, "Make room there"):
                 if not keeps_cancel:
                     cancel_file(self._folder / RECORD).unlink(missing_ok=True)
@@ -140,14 +151,19 @@ class Patching(Controller):
         self.wake()
 
     def _outputs(self) -> list[Path]:
+        """Return the output files of the patch operation's runs, oldest first."""
         return sorted(self._folder.glob("*.txt"))
 
     async def _runs(self) -> bool:
+        """Return whether the patch operation's process is running on this node."""
         is_locked = await asyncio.to_thread(lambda: any(map(is_written, self._outputs()[-1:])))
         return is_locked or await self._launcher.runs(_OPERATION)
 
     async def _show(self, request: Request) -> PatchData:
-        """The last patch that was begun here, with its steps. Those of the same `run` begin after the first `after`."""
+        """Return the last patch that was begun on this node, with the steps of its latest run.
+
+        If the query's `run` names that run, its first `after` steps are left out.
+        """
         query = Query(request, {"run", "after"})
         async with self._one_at_a_time:
             record = await asyncio.to_thread(read_record, self._folder)
@@ -172,6 +188,7 @@ class Patching(Controller):
     # -- this node's command ----------------------------------------------------------------------------------------
 
     def _script(self, job: str) -> Path:
+        """Return the path of the shell script of the patch job `job`. Raises FarmError if the id is malformed."""
         if not re.fullmatch(r"[0-9a-f]{1,32}", job):
             raise found.NO_SUCH_PATCH_JOB.error(job=repr(job), me=self._config.me.name)
         return self._folder / f"job-{job}.sh"
@@ -191,11 +208,13 @@ class Patching(Controller):
         return Operation(accepted=True, text=f"{self._config.me.name} {'reboots' if reboot else 'runs the command'}")
 
     def _write_script(self, script: Path, command: str) -> None:
+        """Write `command` into the file `script`, creating the patch folder if needed."""
         self._prepare_folder()
         with writing(self._folder, "Make room there"):
             script.write_text(f"{command}\n", errors="surrogateescape")
 
     def _prepare_folder(self) -> None:
+        """Create the patch folder if it is missing, and delete the files in it that are older than `_KEPT_S`."""
         with writing(self._folder, "Make room there"):
             self._folder.mkdir(0o700, exist_ok=True)
             for file in self._folder.iterdir():
@@ -203,7 +222,7 @@ class Patching(Controller):
                     file.unlink()
 
     async def _show_job(self, request: Request, job: str) -> PatchJobData:
-        """How a command stands, and the whole lines of its output from `offset` on."""
+        """Return the state of a patch command, and the complete lines of its output from `offset` on."""
         script, offset = self._script(job), Query(request, {"offset"}).number("offset", int, 0, low=0)
         async with self._one_at_a_time:
             if not await asyncio.to_thread(script.exists):
@@ -220,7 +239,10 @@ class Patching(Controller):
 
 
 def _read_lines(log: Path, offset: int, *, is_whole: bool) -> bytes:
-    """Return a piece of `log`. Unless that `is_whole`, a line that is still being written is left for later."""
+    """Return up to `_PIECE_BYTES` of `log` from `offset` on.
+
+    Unless the log `is_whole`, a last line that is still being written is left for a later call.
+    """
     piece = b""
     with suppress(OSError), log.open("rb") as file:
         file.seek(offset)

@@ -34,13 +34,16 @@ class RenewalStep(Enum):
     RESTART = auto()
     SWITCH_OVER = auto()
     WAIT = auto()
-    """One of the two will be possible soon."""
+    """A restart or a switchover will be possible soon."""
     LEAVE = auto()
-    """It needs a person, or the other node."""
+    """Only an administrator, or the other node, can replace the agent."""
 
 
 def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
-    """`is_upgrading`: this node may still go back to the old version."""
+    """Decide what to do about a standby's mirror agent that runs old code.
+
+    `is_upgrading` means that this node may still go back to the old version, so the restart must wait.
+    """
     if not agent["peer"].get("connected"):
         return RenewalStep.LEAVE
     job = agent.get("job")  # The last one, also when it has ended.
@@ -51,13 +54,14 @@ def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
 def primary_step(
     here: Mapping[str, Any], there: Mapping[str, Any], standby: Mapping[str, Any], *, can_move: bool
 ) -> RenewalStep:
-    """`here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status.
+    """Decide whether to switch a module over so that its primary's outdated mirror agent can be restarted.
 
-    The last two are empty while the other node does not answer, as when its own upgrade restarts its farmd.
+    `here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status. The last
+    two are empty while the other node does not answer, as when its own upgrade restarts its farmd.
     """
     if here["runs"] or there.get("runs"):
         return RenewalStep.WAIT
-    ages_s = [one.get("state_age_s", math.inf) for one in (here, there) if one.get("state") == "done"]
+    ages_s = [upgrade.get("state_age_s", math.inf) for upgrade in (here, there) if upgrade.get("state") == "done"]
     if min(ages_s, default=math.inf) > _AFTER_UPGRADE_S:
         return RenewalStep.LEAVE
     has_other_package = any(here[key] != there.get(key) for key in ("kind", "architecture"))
@@ -67,7 +71,10 @@ def primary_step(
 
 
 class MirrorRenewal(Controller):
-    """Its data name the mirrors that it is still working on. An upgrade restarts farmd, so it can end for good."""
+    """Replaces mirror agents that run old code. Its status data list the mirrors that it is still working on.
+
+    Once no agent is outdated it stops polling, because the next upgrade restarts farmd anyway.
+    """
 
     name = "renewals"
     every_s = 2.0
@@ -76,12 +83,12 @@ class MirrorRenewal(Controller):
         super().__init__(emit)
         self._me, self._mirrors, self._modules, self._nodes = me, mirrors, modules, nodes
         self._restarted: set[str] = set()
-        """Mirrors that are not in sync again yet."""
+        """The mirrors whose agent was restarted and is not in sync again yet."""
         self._moved: dict[str, RenewalStep] = {}
-        """What follows for each module that was told to move. Each is told once."""
+        """The next step for each module that was told to switch over. Each module is told only once."""
 
     async def step(self) -> StepResult:
-        """Take the next step for each mirror."""
+        """Take the next step towards replacing each outdated mirror agent, and warn of those that must stay."""
         steps = {}
         for name in self._mirrors.names():
             agent = await self._mirrors.status(name)
@@ -92,10 +99,14 @@ class MirrorRenewal(Controller):
             elif agent["role"] == "silent" or name in self._restarted:
                 steps[name] = RenewalStep.WAIT
         busy = [{"mirror": name} for name, step in steps.items() if step is not RenewalStep.LEAVE]
-        left = [MIRROR_OUTDATED(mirror=name) for name, step in steps.items() if step is RenewalStep.LEAVE]
-        return StepResult(left, busy, None if busy else _IDLE_S if left else UNTIL_WOKEN)
+        findings = [MIRROR_OUTDATED(mirror=name) for name, step in steps.items() if step is RenewalStep.LEAVE]
+        return StepResult(findings, busy, None if busy else _IDLE_S if findings else UNTIL_WOKEN)
 
     async def _renew(self, name: str, agent: AgentStatus) -> RenewalStep:
+        """Restart the outdated agent of the mirror `name`, or switch its module over, if that is possible now.
+
+        Returns the step that was chosen.
+        """
         if agent["role"] == "primary":
             return await self._move(name)
         step = standby_step(agent, is_upgrading=(await self._get(self._me, "/v1/upgrade"))["runs"])
@@ -106,19 +117,23 @@ class MirrorRenewal(Controller):
         return step
 
     async def _move(self, name: str) -> RenewalStep:
+        """Switch the module `name` over to its standby, at most once, if both nodes have just been upgraded.
+
+        Returns the step that was chosen.
+        """
         supervisor = self._modules.supervisors.get(name)
         if not (supervisor and supervisor.config.pair and supervisor.config.pair.by_itself) or supervisor.is_paused:
             return RenewalStep.LEAVE
         if name in self._moved:
             return self._moved[name]
         pair = self._modules.pair(name)
-        here = await self._get(self._me, "/v1/upgrade")
+        local_upgrade = await self._get(self._me, "/v1/upgrade")
         try:
-            there = await self._get(pair.peer, "/v1/upgrade")
+            peer_upgrade = await self._get(pair.peer, "/v1/upgrade")
             standby = await self._get(pair.peer, f"/v1/mirrors/{name}")
         except FarmError:
-            there = standby = {}
-        step = primary_step(here, there, standby, can_move=pair.can_move)
+            peer_upgrade = standby = {}
+        step = primary_step(local_upgrade, peer_upgrade, standby, can_move=pair.can_move)
         if step is RenewalStep.SWITCH_OVER:
             self._moved[name] = RenewalStep.LEAVE
             try:
@@ -131,5 +146,6 @@ class MirrorRenewal(Controller):
         return step
 
     async def _get(self, node: str, path: str) -> Mapping[str, Any]:
+        """Send a GET request for the API path `path` to `node`, and return the answer's data."""
         data: Mapping[str, Any] = (await self._nodes.call(node, "GET", path)).data
         return data

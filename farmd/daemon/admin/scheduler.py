@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Commands for later, such as for the night: kept on this server's disk, and given on time in their planner's name."""
+"""Scheduled commands: stored on this node's disk, and run on time in the name of the user who planned them."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _MOST = 50
 
 @dataclass(frozen=True, slots=True)
 class ScheduledCommand:
-    """What somebody wants at `at_s` (seconds since 1970): requests to the API, in their order."""
+    """API requests that a user wants sent, in their order, at `at_s` (seconds since 1970)."""
 
     id: str
     at_s: float
@@ -50,7 +50,7 @@ class ScheduledCommand:
 
 
 class Scheduler(Controller):
-    """Keeps this server's planned commands, and gives each at its time."""
+    """Stores this node's scheduled commands, and runs each at its time."""
 
     name = "planned"
     every_s = _POLL_S
@@ -72,28 +72,35 @@ class Scheduler(Controller):
         self._writing = asyncio.Lock()
 
     async def step(self) -> StepResult:
-        """Give each command that is due, and never twice."""
+        """Run each scheduled command that is due. It is removed from the list first, so it never runs twice."""
         now_s = time.time()
-        for command in [one for one in self._commands if one.at_s <= now_s]:
+        for command in [scheduled for scheduled in self._commands if scheduled.at_s <= now_s]:
             if await self._keep(done=command):
                 await self._give(command, now_s)
-        left_s = min((one.at_s - time.time() for one in self._commands), default=_POLL_S)
+        left_s = min((scheduled.at_s - time.time() for scheduled in self._commands), default=_POLL_S)
         return StepResult(again_s=min(max(left_s, 0.0), _POLL_S))
 
     async def show(self) -> ControllerStatus:
-        """What is to come, the next one first."""
-        commands = sorted(self._commands, key=lambda one: one.at_s)
+        """Return the scheduled commands for the status, the next one first."""
+        commands = sorted(self._commands, key=lambda command: command.at_s)
         return ControllerStatus(
-            [PlannedData(id=one.id, at=utc_of_s(one.at_s), what=one.what, by=one.by) for one in commands]
+            [
+                PlannedData(id=command.id, at=utc_of_s(command.at_s), what=command.what, by=command.by)
+                for command in commands
+            ]
         )
 
     async def _give(self, command: ScheduledCommand, now_s: float) -> None:
-        about = {"by": command.by}
+        """Send the API requests of `command` as the user who planned it, unless it is overdue by more than `_LATE_S`.
+
+        A missed or failed command is logged as an event.
+        """
+        details = {"by": command.by}
         if now_s - command.at_s > _LATE_S:
             self._emit(
                 "planned.missed",
                 f"{command.what}: this planned command was not given, as farmd did not run here then",
-                about,
+                details,
             )
             return
         # Use the planner's present role: the account may have been removed or demoted. Root has no account.
@@ -106,10 +113,10 @@ class Scheduler(Controller):
                     self._me, call["method"], call["path"], call["body"], within_s=_ANSWER_S, caller=caller
                 )
         except FarmError as error:
-            self._emit("planned.failed", f"{command.what}: this planned command failed: {error}", about)
+            self._emit("planned.failed", f"{command.what}: this planned command failed: {error}", details)
 
     async def _plan(self, request: Request, *, at: str, what: str, calls: list[Any]) -> Operation:
-        """Plan API calls for a time of day."""
+        """Schedule API calls for a time of day."""
         what = what[:200]
         if not _CLOCK.fullmatch(at):
             raise NOT_A_TIME.error(at=repr(at[:20]))
@@ -124,16 +131,17 @@ class Scheduler(Controller):
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
     async def _forget(self, command: str) -> Operation:
-        planned = {known.id: known for known in self._commands}.get(command)
+        """Cancel a scheduled command."""
+        planned = {scheduled.id: scheduled for scheduled in self._commands}.get(command)
         if planned is None or not await self._keep(done=planned):
             raise NOT_PLANNED.error()
         return Operation(accepted=True, text=f"not planned any more: {planned.what}")
 
     async def _keep(self, *, new: ScheduledCommand | None = None, done: ScheduledCommand | None = None) -> bool:
-        """Add `new` and remove `done`, first on the disk. Returns whether `done` was still planned."""
+        """Add `new` to the schedule and remove `done`, on the disk first. Return whether `done` was still scheduled."""
         async with self._writing:  # Else the later of two writes would bring back what the earlier one removed.
             was_planned = done in self._commands
-            commands = [one for one in (*self._commands, new) if one is not None and one != done]
+            commands = [command for command in (*self._commands, new) if command is not None and command != done]
             await self._file.write(commands)
             self._commands = commands
         self.wake()
@@ -141,7 +149,10 @@ class Scheduler(Controller):
 
 
 def _is_call(call: Any) -> bool:
-    """Whether `call` is well-formed. This matters: on the local socket, a request without a pass is root's."""
+    """Return whether `call` is a well-formed API request with a method, path and body.
+
+    This matters: on the local socket, a request without credentials counts as root's.
+    """
     if not isinstance(call, dict) or call.keys() != {"method", "path", "body"} or not isinstance(call["body"], dict):
         return False
     return call["method"] in ("POST", "PUT", "DELETE") and bool(_PATH.fullmatch(str(call["path"])))
