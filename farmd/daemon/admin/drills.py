@@ -270,9 +270,9 @@ def _swap_path(module: str) -> str:
     return f"/v1/drills/{quote(module, safe='')}/swap"
 
 
-def _states(found: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
+def _states(statuses: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
     """Return a module's state and readiness by node, from its status on each node."""
-    return {node: (data["state"], data["readiness"]) for node, data in found.items()}
+    return {node: (data["state"], data["readiness"]) for node, data in statuses.items()}
 
 
 def _said(states: Mapping[str, tuple[str, str]]) -> str:

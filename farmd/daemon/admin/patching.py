@@ -20,7 +20,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.admin.deployments import begin
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.findings.catalogue import patching as found
+from farmd.findings.catalogue import patching as patching
 from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
 from farmd.host.launch import LastingProcess, Launcher, SystemdUnits
 from farmd.model.answers import Operation
@@ -71,14 +71,14 @@ class Patching(Controller):
                 await self._launch(keeps_cancel=True)  # A Ctrl-C during this node's step still holds.
             self._may_go_on = False
             if await self._runs():
-                return StepResult([found.PATCH_UNDER_WAY(by=record.by, turn=record.node)], again_s=_POLL_S)
+                return StepResult([patching.PATCH_UNDER_WAY(by=record.by, turn=record.node)], again_s=_POLL_S)
             record = await asyncio.to_thread(read_record, self._folder) or record  # It may just have ended.
         if record.is_done or (left_s := await asyncio.to_thread(self._shown_for_s)) <= 0:
             return StepResult()
         if record.node == self._config.me.name and record.old_boot == boot_id() and not record.failure:
             return StepResult()  # The shutdown has ended the operation.
         cause = record.failure or "it was cut off"
-        return StepResult([found.PATCH_STOPPED(by=record.by, turn=record.node, cause=cause)], again_s=left_s)
+        return StepResult([patching.PATCH_STOPPED(by=record.by, turn=record.node, cause=cause)], again_s=left_s)
 
     def _shown_for_s(self) -> float:
         """Return how many more seconds a stopped patch is shown as a warning; zero or less if no longer."""
@@ -89,12 +89,12 @@ class Patching(Controller):
     async def _begin(self, request: Request, body: PatchOrder) -> Operation:
         """Begin to patch one node after the other."""
         if not (body.command.strip() or body.reboot):
-            raise found.PATCH_USAGE.error()
+            raise patching.PATCH_USAGE.error()
         if (least_s := min(body.within_seconds, body.healthy_within_seconds)) < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=least_s)
         async with self._one_at_a_time:
             if await self._runs():
-                raise found.PATCH_RUNS.error(node=self._config.me.name)
+                raise patching.PATCH_RUNS.error(node=self._config.me.name)
             await asyncio.to_thread(self._write_new, PatchRecord(body, request.state.caller.account, utc_text()))
             await self._launch()
         return Operation(accepted=True, text="the nodes are patched one after the other")
@@ -110,7 +110,7 @@ class Patching(Controller):
         """Resume a patch that has stopped."""
         async with self._one_at_a_time:
             if (record := await asyncio.to_thread(read_record, self._folder)) is None:
-                raise found.NO_PATCH.error()
+                raise patching.NO_PATCH.error()
             if not record.is_done and not await self._runs():
                 await self._launch()
         return Operation(accepted=True, text="the patch goes on")
@@ -125,7 +125,7 @@ class Patching(Controller):
         """Delete the record of a stopped patch, because a patch begun on another node has replaced it."""
         async with self._one_at_a_time:
             if await self._runs():
-                raise found.PATCH_RUNS.error(node=self._config.me.name)
+                raise patching.PATCH_RUNS.error(node=self._config.me.name)
             with writing(self._folder, "See `df`"):
                 await asyncio.to_thread((self._folder / RECORD).unlink, missing_ok=True)
         self.wake()
@@ -190,18 +190,18 @@ class Patching(Controller):
     def _script(self, job: str) -> Path:
         """Return the path of the shell script of the patch job `job`. Raises FarmError if the id is malformed."""
         if not re.fullmatch(r"[0-9a-f]{1,32}", job):
-            raise found.NO_SUCH_PATCH_JOB.error(job=repr(job), me=self._config.me.name)
+            raise patching.NO_SUCH_PATCH_JOB.error(job=repr(job), me=self._config.me.name)
         return self._folder / f"job-{job}.sh"
 
     async def _start_job(self, job: str, *, command: str = "", reboot: bool = False) -> Operation:
         """Run `command` as root, or reboot. A repeated request does nothing."""
         script = self._script(job)
         if reboot and not isinstance(self._launcher, SystemdUnits):  # In a lab it would hit the whole machine.
-            raise found.CANNOT_REBOOT.error(node=self._config.me.name)
+            raise patching.CANNOT_REBOOT.error(node=self._config.me.name)
         async with self._one_at_a_time:
             if not await asyncio.to_thread(script.exists):
                 if await self._launcher.runs(_JOB):
-                    raise found.PATCH_RUNS.error(node=self._config.me.name)
+                    raise patching.PATCH_RUNS.error(node=self._config.me.name)
                 await asyncio.to_thread(self._write_script, script, "systemctl reboot" if reboot else command)
                 words = [str(script), str(script.with_suffix(".status"))]
                 await self._launcher.detach(_JOB.unit, _JOB.module, words, script.with_suffix(".log"))
@@ -226,7 +226,7 @@ class Patching(Controller):
         script, offset = self._script(job), Query(request, {"offset"}).number("offset", int, 0, low=0)
         async with self._one_at_a_time:
             if not await asyncio.to_thread(script.exists):
-                raise found.NO_SUCH_PATCH_JOB.error(job=job, me=self._config.me.name)
+                raise patching.NO_SUCH_PATCH_JOB.error(job=job, me=self._config.me.name)
             is_running = await self._launcher.runs(_JOB)
         status = (await asyncio.to_thread(text_in, script.with_suffix(".status"))).strip()
         output = await asyncio.to_thread(_read_lines, script.with_suffix(".log"), offset, is_whole=not is_running)
