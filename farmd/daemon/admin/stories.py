@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reports why something failed over: follows the events, asks all nodes what they did, keeps and sends the story."""
+"""Explains failovers: follows the events, asks all nodes what they did, and stores and sends the story."""
 
 from __future__ import annotations
 
@@ -83,17 +83,17 @@ class Stories(Controller):
         )
         self._folder = config.state_dir / "stories"
         self._unwritten: dict[str, StoryData] = {}
-        """By id: the stories that the disk has refused. They are written with the next story."""
+        """The stories that could not be written to the disk, by id. They are written again with the next story."""
         self._unfinished = self._folder / "unfinished"
         self._after = daemon.events.last_id
         self._book = StoryBook(config.me.name)
         self._unsent = ""
-        """Why the last message could not be sent."""
+        """Why the last notification could not be sent; "" if it was sent."""
         self._unsent_change: StoryData | None = None
         self._send_again_ms = 0
 
     async def run(self) -> None:
-        """Follow the events until cancelled."""
+        """Resume the unfinished stories, follow the events until cancelled, and then save the unfinished stories."""
         self._take_up()
         try:
             for draft in self._book.drafts:  # A rule that was deleted meanwhile has no service that could come back.
@@ -104,29 +104,30 @@ class Stories(Controller):
             self._put_down()
 
     def _take_up(self) -> None:
-        """Resume the last farmd's unfinished stories. They may be about the very shutdown that ended that farmd."""
+        """Load the stories that the previous farmd left unfinished. They may be about the shutdown that ended it."""
         with suppress(OSError, LookupError, TypeError, ValueError):
-            kept = json.loads(self._unfinished.read_text())
+            saved = json.loads(self._unfinished.read_text())
             self._unfinished.unlink()
-            self._book.take_up(map(Draft.restored, kept["drafts"]))
-            self._after = int(kept["after"])
+            self._book.take_up(map(Draft.restored, saved["drafts"]))
+            self._after = int(saved["after"])
 
     def _put_down(self) -> None:
-        if drafts := [asdict(one) for one in self._book.drafts]:
+        """Save the unfinished stories and the position in the event log, for the next farmd."""
+        if drafts := [asdict(draft) for draft in self._book.drafts]:
             with suppress(OSError):
                 self._folder.mkdir(parents=True, exist_ok=True)
                 replace_file(self._unfinished, json.dumps({"after": self._after, "drafts": drafts}).encode())
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Any event may belong to a story."""
+        """Wake this controller, because any event may belong to a story."""
         self.wake()
 
     async def step(self) -> StepResult:
         """Read the new events, and write the stories that are due."""
-        found = self._daemon.events.since(self._after, _MOST_EVENTS)
-        if len(found) == _MOST_EVENTS:  # There may be more.
+        events = self._daemon.events.since(self._after, _MOST_EVENTS)
+        if len(events) == _MOST_EVENTS:  # There may be more.
             self.wake()
-        for event, moment in zip(found, moments_of(self._config.me.name, found, self._names), strict=True):
+        for event, moment in zip(events, moments_of(self._config.me.name, events, self._names), strict=True):
             self._after = event["id"]
             self._book.hear(event["id"], moment)
             if moment.kind == EventType.MEMBER_JOINED:
@@ -138,15 +139,18 @@ class Stories(Controller):
         return StepResult(again_s=_POLL_S if self._book.drafts else UNTIL_WOKEN)
 
     async def show(self) -> ControllerStatus:
-        """This node's newest stories, without those of commands: many planned moves must not hide a failure."""
+        """Return this node's newest stories for the status, and a finding if the last notification failed.
+
+        Stories that a command began are left out, so that many planned moves do not hide a failure.
+        """
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
-        unwanted = islice((story for story in self._newest_first() if not story["ordered"]), _SHOWN)
-        return ControllerStatus([_brief(story) for story in unwanted][::-1], findings=findings)
+        unplanned = islice((story for story in self._newest_first() if not story["ordered"]), _SHOWN)
+        return ControllerStatus([_brief(story) for story in unplanned][::-1], findings=findings)
 
     # -- writing ----------------------------------------------------------------------------------------------------
 
     async def tell(self, change: VerdictChange, health: ClusterDiagnosis) -> None:
-        """Log a change of the cluster's verdict. Unless other stories say it all, keep it as a story and send it."""
+        """Log a change of the cluster's verdict, and store and send it as a story unless other stories cover it."""
         codes = list(dict.fromkeys(cause.code for cause in change.causes))
         data = {"healthy": health.is_healthy, "codes": codes}
         if not change.is_news:
@@ -185,7 +189,7 @@ class Stories(Controller):
         await self.send_again()
 
     async def send_again(self) -> None:
-        """Send the last change of the verdict if nobody has taken it yet. Failed tries come ever more rarely."""
+        """Send the story of the last verdict change if no recipient has accepted it yet. Retries back off."""
         if (story := self._unsent_change) is None or _now_ms() < self._send_again_ms:
             return
         if await self._send(story):
@@ -193,33 +197,39 @@ class Stories(Controller):
         self._send_again_ms = _now_ms() + max(_RETRY_MS, _now_ms() - utc_ms(story["at"]))
 
     async def _write(self, draft: Draft) -> None:
-        """Compose the story from all nodes and save it. Unless a command began it, send people what is new."""
+        """Compose the story of `draft` from all nodes and save it, then notify people of what is new in it.
+
+        Nobody is notified of a story that a command began.
+        """
         story = await self._compose(draft)
         await asyncio.to_thread(self._keep, story)
-        new = None if story["ordered"] else news(draft, story)
-        if new is None or (story["about"] == self._config.me.name and story not in await self._all([story])):
+        update = None if story["ordered"] else news(draft, story)
+        if update is None or (story["about"] == self._config.me.name and story not in await self._all([story])):
             return
-        self._daemon.emit("story.told", new["text"], {"story": story["id"]})
-        if await self._send(new):
+        self._daemon.emit("story.told", update["text"], {"story": story["id"]})
+        if await self._send(update):
             draft.known = tuple(story["sentences"])
 
     async def _all(self, own: list[StoryData]) -> list[StoryData]:
-        """This node's stories and those of the others."""
+        """Return this node's stories `own` together with those of the other nodes, without duplicate accounts."""
         answers = await self._ask_others("/v1/stories?here=1")
-        return without_last_words([*own, *(one for answer in answers.values() for one in answer["stories"])])
+        return without_last_words([*own, *(story for answer in answers.values() for story in answer["stories"])])
 
     async def _gather(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
-        """What this node and all nodes that answer did, in order of time; and the names of those that answered."""
+        """Collect what the nodes did during the story `draft`. Without `ask`, no other node is asked.
+
+        Returns the moments in order of time, and the names of the nodes that answered.
+        """
         since_ms, until_ms = draft.began_ms - BEFORE_MS, _now_ms()
         me = self._config.me.name
         moments = moments_of(me, self._during(since_ms, until_ms), self._names)
         answers = await self._ask_others(f"/v1/testimony?since={since_ms}&until={until_ms}") if ask else {}
         starts = {me: up_since_ms()}
-        for node, said in answers.items():
+        for node, testimony in answers.items():
             with suppress(LookupError, TypeError, ValueError):  # The node has another version: leave it out.
-                ahead_ms = int(said["now_ms"]) - (until_ms + _now_ms()) // 2
-                moments += moments_of(node, said["events"], self._names, ahead_ms)
-                starts[node] = int(said["up_since_ms"]) - ahead_ms
+                ahead_ms = int(testimony["now_ms"]) - (until_ms + _now_ms()) // 2
+                moments += moments_of(node, testimony["events"], self._names, ahead_ms)
+                starts[node] = int(testimony["up_since_ms"]) - ahead_ms
         for node, at_ms in starts.items():
             if at_ms > draft.began_ms - _BOOT_MS:
                 kind = "server.started" if at_ms > draft.began_ms else "server.young"
@@ -227,21 +237,21 @@ class Stories(Controller):
         if draft.is_over:  # Drop later moments. Keep those of lost nodes that name no module, and our last catch-up.
             until_ms = draft.last_ms + QUIET_MS
             gone = {
-                one.member
-                for one in moments
-                if one.kind in (EventType.MEMBER_FAILED, *LEAVES) and one.at_ms <= until_ms
+                moment.member
+                for moment in moments
+                if moment.kind in (EventType.MEMBER_FAILED, *LEAVES) and moment.at_ms <= until_ms
             }
-            well = [
-                one
-                for one in moments
-                if (one.node, one.kind, one.mirror) == (me, MirrorEventType.SECONDARY, draft.module)
+            catch_ups = [
+                moment
+                for moment in moments
+                if (moment.node, moment.kind, moment.mirror) == (me, MirrorEventType.SECONDARY, draft.module)
             ]
             moments = [
-                one
-                for one in moments
-                if one.at_ms <= until_ms or (one.node in gone and not one.module) or one in well[-1:]
+                moment
+                for moment in moments
+                if moment.at_ms <= until_ms or (moment.node in gone and not moment.module) or moment in catch_ups[-1:]
             ]
-        moments.sort(key=lambda one: one.at_ms)
+        moments.sort(key=lambda moment: moment.at_ms)
         return moments, {me, *answers}
 
     async def _verdict(self, *, ask: bool = True) -> ClusterDiagnosis | None:
@@ -251,24 +261,27 @@ class Stories(Controller):
         return await diagnose_cluster(self._nodes, own) if ask else diagnose(own)
 
     async def _updated(self, stories: list[StoryData]) -> list[StoryData]:
-        """Return the stories as they read now: a service may have recovered after its story was over."""
-        is_open = any(one["is_over"] and one["needs_help"] for one in stories)
+        """Return `stories` updated with the present verdict: a service may have recovered after its story was over."""
+        is_open = any(story["is_over"] and story["needs_help"] for story in stories)
         health = await self._verdict() if is_open else None
-        return [health.updated(one) if health and one["is_over"] else one for one in stories]
+        return [health.updated(story) if health and story["is_over"] else story for story in stories]
 
     async def _compose(self, draft: Draft, *, ask: bool = True, earlier: StoryData | None = None) -> StoryData:
-        """Compose a story. One that replaces an `earlier` one keeps the verdict of that time."""
-        down, words = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
+        """Build the story of `draft` from the nodes' events and the cluster's verdict.
+
+        Without `ask`, no other node is asked. A story that replaces an `earlier` one keeps the verdict of that time.
+        """
+        down, verdict_text = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
         faults = earlier.get("faults", []) if earlier else []
         if health := None if earlier else await self._verdict(ask=ask):
             down = health.named(ServiceState.DOWN)
-            words = _in_words(health)
+            verdict_text = _in_words(health)
             faults = [f"{cause.text}. {cause.remedy}" for cause in open_faults(health)]
-        moments, heard = await self._gather(draft, ask=ask)
+        moments, answering = await self._gather(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
-            moments = sorted((*moments, fallen), key=lambda one: one.at_ms)
-        said = compose(draft, moments, down)
-        module = next((one for one in self._config.modules if one.name == draft.module), None)
+            moments = sorted((*moments, fallen), key=lambda moment: moment.at_ms)
+        narrative = compose(draft, moments, down)
+        module = next((candidate for candidate in self._config.modules if candidate.name == draft.module), None)
         has_one_owner = module is not None and module.has_one_owner
         columns = [member.name for member in self._config.nodes]
         if module is not None and module.pair is not None:
@@ -278,42 +291,41 @@ class Stories(Controller):
             at=utc_text(utc_of_ms(draft.began_ms)),
             about=draft.module or ", ".join(draft.nodes),
             nodes=list(draft.nodes),
-            text=said.text,
-            cause=said.cause,
+            text=narrative.text,
+            cause=narrative.cause,
             is_over=draft.is_over,
-            ordered=draft.ordered or said.is_commanded,
-            needs_help=said.needs_help,
-            waited_ms=said.waited_ms,
-            budget=[BudgetPart(ms=ms, what=what) for ms, what in said.budget],
+            ordered=draft.ordered or narrative.is_commanded,
+            needs_help=narrative.needs_help,
+            waited_ms=narrative.waited_ms,
+            budget=[BudgetPart(ms=ms, what=what) for ms, what in narrative.budget],
             columns=columns,
             rows=timeline(draft, moments, columns, has_one_owner=has_one_owner),
-            silent=[name for name in columns if name not in heard],
+            silent=[name for name in columns if name not in answering],
             down=down,
-            verdict=words,
+            verdict=verdict_text,
             faults=faults,
             codes=codes_of(draft, moments),
-            departed="" if said.departure is None else said.departure.node,
-            was_rebooted=said.departure is not None and said.departure.was_rebooted,
+            departed="" if narrative.departure is None else narrative.departure.node,
+            was_rebooted=narrative.departure is not None and narrative.departure.was_rebooted,
         )
-        story = with_sentences(story, said.lasting, said.present)
+        story = with_sentences(story, narrative.lasting, narrative.present)
         return health.updated(story) if health and draft.is_over else story
 
     async def _hear_late(self, node: str = "", mirror: str = "") -> None:
-        """`node` is back, or this node's replica of `mirror` is up to date: compose again the stories that lack
-        that."""
-        of_members = (one for one in self._during(0, _now_ms()) if one["type"].startswith("member."))
-        moves = moments_of(self._config.me.name, of_members, self._names)
+        """Rewrite the stored stories that lack the news that `node` is back, or that `mirror` is in sync again."""
+        member_events = (event for event in self._during(0, _now_ms()) if event["type"].startswith("member."))
+        moves = moments_of(self._config.me.name, member_events, self._names)
         for story in self._kept():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
             if node in story["silent"] or (is_new and (is_repaired or _awaits_return(story, node))):
-                if has_gone_again(one for one in moves if one.at_ms + one.late_ms >= began_ms):
+                if has_gone_again(moment for moment in moves if moment.at_ms + moment.late_ms >= began_ms):
                     continue  # A server knows only its last start, and that may belong to a later story.
                 module = "" if _is_about_nodes(story) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
                 number = _number(story["id"])
-                first = (one for one in self._daemon.events.since(number - 1, 1) if one["id"] == number)
+                first = (event for event in self._daemon.events.since(number - 1, 1) if event["id"] == number)
                 began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
                 if began is None or began.module != module:
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
@@ -322,7 +334,7 @@ class Stories(Controller):
                 await asyncio.to_thread(self._keep, await self._compose(draft, earlier=story))
 
     async def _send(self, story: StoryData) -> bool:
-        """Send the story by mail and webhooks. False if all of them failed."""
+        """Send `story` by mail and to the webhooks. Return False only if every delivery failed."""
         notify = self._config.notify
         if notify is None:
             return True
@@ -333,33 +345,40 @@ class Stories(Controller):
         return sum(not RECIPIENTS_REFUSED.matches(error) for error in failed) < bool(notify.mail) + len(notify.webhooks)
 
     async def _ask_others(self, path: str) -> dict[str, Mapping[str, Any]]:
-        """What the other nodes answer to a GET of this path, by name; without the nodes that do not answer."""
+        """Send a GET request for `path` to the other nodes, and return the data of those that answer, by name."""
         answers = await self._nodes.call_all("GET", path, within_s=_ANSWER_S)
         me = self._config.me.name
-        return {name: one.data for name, one in answers.items() if isinstance(one, Answer) and name != me}
+        return {name: answer.data for name, answer in answers.items() if isinstance(answer, Answer) and name != me}
 
     # -- keeping ----------------------------------------------------------------------------------------------------
 
     def _keep(self, story: StoryData) -> None:
+        """Write `story` and any earlier unwritten stories to the disk, and delete all but the newest `_KEPT`.
+
+        If the disk refuses, the story stays in memory.
+        """
         self._unwritten = dict([*self._unwritten.items(), (story["id"], story)][-_KEPT:])
         with suppress(OSError):
             self._folder.mkdir(parents=True, exist_ok=True)
-            for ident, each in list(self._unwritten.items()):
-                replace_file(self._folder / f"{ident}.json", json.dumps(each).encode())
+            for ident, unwritten in list(self._unwritten.items()):
+                replace_file(self._folder / f"{ident}.json", json.dumps(unwritten).encode())
                 self._unwritten.pop(ident, None)
             for old in self._files()[:-_KEPT]:
                 old.unlink(missing_ok=True)
 
     def _files(self) -> list[Path]:
-        """Oldest first."""
+        """Return the files of the stored stories, oldest first."""
         return sorted(self._folder.glob("*.json"), key=lambda path: _number(path.stem))
 
     def _kept(self) -> list[StoryData]:
-        """Oldest first."""
+        """Return this node's stored stories, oldest first."""
         return [*self._newest_first()][::-1]
 
     def _newest_first(self) -> Iterator[StoryData]:
-        """Reads a file only when it is asked for: all of them are megabytes, too much for each `status`."""
+        """Yield this node's stored stories, newest first.
+
+        Files are read lazily: all of them are megabytes, too much for each `status`.
+        """
         started_ms, unwritten = up_since_ms(), dict(self._unwritten)
         for ident in sorted({*(path.stem for path in self._files()), *unwritten}, key=_number, reverse=True):
             if ident in unwritten:
@@ -374,33 +393,36 @@ class Stories(Controller):
     # -- answering --------------------------------------------------------------------------------------------------
 
     async def _list(self, request: Request) -> StoryList:
-        """The stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
+        """Return the stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
         query = Query(request, {"here"})
-        going_on = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
-        stories = [*(one for one in self._kept() if one["id"] not in going_on), *going_on.values()]
+        ongoing = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
+        stories = [*(story for story in self._kept() if story["id"] not in ongoing), *ongoing.values()]
         if not query.number("here", int, 0):
             stories = await self._updated(await self._all(stories))
-        return StoryList(stories=[_brief(one) for one in sorted(stories, key=lambda one: one["at"])])
+        return StoryList(stories=[_brief(story) for story in sorted(stories, key=lambda story: story["at"])])
 
     async def _show(self, story: str) -> StoryData:
+        """Return one story with its timeline, asking the node that wrote it if this node does not have it."""
         for draft in self._book.drafts:
             if draft.ident == story:
                 return await self._compose(draft)
-        for kept in self._newest_first():
-            if kept["id"] == story:
-                return (await self._updated([kept]))[0]
+        for stored in self._newest_first():
+            if stored["id"] == story:
+                return (await self._updated([stored]))[0]
         author = story.rpartition("-")[0]
         if author in self._nodes.others:
             return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(story)}")).data)
         raise NO_SUCH_STORY.error(story=story)
 
     async def _testify(self, request: Request) -> TestimonyData:
+        """Return this node's clock, boot time and events between `since` and `until`, for another node's story."""
         query = Query(request, {"since", "until"})
         now_ms = _now_ms()
         events = self._during(query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms))
         return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
 
     async def _test(self, body: NoBody) -> Operation:
+        """Send a test notification by mail and to the webhooks."""
         if self._config.notify is None:
             raise NOTIFY_NOT_CONFIGURED.error()
         me = self._config.me.name
@@ -413,19 +435,21 @@ class Stories(Controller):
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
 
     def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
+        """Return this node's events between two Unix times in milliseconds, except modules' standby events."""
         since, until = (utc_text(utc_of_ms(at_ms)) for at_ms in (since_ms, until_ms))
         # Stories take each node that has events of a module for a node that ran it.
-        return [one for one in self._daemon.events.during(since, until) if one["type"] != ModuleEventType.STANDBY]
+        return [event for event in self._daemon.events.during(since, until) if event["type"] != ModuleEventType.STANDBY]
 
 
 async def diagnose_cluster(nodes: ClusterNodes, own: FarmStatus) -> ClusterDiagnosis:
-    """Ask the other nodes for their statuses, and judge the cluster by them and this node's `own`."""
+    """Fetch the other nodes' statuses, and diagnose the cluster from them and this node's status `own`."""
     others = nodes_to_ask(own)
     statuses = await asyncio.gather(*(_status_of(nodes, node) for node in others))
     return diagnose(own, dict(zip(others, statuses, strict=True)))
 
 
 async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
+    """Return the status of `node`, or the cause as text if the node does not answer."""
     try:
         return cast(FarmStatus, (await nodes.call(node, "GET", "/v1/status", within_s=_ANSWER_S)).data)
     except FarmError as error:
@@ -433,40 +457,49 @@ async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
 
 
 def _in_words(health: ClusterDiagnosis) -> str:
-    """Warnings send no message of their own, so every message has them."""
+    """Describe the cluster's verdict in words, including its warnings.
+
+    Warnings send no notification of their own, so every notification lists them.
+    """
     state = "healthy" if health.is_healthy else f"not healthy: {health.summary}"
     warnings = [f"Warning: {cause.text}" for cause in health.causes if cause.impact is Impact.WARNING]
     return ". ".join([state, *warnings])
 
 
 def _now_ms() -> int:
+    """Return the Unix time in milliseconds."""
     return time.time_ns() // 1_000_000
 
 
 def _number(ident: str) -> int:
-    """The id of the event with which a story began."""
+    """Return the id of the event that began the story `ident`, which has the form "NODE-ID"."""
     return int(ident.rpartition("-")[2])
 
 
 def _awaits_return(story: StoryData, node: str) -> bool:
-    """Whether `node` has left as planned, and has not said yet that it was rebooted."""
+    """Return whether `story` tells of a planned departure of `node` that is not yet known to be a reboot."""
     story = completed_story(story)
     return bool(node) and story["departed"] == node and not story["was_rebooted"]
 
 
 def _is_about_nodes(story: StoryData) -> bool:
-    """False for a story about a module."""
+    """Return whether `story` is about nodes, and not about a module."""
     return story["about"] == ", ".join(story["nodes"])
 
 
 def _brief(story: StoryData) -> StoryData:
+    """Return a copy of `story` without its timeline."""
     return {**story, "rows": []}
 
 
 def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
-    """Drop a lost node's story of its own end if another node reports that end, too: the other node saw more."""
+    """Return `stories` without a lost node's account of its own end, if another node tells of that end too.
+
+    The other node saw more.
+    """
 
     def is_known_better(one: StoryData) -> bool:
+        """Return whether `story` is a node's account of itself, and another node has told of the same incident."""
         author = one["id"].rpartition("-")[0]
         return one["about"] == author and any(
             _is_about_nodes(other)
@@ -476,4 +509,4 @@ def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
             for other in stories
         )
 
-    return [one for one in stories if not is_known_better(one)]
+    return [story for story in stories if not is_known_better(story)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The support file: status, logs and settings of all servers, for a helper who cannot log in to them."""
+"""The support file: status, logs and settings of all nodes, for a supporter who cannot log in to them."""
 
 from __future__ import annotations
 
@@ -58,14 +58,14 @@ _SYSTEM = {
     "units.txt": "systemctl --no-pager show farm* "  # Not `status`, which lists the arguments of users' commands.
     "--property=Id,ActiveState,SubState,Result,StateChangeTimestamp,NRestarts,MainPID,MemoryCurrent,CPUUsageNSec",
 }
-"""Nothing here shows keys, passwords, or what clients send."""
+"""The system commands of the support file, by file name. None shows keys, passwords, or what clients send."""
 
 
 class SupportRoutes(Controller):
-    """Runs a list of commands on every server for an administrator who asks."""
+    """The API routes that run diagnostic commands on every node and pack their output into a support file."""
 
     def __init__(self, api_socket: Path, farm_toml: Path, server: str, nodes: ClusterNodes | None) -> None:
-        """`server` is this server's name. `nodes` is None if this server is in no farm."""
+        """Declare the routes and commands. `server` is this server's name; `nodes` is None outside a cluster."""
         super().__init__()
         self.name = "support"
         self.routes = (
@@ -81,7 +81,10 @@ class SupportRoutes(Controller):
         self._one_at_a_time = asyncio.Lock()
 
     async def _pack(self) -> Mapping[str, Any]:
-        """A `.tar.gz` in base64. For a server that does not answer, it has a file that says why."""
+        """Return the support file of all nodes, as a `.tar.gz` in base64.
+
+        For a node that does not answer, the archive has a file that says why.
+        """
         texts: dict[str, Mapping[str, str]] = {}
         silent: list[str] = []
         if self._nodes is None:
@@ -98,23 +101,26 @@ class SupportRoutes(Controller):
         return {"name": f"{folder}.tar.gz", "file": file, "nodes": list(texts), "silent": silent}
 
     async def _collect(self) -> Mapping[str, str]:
-        """Run the commands one at a time, to spare the clients. A slow server skips those that it has no time for."""
+        """Run the diagnostic commands on this node, and return their output by file name.
+
+        They run one at a time, to spare the clients. A slow node skips those that it has no time for.
+        """
         end_s = time.monotonic() + _SERVER_S - _SPARE_S
         async with self._one_at_a_time:
             return {name: await _answer(argv, end_s - time.monotonic()) for name, argv in self._commands.items()}
 
 
 async def _answer(argv: list[str], left_s: float) -> str:
-    """The command's output, or a line that says why there is none."""
+    """Run `argv` for at most `left_s` seconds, and return its redacted output, or a line that says why it failed."""
     if left_s <= 0:
         return f"{argv[0]} was not run: this node was too slow\n"
     try:
-        end = await command.run(argv, "", min(_COMMAND_S, left_s))
+        result = await command.run(argv, "", min(_COMMAND_S, left_s))
     except KernelError as error:
         return f"{argv[0]}: {error.cause}\n"
     except TimeoutError:
         return f"{argv[0]} did not end within {min(_COMMAND_S, left_s):.0f} s\n"
-    return (_without_private(end.output) + hide_private(end.errors))[-_MOST_CHARACTERS:]
+    return (_without_private(result.output) + hide_private(result.errors))[-_MOST_CHARACTERS:]
 
 
 def _without_private(output: str) -> str:

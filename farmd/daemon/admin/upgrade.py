@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Takes another version of farmd's package, and has it installed on this server by the script `upgrade-server`."""
+"""Receives the package of another farmd version, and installs it on this node with `upgrade-server`."""
 
 from __future__ import annotations
 
@@ -74,10 +74,12 @@ class PackageUpgrade(Controller):
         self._folder = state_dir / "upgrade"
         self._launcher = launcher
         self._seen_at: str | None = None
-        """When the last upgrade that needs no event wrote its progress."""
+        """Modification time of the progress file when the last upgrade ended, or farmd started: no
+        event is due for it.
+        """
 
     async def step(self) -> StepResult:
-        """Log the end of each upgrade of all servers that was started at this server's console."""
+        """Emit an event when an upgrade of all nodes that was started at this node's console has ended."""
         if self._seen_at is None:
             self._seen_at = self._progress_changed_at()
         elif self._progress_changed_at() != self._seen_at and not (await systemd.show(UNIT_OF_ALL)).runs:
@@ -86,13 +88,14 @@ class PackageUpgrade(Controller):
         return StepResult()
 
     def _emit_end(self, record: OperationRecord) -> None:
+        """Emit `upgrade.ended` with the operation's result, or with its last line of output if it was killed."""
         if end := record.end:
             self._emit("upgrade.ended", end["text"], {"outcome": end["outcome"]})
         elif text := record.text.strip():  # It was killed.
             self._emit("upgrade.ended", text.splitlines()[-1])
 
     async def _show(self) -> Mapping[str, Any]:
-        """Which version is installed here, how its upgrade goes, and that of all servers if it was started here.
+        """Return this node's installed version, and the progress of its upgrade and of one of all nodes begun here.
 
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
@@ -112,12 +115,14 @@ class PackageUpgrade(Controller):
         }
 
     def _state_age_s(self) -> int:
+        """Return the seconds since the upgrade's state file last changed, or 0 if there is no such file."""
         try:
             return abs(round(time.time() - (self._folder / "state").stat().st_mtime))
         except OSError:
             return 0
 
     def _progress_changed_at(self) -> str:
+        """Return the UTC time at which the upgrade of all nodes last wrote its progress, or "" if it never has."""
         try:
             return utc_of_s((self._folder / _PROGRESS).stat().st_mtime)
         except OSError:
@@ -140,7 +145,10 @@ class PackageUpgrade(Controller):
         return {"version": "", "state": "receiving"}
 
     async def _begin(self, *, sha256: str, everywhere: bool = False) -> Mapping[str, Any]:
-        """Begin to install the uploaded package here, or `everywhere` in turn. farmd is restarted soon after."""
+        """Start to install the uploaded package on this node, or with `everywhere` on one node after the other.
+
+        farmd is restarted soon after.
+        """
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
             raise UPGRADE_RUNNING.error()
         await asyncio.to_thread(self._check)
@@ -154,10 +162,12 @@ class PackageUpgrade(Controller):
         return {"version": (await _installed())[0], "state": "starting"}
 
     def _prepare_all(self, sha256: str) -> list[str]:
+        """Set the uploaded package aside for an upgrade of all nodes, and return that operation's arguments."""
         self._whole(sha256).rename(self._folder / _ALL)
         return ["upgrade", str(self._folder / _ALL)]
 
     def _prepare(self, sha256: str) -> list[str]:
+        """Put the uploaded package and the upgrade script in place, and return the command that upgrades this node."""
         kind = layout.installed_kind()
         self._whole(sha256).rename(self._folder / f"new.{kind}")
         script = self._folder / _SCRIPT.name
@@ -166,30 +176,36 @@ class PackageUpgrade(Controller):
         return ["/bin/sh", str(script), str(self._folder), str(kind)]
 
     def _whole(self, sha256: str) -> Path:
-        """The uploaded package; Refused if its checksum is wrong. Move it away at once: another upload may begin."""
+        """Return the path of the uploaded package. Raises Refused unless its checksum is `sha256`.
+
+        The caller must move the file away at once, because another upload may begin.
+        """
         file = self._folder / _COMING
         if not file.exists() or hashlib.sha256(file.read_bytes()).hexdigest() != sha256:
             raise PACKAGE_DAMAGED.error()
         return file
 
     def _check(self) -> None:
-        """Raises Refused unless the uploaded package can be installed here."""
+        """Raise Refused unless the uploaded package fits this node's kind of installation and its architecture."""
         file, kind, architecture = self._folder / _COMING, layout.installed_kind(), platform.machine()
-        new = package.read(file.read_bytes() if file.exists() else b"", "the file")
+        uploaded = package.read(file.read_bytes() if file.exists() else b"", "the file")
         if not systemd.present() or kind not in (Kind.DEB, Kind.RPM):
-            step = package.WITH_PIPX if kind is Kind.WHEEL else "Upgrade it by hand"
-            raise NOT_INSTALLED_FROM_PACKAGE.error(remedy=step)
-        if (new.kind, new.architecture) != (kind, architecture):
+            remedy = package.WITH_PIPX if kind is Kind.WHEEL else "Upgrade it by hand"
+            raise NOT_INSTALLED_FROM_PACKAGE.error(remedy=remedy)
+        if (uploaded.kind, uploaded.architecture) != (kind, architecture):
             raise PACKAGE_DOES_NOT_FIT.error(
-                given=new.kind,
-                built_for=new.architecture or "another architecture",
+                given=uploaded.kind,
+                built_for=uploaded.architecture or "another architecture",
                 needed=kind,
                 architecture=architecture,
             )
 
 
 async def _installed() -> tuple[str, str]:
-    """The version of this server's farmd, and `Package.files` of its package: empty without a whole one."""
+    """Return the installed version of farmd, and the checksum (`Package.files`) of its package.
+
+    The checksum is "" unless a .deb or .rpm is completely installed.
+    """
     match layout.installed_kind():
         case Kind.DEB:
             output = await _run("dpkg-query", "--show", "--showformat=${Version} ${db:Status-Status}", "farmd")
@@ -206,7 +222,8 @@ async def _installed() -> tuple[str, str]:
 
 
 async def _run(*argv: str) -> str:
-    end = await command.run([*argv], "Upgrade this node by hand")
-    if end.failure:
-        raise UPGRADE_FAILED.error(program=argv[0], cause=end.failure)
-    return end.output
+    """Run the command `argv` and return its output. Raises `UPGRADE_FAILED` if the command fails."""
+    result = await command.run([*argv], "Upgrade this node by hand")
+    if result.failure:
+        raise UPGRADE_FAILED.error(program=argv[0], cause=result.failure)
+    return result.output

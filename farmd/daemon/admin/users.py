@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The cluster's accounts: log in, change them, and keep them alike on all nodes."""
+"""The cluster's user accounts: logins, changes to accounts, and their replication to all nodes."""
 
 from __future__ import annotations
 
@@ -94,8 +94,8 @@ class Users(Controller):
         """Begin a session with a name and its password, or continue one with a ticket."""
         address = request.headers.get("farmd-client", "")
         if ticket is not None:
-            known, renewed = self._guard.admitted(ticket, address)
-            return {"name": known.name, "role": known.role, "session": renewed}
+            admitted, renewed = self._guard.admitted(ticket, address)
+            return {"name": admitted.name, "role": admitted.role, "session": renewed}
         self._tries.check(address, time.monotonic())
         # One login at a time: hashing a password is costly, and guessers must not try in parallel.
         async with self._one_at_a_time:
@@ -115,29 +115,35 @@ class Users(Controller):
         return {"name": name, "role": account.role, "session": session}
 
     def _emit_failed_logins(self) -> None:
+        """Emit one event for the failed logins that are due to be reported, if there are any."""
         if due := self._failed_logins.take_due(time.monotonic()):
             count, account, address = due
-            what = "a wrong password" if count == 1 else f"{count:,} wrong passwords, the last one"
-            text = f"{what} for {account or 'an unknown name'}, from {address or 'this node'}"
+            attempts = "a wrong password" if count == 1 else f"{count:,} wrong passwords, the last one"
+            text = f"{attempts} for {account or 'an unknown name'}, from {address or 'this node'}"
             self._emit("user.login_failed", text, {"count": count, "user": account, "from": address})
 
     async def _who(self, request: Request) -> Mapping[str, Any]:
-        """The caller's name and role. This renews the session."""
+        """Return the caller's name and role, and renew the caller's session."""
         caller = request.state.caller
-        shown = request.headers.get("authorization", "").partition(" ")[2]
-        renewed = self._guard.renewed(shown) if shown.startswith("session.") else ""
+        credential = request.headers.get("authorization", "").partition(" ")[2]
+        renewed = self._guard.renewed(credential) if credential.startswith("session.") else ""
         return {"name": caller.name, "role": caller.role, "session": renewed}
 
     async def _ticket(self, request: Request) -> Mapping[str, Any]:
-        """A ticket with which a console page can continue its session at another server."""
-        shown = request.headers.get("authorization", "").partition(" ")[2]
-        if not shown.startswith("session."):
+        """Return a ticket with which a console page can continue its session at another node."""
+        credential = request.headers.get("authorization", "").partition(" ")[2]
+        if not credential.startswith("session."):
             raise NO_SESSION.error()
-        return {"ticket": self._guard.ticket(shown, request.headers.get("farmd-client", ""))}
+        return {"ticket": self._guard.ticket(credential, request.headers.get("farmd-client", ""))}
 
     async def _list(self) -> Mapping[str, Any]:
-        known = [one for one in self._guard.accounts.values() if one.is_there]
-        return {"users": [{"name": one.name, "role": one.role, "program": one.is_program} for one in known]}
+        """Return the name and role of each account."""
+        existing = [account for account in self._guard.accounts.values() if account.is_there]
+        return {
+            "users": [
+                {"name": account.name, "role": account.role, "program": account.is_program} for account in existing
+            ]
+        }
 
     async def _change(
         self, user: str, *, role: str | None = None, password: str | None = None, token: bool = False
@@ -151,33 +157,35 @@ class Users(Controller):
         elif token:
             new_token, secret = secrets.new_token()
         await self._spread(accounts.changed(self._guard.accounts, user, AccessRole(role) if role else None, secret))
-        now = self._guard.accounts[user]
-        self._emit("user.changed", f"{user} may use the cluster, with the role {now.role}", {"user": user})
-        return {"name": user, "role": now.role, "token": token_text(user, new_token) if new_token else ""}
+        account = self._guard.accounts[user]
+        self._emit("user.changed", f"{user} may use the cluster, with the role {account.role}", {"user": user})
+        return {"name": user, "role": account.role, "token": token_text(user, new_token) if new_token else ""}
 
     async def _remove(self, user: str) -> Operation:
+        """Remove an account from all nodes, which ends its sessions."""
         await self._spread(accounts.removed(self._guard.accounts, user))
         self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
         return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
 
     async def _give(self) -> Mapping[str, Any]:
+        """Return this node's serialized list of accounts, for another node to merge."""
         return {"text": accounts.render(self._guard.accounts)}
 
     async def _take(self, body: AccountsBody) -> Operation:
-        """Merge the list that another node sends after a change."""
-        theirs = accounts.parse(body.text)
-        await self._keep(theirs)
+        """Merge the list of accounts that another node sends after a change."""
+        received = accounts.parse(body.text)
+        await self._keep(received)
         return Operation(accepted=True, text="the list of users is up to date")
 
     async def _spread(self, new: Accounts) -> None:
-        """Save `new` and send it to the other nodes. A node that is away asks when it is back."""
+        """Save the accounts `new` and send them to the other nodes. A node that is down fetches them later."""
         await self._keep(new)
         await self._nodes.call_all("POST", "/v1/accounts", to_json(AccountsBody(accounts.render(new))))
 
     async def _keep(self, other: Accounts) -> None:
-        """Merge `other` into this node's list. The result counts only when it is on the disk."""
+        """Merge the accounts `other` into this node's list. The result takes effect only once it is on the disk."""
         async with self._saving:
-            if (new := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:
+            if (merged := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:
                 with writing(self._file, "Make room there"):
-                    await asyncio.to_thread(replace_file, self._file, accounts.render(new).encode())
-                self._guard.accounts = new
+                    await asyncio.to_thread(replace_file, self._file, accounts.render(merged).encode())
+                self._guard.accounts = merged

@@ -35,7 +35,7 @@ from farmd.model.nodes import Role
 from farmd.stories.changes import ToldFaults, VerdictWatch
 
 _CALM_S = 2.0
-"""Pause before each step: a failover goes first, and a burst of events costs one look."""
+"""Pause before each step: a failover goes first, and a burst of events causes only one step."""
 _UNHEALTHY_S, _HEALTHY_S = 20.0, 60.0
 """Seconds between two rounds of the reporter, unless it is woken, or a change is about to be told."""
 _VALID_S = 150.0
@@ -62,7 +62,7 @@ class VerdictKeeper(Controller):
     def __init__(
         self, config: FarmConfig, own_status: Callable[[], Awaitable[FarmStatus]], nodes: ClusterNodes, stories: Stories
     ) -> None:
-        """`own_status` is without the cluster's verdict."""
+        """Declare the routes. `own_status` returns this node's status without the cluster's verdict."""
         super().__init__()
         self.routes = (
             ApiRoute("/v1/verdict", "ClusterVerdict", self._show),
@@ -85,7 +85,7 @@ class VerdictKeeper(Controller):
         self._is_asked = False
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Any event may change this node's status."""
+        """Wake this controller, because almost any event may change this node's status."""
         if kind not in (VOTE_WANTED, TRAFFIC_WANTED):
             self.wake()
 
@@ -95,40 +95,43 @@ class VerdictKeeper(Controller):
         return await super().poll()
 
     async def show(self) -> ControllerStatus:
-        """What people have been told. A new reporter reads it from the statuses."""
+        """Return the record of the faults that people were notified of. A new reporter reads it from the statuses."""
         return ControllerStatus([to_json(self._told)])
 
     def completed(self, status: FarmStatus) -> FarmStatus:
-        """Add to a node's own verdict what only the whole cluster shows. What the node sees itself counts at once."""
-        if (kept := self._kept()) is None:
+        """Return this node's `status`, with service states and health worsened where the cluster's verdict is worse.
+
+        A problem that the node sees itself counts at once.
+        """
+        if (cluster := self._kept()) is None:
             return status
         services = {service["name"]: service for service in status["verdicts"]}
-        for service in kept["verdicts"]:
+        for service in cluster["verdicts"]:
             own = services.get(service["name"])
             if own and _GRAVITY.get(service["state"], 0) > _GRAVITY.get(own["state"], 0):
                 services[service["name"]] = service
         verdicts = list(services.values())
-        if kept["healthy"] or (not status["healthy"] and verdicts == status["verdicts"]):
+        if cluster["healthy"] or (not status["healthy"] and verdicts == status["verdicts"]):
             return {**status, "verdicts": verdicts}
-        return {**status, "verdicts": verdicts, "healthy": False, "unhealthy_because": kept["unhealthy_because"]}
+        return {**status, "verdicts": verdicts, "healthy": False, "unhealthy_because": cluster["unhealthy_because"]}
 
     async def step(self) -> StepResult:
-        """Have the cluster judged if this node has changed, if another node asks for it, or if it is time."""
+        """Have the reporter judge the cluster if this node's status has changed, a peer asks, or a round is due."""
         status = await self._own_status()
-        signs = _signs(status)
+        fingerprint = _signs(status)
         is_due = self._is_asked or time.monotonic() >= self._next_round_s
-        if is_due or signs != self._own_signs or (_clients_fail(status) and self._is_healthy()):
+        if is_due or fingerprint != self._own_signs or (_clients_fail(status) and self._is_healthy()):
             self._is_asked, self._own_signs = False, None  # It stays due if the reporter does not answer.
             if await self._wake_reporter(status):
                 self._watch = VerdictWatch()
                 self._next_round_s = time.monotonic() + _VALID_S
             else:
                 await self._report(await diagnose_cluster(self._nodes, status))
-            self._own_signs = signs
+            self._own_signs = fingerprint
         return StepResult(again_s=None if self._watch.is_settled else to_next(1.0))
 
     async def _wake_reporter(self, status: FarmStatus) -> bool:
-        """Return False if this node is the reporter itself.
+        """Ask the reporter to judge the cluster now. Return False if this node is the reporter itself.
 
         Raises FarmError if the reporter cannot be reached. It can probably still send, so this node stays silent.
         """
@@ -143,7 +146,7 @@ class VerdictKeeper(Controller):
         return False
 
     async def _report(self, diagnosis: ClusterDiagnosis) -> None:
-        """Hand the verdict out, and tell people what has changed."""
+        """Send the verdict of `diagnosis` to the other nodes, and notify people of what has changed."""
         for status in diagnosis.statuses.values():
             for told in status.get("verdict", ()):
                 self._remember(from_json(ToldFaults, told, is_strict=True))
@@ -162,28 +165,34 @@ class VerdictKeeper(Controller):
         self._next_round_s = time.monotonic() + (pause_s if self._watch.is_settled else 0)
 
     async def _hand_out(self, node: str, body: Mapping[str, Any]) -> None:
+        """Send the verdict in `body` to `node`, ignoring a failure."""
         with suppress(FarmError):  # The next round tries again.
             await self._nodes.call(node, "POST", "/v1/verdict/report", body, within_s=_ANSWER_S)
 
     def _remember(self, told: ToldFaults) -> None:
+        """Store `told`, the record of the faults that people were notified of, if it is newer than this node's."""
         if told.rank > self._told.rank:
             self._told = told
             self._file.try_write(told)
 
     def _keep(self, verdict: ClusterVerdict) -> None:
+        """Cache the cluster's `verdict` for `_VALID_S` seconds."""
         self._verdict, self._valid_until_s = verdict, time.monotonic() + _VALID_S
 
     def _kept(self) -> ClusterVerdict | None:
+        """Return the cached verdict of the cluster, or None if there is none or it has expired."""
         return self._verdict if time.monotonic() < self._valid_until_s else None
 
     def _is_healthy(self) -> bool:
+        """Return whether the last verdict of the cluster was healthy; True if there is none yet."""
         return self._verdict is None or self._verdict["healthy"]
 
     async def _show(self) -> ClusterVerdict:
-        """The cluster's verdict as it was last judged. Without a reporter's, that of this node alone."""
+        """Return the cluster's latest verdict, or this node's own if no reporter has sent one lately."""
         return self._kept() or _as_data(diagnose(await self._own_status()), self._me)
 
     async def _take(self, body: ReportedVerdict) -> Operation:
+        """Accept the reporter's verdict, and its record of the faults that people were notified of."""
         try:
             told, verdict = from_json(ToldFaults, body.told, is_strict=True), _checked(body.verdict)
         except (LookupError, TypeError, ValueError) as error:
@@ -195,13 +204,14 @@ class VerdictKeeper(Controller):
         return Operation(accepted=True, text="the verdict is kept")
 
     async def _wake(self, body: NoBody) -> Operation:
+        """Judge the cluster soon, because another node's status has changed."""
         self._is_asked = True
         self.wake()
         return Operation(accepted=True, text="the cluster is judged soon")
 
 
 def _signs(status: FarmStatus) -> object:
-    """Return what must change in a node's status if the cluster's verdict changes there."""
+    """Return a fingerprint of the parts of a node's `status` that affect the cluster's verdict."""
     own = diagnose(status)
     services = [(service.name, service.state, service.nodes) for service in own.services]
     codes = {problem.get("code") for problem in status["problems"]}
@@ -209,7 +219,10 @@ def _signs(status: FarmStatus) -> object:
 
 
 def _clients_fail(status: FarmStatus) -> bool:
-    """Whether most clients here get errors, or queue up. That may be a problem only together with the other nodes."""
+    """Return whether, by a node's `status`, at least half of a service's clients get errors, or clients queue up.
+
+    That may be a problem only together with the other nodes.
+    """
     for traffic in status.get("traffic", ()):
         if "slowdown" in traffic:
             return True
@@ -221,6 +234,7 @@ def _clients_fail(status: FarmStatus) -> bool:
 
 
 def _as_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
+    """Convert `diagnosis` to the verdict that the API shows, signed with the `reporter`'s name and the time."""
     causes = [
         CauseData(
             code=cause.code,
@@ -237,7 +251,10 @@ def _as_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
 
 
 def _checked(data: Mapping[str, Any]) -> ClusterVerdict:
-    """Read a verdict, so that a malformed one never breaks a status. Raises LookupError and TypeError."""
+    """Return `data` as a validated verdict, so that a malformed one never breaks a status.
+
+    Raises LookupError or TypeError.
+    """
     verdicts = [
         {**service, "name": str(service["name"]), "state": str(service["state"])} for service in data["verdicts"]
     ]

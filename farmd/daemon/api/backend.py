@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API's answers on any server: events, parts, reload. A server that is in no farm has nothing else."""
+"""The API's answers that every server has: events, controllers, reload. Outside a cluster there are no others."""
 
 from __future__ import annotations
 
@@ -35,45 +35,45 @@ class ServerBackend:
         return self._daemon.server.name
 
     def warnings(self) -> Sequence[str]:
-        """What a reader of any answer should know."""
+        """Return the warnings that go into the envelope of every API answer."""
         return ("events are kept in memory only: the state folder cannot be written",) if self._events.lost else ()
 
     async def events(self, after: int, limit: int, wait_s: float) -> EventList:
-        """Up to `limit` events after id `after`; when there are none, wait up to `wait_s` for one.
+        """Return up to `limit` events after the id `after`. If there are none, wait up to `wait_s` for one.
 
         A negative `after` counts back from the last id: -20 begins with the newest 20.
         """
         return EventList(events=await self._events.wait(after, limit, wait_s))
 
     async def reload(self) -> Operation:
-        """Put the present farm.toml in force; ConfigError if it is not valid.
+        """Put the present farm.toml in force. Raises ConfigError if it is not valid.
 
         `accepted` is False if farmd has put an edit aside.
         """
-        warned = await self._daemon.reload_edit()
+        warning_text = await self._daemon.reload_edit()
         lost = [
-            f"the last edit of {kept.stem} was NOT reloaded: farmd had put it aside as {kept}, and "
+            f"the last edit of {saved_edit.stem} was NOT reloaded: farmd had put it aside as {saved_edit}, and "
             f"`farmctl events` says why. {saved_edit_advice('reload')}"
-            for kept in self._daemon.edits_aside()
+            for saved_edit in self._daemon.edits_aside()
         ]
-        valid = f"farm.toml is valid; what nodes must agree on is in force when all of them have it{warned}"
+        valid = f"farm.toml is valid; what nodes must agree on is in force when all of them have it{warning_text}"
         return Operation(
             accepted=not lost,
-            text=". ".join([*lost, f"The files that are in place were reloaded{warned}"]) if lost else valid,
+            text=". ".join([*lost, f"The files that are in place were reloaded{warning_text}"]) if lost else valid,
         )
 
     async def reloaded(self) -> Operation:
-        """`accepted` is False while this farmd is about to restart."""
+        """Report whether a reload is complete: `accepted` is False while this farmd is about to restart."""
         restarts = await self._daemon.restarts_soon()
         return Operation(accepted=not restarts, text="farmd is about to restart" if restarts else "farmd runs")
 
     async def status(self) -> FarmStatus:
-        """The status of a server without a farm: only its parts."""
-        shown = await self._show_controllers()
-        problems = [problem for controller in shown.values() for problem in controller.problems]
+        """Return the status of a server that is in no cluster: only the data and problems of its controllers."""
+        statuses = await self._show_controllers()
+        problems = [problem for controller in statuses.values() for problem in controller.problems]
         if self._daemon.left:
             problems.append(SELF_LEFT(me=self.name).as_problem())
-        nothing = FarmStatus(
+        empty_status = FarmStatus(
             farm="",
             profile="",
             exclusive=True,
@@ -88,23 +88,24 @@ class ServerBackend:
             rules=[],
             problems=problems,
         )
-        return with_controllers(nothing, shown)
+        return with_controllers(empty_status, statuses)
 
     async def _show_controllers(self) -> dict[str, ControllerStatus]:
+        """Return the status of each of the daemon's controllers, by controller name."""
         controllers = tuple(self._daemon.controllers)
-        shown = await asyncio.gather(*(controller.show() for controller in controllers))
-        return {controller.name: each for controller, each in zip(controllers, shown, strict=True)}
+        statuses = await asyncio.gather(*(controller.show() for controller in controllers))
+        return {controller.name: status for controller, status in zip(controllers, statuses, strict=True)}
 
     async def counters(self) -> Counters:
-        """There is no filter."""
+        """Return an empty list of counters, because a server outside a cluster has no filter."""
         return Counters(counters=[])
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
-        """Refused."""
+        """Refuse to drain a node, because this server is in no cluster."""
         raise self.outside()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """Let this node join again the farm that it has left. In any other case, raise Refused."""
+        """Make this node rejoin the cluster that it has left. In any other case, raise Refused."""
         if alone or member != self.name or not self._daemon.left:
             raise self.outside()
         await self._daemon.reload_edit()
@@ -112,30 +113,30 @@ class ServerBackend:
         return Operation(accepted=True, text=f"{member} joins the cluster again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
-        """Refused."""
+        """Refuse to set a node's weight, because this server is in no cluster."""
         raise self.outside()
 
     async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
-        """Refused."""
+        """Refuse to predict the effect of a change, because this server is in no cluster."""
         raise self.outside()
 
     async def explain(self, question: Question) -> Explanation:
-        """Refused."""
+        """Refuse to explain which node gets a client, because this server is in no cluster."""
         raise self.outside()
 
     async def leave(self, force: bool, within_s: int) -> Operation:
-        """Refused."""
+        """Refuse to leave the cluster, because this server is in none."""
         raise self.outside()
 
     def outside(self) -> FarmError:
-        """Why this server cannot do what a member of a cluster can."""
+        """Return the error for a request that needs a cluster: this server has left its cluster, or is in none."""
         if self._daemon.left:
             return HAS_LEFT.error(me=self.name)
         return NOT_IN_A_CLUSTER.error(me=self.name)
 
 
 def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) -> FarmStatus:
-    """`status` with the data of each controller, under its name, and the verdict on the whole."""
-    more = {name: list(controller.data) for name, controller in shown.items()}
-    whole = cast(FarmStatus, {**status, **more})
-    return cast(FarmStatus, {**whole, **diagnose(whole).as_data()})
+    """Return `status` with each controller's data added under its name, and with the resulting verdict."""
+    controller_data = {name: list(controller.data) for name, controller in shown.items()}
+    combined = cast(FarmStatus, {**status, **controller_data})
+    return cast(FarmStatus, {**combined, **diagnose(combined).as_data()})

@@ -48,13 +48,18 @@ class HealthChecks:
         clock_ns: Callable[[], int],
         module: Callable[[str], ModuleHere | None],
     ) -> None:
-        """`listeners` may block: it is called in a thread. `clock_ns` is CLOCK_BOOTTIME."""
+        """Set up the cached sources of the answers.
+
+        `listeners` may block, so it is called in a thread. `clock_ns` reads CLOCK_BOOTTIME.
+        """
         self._config, self._module = config, module
         self._clock_ns = clock_ns
         self._ask_engine = report
         self._report = SharedAnswer(self._patient_report, _REPORT_S)
-        own = ThreadPoolExecutor(1, "health")  # A disk that hangs may hold all of asyncio's threads.
-        self._listeners = SharedAnswer(lambda: asyncio.get_running_loop().run_in_executor(own, listeners), _LISTENERS_S)
+        executor = ThreadPoolExecutor(1, "health")  # A disk that hangs may hold all of asyncio's threads.
+        self._listeners = SharedAnswer(
+            lambda: asyncio.get_running_loop().run_in_executor(executor, listeners), _LISTENERS_S
+        )
         self.stopping = False
         """Set when this daemon ends and none follows at once."""
 
@@ -64,9 +69,9 @@ class HealthChecks:
         return self._config.me.name
 
     async def of(self, path: str) -> Health | None:
-        """The health that `path` asks about; None for an unknown path."""
-        asked = health.module_at(path, self._config) or health.rules_at(path, self._config)
-        if asked is None:
+        """Return the health of the module or rules that the URL `path` names, or None for an unknown path."""
+        target = health.module_at(path, self._config) or health.rules_at(path, self._config)
+        if target is None:
             return None
         if self.stopping:
             return Health(False, f"farmd on {self.node} is stopping")
@@ -81,23 +86,24 @@ class HealthChecks:
             return Health(False, f"the membership engine on {self.node} does not answer")
         except FarmError as error:
             return Health(False, f"{error.subject}: {error.cause}")
-        if isinstance(asked, tuple):
-            return health.classify(self._config, report, now_ns, asked, served)
-        return health.classify_module(self._config, report, now_ns, asked, self._module(asked.name), served)
+        if isinstance(target, tuple):
+            return health.classify(self._config, report, now_ns, target, served)
+        return health.classify_module(self._config, report, now_ns, target, self._module(target.name), served)
 
     async def _patient_report(self) -> EngineReport:
-        patience = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2
+        """Return the engine's report, retrying for half of `_ENGINE_PATIENCE_S` while the engine is unreachable."""
+        deadline_s = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2
         while True:
             try:
                 return await self._ask_engine()
             except DaemonUnreachable:
-                if asyncio.get_running_loop().time() >= patience:
+                if asyncio.get_running_loop().time() >= deadline_s:
                     raise
             await asyncio.sleep(_ENGINE_POLL_S)
 
 
 class HealthServer:
-    """Answers at one address until `close`."""
+    """The HTTP server of the health URLs. It listens at one address from `start` until `close`."""
 
     def __init__(self, checks: HealthChecks, place: Listen) -> None:
         self._checks = checks
@@ -106,13 +112,13 @@ class HealthServer:
         self._server: HttpServer | None = None
 
     async def start(self) -> None:
-        """Listen. Raises KernelError if the address is not this host's, or another program listens there."""
+        """Start listening. Raises KernelError if the address is not this host's, or another program listens there."""
         self._socket = _inherited(self._place) or listening_at(self._place.address, self._place.port, "health URLs")
         self._server = HttpServer(self._serve, self._socket, LIMITS)
         await self._server.start()
 
     async def close(self, *, hands_over: bool = False) -> None:
-        """Answer the requests that are here, if that takes only a moment, and stop listening.
+        """Stop listening, after a short wait for the requests that are being answered.
 
         `hands_over`: pass the socket to the restarted daemon. Requests queue up in it meanwhile.
         """
@@ -124,37 +130,42 @@ class HealthServer:
             self._socket.close()
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Answer one ASGI request, forbidding caching and closing the connection afterwards."""
         response = await self._answer(Request(scope))
         response.headers["Cache-Control"] = "no-store"
         response.headers["Connection"] = "close"
         await response(scope, receive, send)
 
     async def _answer(self, request: Request) -> Response:
+        """Return 200 or 503 for the health URL in `request`, with the reason as text or, if asked for, as JSON."""
         if request.method not in ("GET", "HEAD"):
             return PlainTextResponse("use GET or HEAD\n", 405, {"Allow": "GET, HEAD"})
-        found = await self._checks.of(request.url.path)
-        if found is None:
+        result = await self._checks.of(request.url.path)
+        if result is None:
             paths = f"{health.FARM_PATH}, {health.RULE_PATH}NAME and {health.MODULE_PATH}NAME"
             roles = "for a module of mode mirror also NAME/primary and NAME/secondary"
             return PlainTextResponse(f"no such health URL: there are {paths}; {roles}\n", 404)
-        status = 200 if found.healthy else 503
-        reason = hide_private(found.reason)
-        wanted = request.headers.get("accept", "")
-        if request.query_params.get("format") == "json" or "application/json" in wanted.lower():
-            return JSONResponse({"node": self._checks.node, "healthy": found.healthy, "reason": reason}, status)
+        status = 200 if result.healthy else 503
+        reason = hide_private(result.reason)
+        accept = request.headers.get("accept", "")
+        if request.query_params.get("format") == "json" or "application/json" in accept.lower():
+            return JSONResponse({"node": self._checks.node, "healthy": result.healthy, "reason": reason}, status)
         return PlainTextResponse(f"{reason}\n", status)
 
 
 def _inherited(place: Listen) -> socket.socket | None:
-    """The socket that the daemon before the restart passed on, if it listens at `place`."""
-    left = inherited(_SOCKET)
-    if left is None or left.getsockname()[:2] == (str(place.address), place.port):
-        return left
-    left.close()
+    """Return the socket that the daemon passed on before its restart, if it listens at `place`; else None.
+
+    An inherited socket at another address is closed.
+    """
+    listener = inherited(_SOCKET)
+    if listener is None or listener.getsockname()[:2] == (str(place.address), place.port):
+        return listener
+    listener.close()
     return None
 
 
 def drop_inherited() -> None:
-    """Close the socket that the daemon before the restart passed on."""
-    if (left := inherited(_SOCKET)) is not None:
-        left.close()
+    """Close the health URLs' socket that the daemon passed on before its restart, if there is one."""
+    if (listener := inherited(_SOCKET)) is not None:
+        listener.close()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API as an OpenAPI 3.1 document, made from the paths themselves."""
+"""Generates the API's OpenAPI 3.1 document from its routes."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ _PARAMETER = re.compile(r"\{(\w+)(?::\w+)?\}")
 
 
 def public_routes() -> dict[str, Any]:
-    """What `public.toml` says of the routes that are meant for other programs, by method and path."""
+    """Return the documentation of the public routes from `public.toml`, keyed by "METHOD PATH"."""
     return tables(Path(__file__).with_name("public.toml").read_text(encoding="utf-8"))
 
 
 def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
-    """The document for these paths. Shapes of answers are those of `farmd.model`."""
+    """Return the OpenAPI document of the routes `paths`. The schemas of answers come from `farmd.model`."""
     schemas: dict[str, Any] = {}
     shapes = vars(answers) | vars(explanation) | vars(refusals) | vars(rolling) | vars(storydata)
-    for kind in sorted({_ERROR, *(each.kind for each in paths if each.kind)}):
+    for kind in sorted({_ERROR, *(route.kind for route in paths if route.kind)}):
         shape = shapes.get(kind) or shapes.get(f"{kind}Data")
         schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)
     schemas["FindingCode"] = {"type": "string", "examples": list(kinds_by_code())}  # No enum: releases add codes.
@@ -40,8 +40,8 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     public = public_routes()
     for route in paths:
         path, operation = _PARAMETER.sub(r"{\1}", route.path), _operation(route)
-        if words := public.get(f"{route.method} {path}"):
-            _explain(operation, words)
+        if documentation := public.get(f"{route.method} {path}"):
+            _explain(operation, documentation)
         described.setdefault(path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
@@ -61,16 +61,17 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
 
 
 def _object(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    """The schema of a TypedDict. The TypedDicts that it refers to are added to `schemas`."""
+    """Return the JSON schema of the TypedDict `shape`, and add the TypedDicts that it refers to to `schemas`."""
     fields = {name: _schema(hint, schemas) for name, hint in get_type_hints(shape).items()}
-    # `__required_keys__` does not see through annotations that are text.
+    # `__required_keys__` is wrong for annotations that are strings.
     marked = get_type_hints(shape, include_extras=True)
-    needed = sorted(name for name, hint in marked.items() if get_origin(hint) is not NotRequired)
+    required = sorted(name for name, hint in marked.items() if get_origin(hint) is not NotRequired)
     about = (shape.__doc__ or "").strip().partition("\n")[0]
-    return {"type": "object", "description": about, "properties": fields, "required": needed}
+    return {"type": "object", "description": about, "properties": fields, "required": required}
 
 
 def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+    """Return the JSON schema of the type `hint`. A TypedDict is added to `schemas` and referred to."""
     if hint in _PLAIN:
         return {"type": _PLAIN[hint]}
     if is_typeddict(hint):
@@ -90,6 +91,7 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _operation(each: ApiRoute) -> dict[str, Any]:
+    """Return the OpenAPI operation object of `route`, tagged as internal."""
     names = _PARAMETER.findall(each.path)
     operation: dict[str, Any] = {
         "operationId": re.sub(r"\W+", "-", each.method.lower() + _PARAMETER.sub(r"\1", each.path)),
@@ -104,7 +106,7 @@ def _operation(each: ApiRoute) -> dict[str, Any]:
 
 
 def _explain(operation: dict[str, Any], words: dict[str, Any]) -> None:
-    """Add the explanations and the example of a public route to its `operation`."""
+    """Tag `operation` as public, and add its explanations and example from `words`, its table in `public.toml`."""
     operation["tags"], operation["summary"] = ["public"], words["summary"]
     description = re.sub(r"\[(.+?)\]\(.+?\)", r"\1", words["description"])  # Its links lead into the manual.
     operation["description"] = f"{description} {operation['description']} Example: `{words['example']}`"
@@ -121,6 +123,7 @@ def _explain(operation: dict[str, Any], words: dict[str, Any]) -> None:
 
 
 def _request(shape: type | None) -> dict[str, Any]:
+    """Return the JSON schema of a request body of the dataclass `shape`; for None, that of any object."""
     if shape is None:
         return {"type": "object"}
     declared = fields_of(shape)
@@ -130,11 +133,12 @@ def _request(shape: type | None) -> dict[str, Any]:
         properties[key] = {"type": [name, "null"] if default is None else name}
         if default is not MISSING:
             properties[key]["default"] = default
-    needed = [one.key for one in declared if one.default is MISSING]
-    return {"type": "object", "properties": properties, "required": needed, "additionalProperties": False}
+    required = [field.key for field in declared if field.default is MISSING]
+    return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
 
 
 def _answer(kind: str) -> dict[str, Any]:
+    """Return the OpenAPI response object for an envelope whose data is of `kind`; for "", any object."""
     envelope = {
         "type": "object",
         "required": ["apiVersion", "kind", "generatedAt", "node", "warnings", "data"],

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class MonitoringPorts(Controller):
-    """Tries until both ports are open. Meanwhile the node serves its clients."""
+    """Opens the ports for health URLs and metrics, retrying until it succeeds. The node serves clients meanwhile."""
 
     name = "monitoring_ports"
     every_s = 2.0
@@ -35,7 +35,7 @@ class MonitoringPorts(Controller):
         self._has_ended = False
 
     async def step(self) -> StepResult:
-        """Open what is not open yet."""
+        """Open the ports for health URLs and metrics that are not open yet, and report those that cannot be opened."""
         if self._has_ended:
             return StepResult(again_s=UNTIL_WOKEN)
         is_vital = self._config.delivery is Delivery.EXTERNAL
@@ -57,12 +57,17 @@ class MonitoringPorts(Controller):
             await self._metrics.stop()
 
     async def _serve_metrics(self) -> None:
+        """Start the metrics server if farm.toml asks for one and it is not running yet."""
         if self._config.metrics is not None and self._metrics is None:
             from farmd.metrics.serve import serve  # Slow to import, and only some farms want metrics.
 
             self._metrics = await serve(self._config)
 
     async def _serve_health(self) -> None:
+        """Start the server of the health URLs if it is not running yet.
+
+        If farm.toml asks for none, close the socket that was inherited from before a restart.
+        """
         if self._config.health is None:
             drop_inherited()
         elif self._health is None:

@@ -93,7 +93,7 @@ _VERB_ALIASES = {
     "/v1/modules/{module}/{verb}": {"switchover": "swap", "promote": "prim"},
     "/v1/mirrors/{name}/{verb}": {"switchover": "swap"},
 }
-"""By route: the verbs that farmctl and the manual use, and those that all releases know."""
+"""By route: maps the verbs that farmctl and the manual use to the verbs that all releases know."""
 
 _log = logging.getLogger(__name__)
 
@@ -104,7 +104,7 @@ def build(
     guard: Authenticator | None = None,
     emit: EmitEvent | None = None,
 ) -> Starlette:
-    """The API as an ASGI application in front of `backend`, with `more` paths of the daemon's parts.
+    """Build the API's ASGI application from the routes of `backend` and `more`, the controllers' routes.
 
     `guard` identifies callers. A command that logs no event of its own is logged through `emit`.
     """
@@ -133,20 +133,23 @@ def build(
 
     @cache  # Cached, because callers without a pass may ask for it as often as they like.
     def description() -> bytes:
+        """Return the OpenAPI document of all routes as JSON."""
         return json.dumps(describe(paths)).encode()
 
     async def described() -> Response:
+        """Return the OpenAPI document of this API."""
         return Response(description(), media_type="application/json")
 
     paths.append(ApiRoute("/v1/openapi", "", described, least=AccessRole.NOBODY))
-    routes = [Route(each.path, api.endpoint(each), methods=[each.method]) for each in paths]
+    routes = [Route(route.path, api.endpoint(route), methods=[route.method]) for route in paths]
     return Starlette(routes=routes, exception_handlers=handlers)
 
 
 def from_network(app: ASGIApp) -> ASGIApp:
-    """`app` for the network's socket: a caller without a pass is unauthenticated there."""
+    """Wrap `app` for the network's socket, where a caller without credentials is anonymous and not root."""
 
     async def apart(scope: Scope, receive: Receive, send: Send) -> None:
+        """Mark the request as coming from the network, and pass it to `app`."""
         await app({**scope, _NETWORK: True}, receive, send)
 
     return apart
@@ -161,30 +164,35 @@ class _Api:
         self._emit = emit
 
     def endpoint(self, path: ApiRoute) -> Callable[[Request], Awaitable[Response]]:
-        """The handler of `path`: checks the caller's role, and wraps the answer in an envelope."""
+        """Return the HTTP handler of the route `path`, which checks the caller's role and wraps the answer."""
 
         async def answer(request: Request) -> Response:
+            """Authenticate and authorize `request`, call the route, and log a command that emitted no event itself."""
             uid = getattr(request.state, "uid", 0)
             is_local = uid not in _DYNAMIC_USERS and not request.scope.get(_NETWORK, False)
             local = _local_name(uid, request) if is_local else None
-            caller, only = self._guard.caller(request.headers.get("authorization"), local=local)
-            step = f"Log in as somebody with the role {path.role}"
+            caller, bound_digest = self._guard.caller(request.headers.get("authorization"), local=local)
+            remedy = f"Log in as somebody with the role {path.role}"
             if not is_local and caller.role is AccessRole.ADMIN:
                 client = request.headers.get("farmd-client", "")
                 if not await asyncio.to_thread(self._guard.may_administer, client):
                     caller = Caller(caller.name, AccessRole.CONTROL)
-                    step = (
+                    remedy = (
                         f"The cluster's keys are being changed, or {self._backend.name} cannot read its farm.key. "
                         "Run `farmctl doctor` there. If the file is good, wait, or run `farmctl cluster rekey` "
                         "on a node"
                     )
-            if only and only != await _digest(request):  # The body is read only if the caller has a pass.
+            if bound_digest and bound_digest != await _digest(
+                request
+            ):  # The body is read only if the caller has a pass.
                 raise PASS_FOR_ANOTHER_REQUEST.error()
             if not caller.role.may(path.role):
-                raise ROLE_TOO_LOW.error(method=request.method, path=request.url.path, caller=caller.name, remedy=step)
+                raise ROLE_TOO_LOW.error(
+                    method=request.method, path=request.url.path, caller=caller.name, remedy=remedy
+                )
             request.state.caller = caller
-            if known := _VERB_ALIASES.get(path.path, {}).get(request.path_params.get("verb", "")):
-                request.path_params["verb"] = known
+            if canonical_verb := _VERB_ALIASES.get(path.path, {}).get(request.path_params.get("verb", "")):
+                request.path_params["verb"] = canonical_verb
             if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
             else:
@@ -198,12 +206,14 @@ class _Api:
         return answer
 
     async def events(self, request: Request) -> EventList:
+        """Return up to `limit` events after the id `after`, waiting up to `wait` seconds if there are none."""
         query = Query(request, {"after", "limit", "wait"})
         wait_s = query.number("wait", float, 0.0, low=0, high=MAX_WAIT_S)
         limit = query.number("limit", int, _DEFAULT_EVENTS, low=1, high=MAX_EVENTS)
         return await self._backend.events(query.number("after", int, 0), limit, wait_s)
 
     async def explain(self, request: Request) -> Explanation:
+        """Explain which node would serve the client that the query describes."""
         query = Query(request, {"client", "port", "vip", "vport", "protocol", "packet", "id"})
         client, vip = (query.parsed(name, ip_address, NOT_AN_ADDRESS, name=name) for name in ("client", "vip"))
         vport = query.optional_port("vport")
@@ -220,6 +230,7 @@ class _Api:
         return await self._backend.explain(Question(client, port, vip, vport, protocol, packet, ident))
 
     async def predict(self, request: Request, member: str) -> PredictionData:
+        """Predict who would serve the clients after a change to one node."""
         query = Query(request, {"after", "weight"})
         if (after := request.query_params.get("after")) not in tuple(MemberChange):
             raise NOT_A_MEMBER_CHANGE.error(known=MemberChange)
@@ -227,31 +238,33 @@ class _Api:
         return await self._backend.predict(member, MemberChange(str(after)), weight)
 
     async def drain(self, member: str, *, force: bool = False, reason: str | None = None) -> Operation:
-        """`force`: even if no other node would serve."""
+        """Stop giving a node new clients; with `force`, even if no other node would serve."""
         return await self._backend.drain(member, force, reason)
 
     async def ready(self, request: Request, member: str, *, alone: bool = False) -> Operation:
-        """`alone`: serve without a quorum."""
+        """Give a drained node clients again. With `alone`, which needs an admin, let it serve without a quorum."""
         if alone and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ALONE_NEEDS_ADMIN.error(role=AccessRole.ADMIN)
         return await self._backend.ready(member, alone=alone)
 
     async def set_weight(self, member: str, *, weight: int, group: str | None = None) -> Operation:
-        """Without a `group`, the weight is for all shared groups."""
+        """Set a node's weight in `group`, or in all shared groups if none is given."""
         if not 0 <= weight <= MAX_WEIGHT:
             raise WEIGHT_OUT_OF_RANGE.error(weight=weight, most=MAX_WEIGHT)
         return await self._backend.set_weight(member, weight, group)
 
     async def reload(self, body: NoBody) -> Operation:
+        """Put this node's present configuration files in force."""
         return await self._backend.reload()
 
     async def leave(self, *, force: bool = False, within_seconds: int = LEAVE_WITHIN_S) -> Operation:
-        """`force`: even if the cluster needs this node."""
+        """Make this node leave the cluster; with `force`, even if the cluster needs it."""
         if within_seconds < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
         return await self._backend.leave(force, within_seconds)
 
     async def on_farm_error(self, request: Request, error: FarmError) -> Response:
+        """Turn a FarmError into an error response. Only an admin sees its private parts."""
         if not _is_from_admin(request):
             error = with_private_causes(error)
         data: dict[str, Any] = dict(error_data(error))
@@ -261,18 +274,20 @@ class _Api:
         return _for_caller(request, self._envelope("Error", data, HTTP_STATUS.get(error.code, 500)))
 
     async def on_http_error(self, request: Request, error: HTTPException) -> Response:
+        """Turn an unknown path, a wrong method or a malformed request into an error response."""
         if error.status_code == 404 and not self._backend.is_member:
             return await self.on_farm_error(request, self._backend.outside())
-        asked = {"method": request.method, "path": request.url.path}
+        request_line = {"method": request.method, "path": request.url.path}
         if error.status_code == 404:
-            found = NO_SUCH_PATH(**asked)
+            finding = NO_SUCH_PATH(**request_line)
         elif error.status_code == 405:
-            found = WRONG_METHOD(**asked, allowed=(error.headers or {}).get("Allow", "another method"))
+            finding = WRONG_METHOD(**request_line, allowed=(error.headers or {}).get("Allow", "another method"))
         else:
-            found = MALFORMED_REQUEST(**asked, cause=error.detail)
-        return self._envelope("Error", error_data(found.as_error()), error.status_code, error.headers)
+            finding = MALFORMED_REQUEST(**request_line, cause=error.detail)
+        return self._envelope("Error", error_data(finding.as_error()), error.status_code, error.headers)
 
     async def on_crash(self, request: Request, error: Exception) -> Response:
+        """Log an unexpected exception of a handler, and answer with status 500."""
         method, path = request.method, request.url.path
         _log.error("%s %s failed inside farmd", method, path, exc_info=error)
         fault = INTERNAL_ERROR.error(method=method, path=path, exception=type(error).__name__, cause=error)
@@ -281,16 +296,18 @@ class _Api:
     def _envelope(
         self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None
     ) -> Response:
+        """Return a JSON response with `data` in the API's envelope, which names this node and its warnings."""
         warnings = self._backend.warnings()
         return JSONResponse(envelope(kind, data, node=self._backend.name, warnings=warnings), status, headers)
 
 
 def _is_from_admin(request: Request) -> bool:
+    """Return whether `request` has been authenticated as an administrator's."""
     return getattr(request.state, "caller", ANONYMOUS).role is AccessRole.ADMIN
 
 
 def _for_caller(request: Request, response: Response) -> Response:
-    """Hide the private parts of an answer, unless an administrator has asked."""
+    """Return `response` with its private parts hidden, unless an administrator sent `request`."""
     body = bytes(response.body)
     if _is_from_admin(request) or not (OPEN.encode() in body or CLOSE.encode() in body):
         return response
@@ -298,7 +315,10 @@ def _for_caller(request: Request, response: Response) -> Response:
 
 
 async def _digest(request: Request) -> str:
-    """The digest of a request, computed in the same way as by the node that passed the request on."""
+    """Return the digest of `request`, computed in the same way as by the node that forwarded it.
+
+    Raises FarmError if the body has no declared length, or is too large.
+    """
     length = request.headers.get("content-length", "")
     if not length.isdecimal() or int(length[:9]) > _MOST_BYTES:
         raise BODY_WITHOUT_LENGTH.error(most_bytes=_MOST_BYTES)
@@ -308,7 +328,7 @@ async def _digest(request: Request) -> str:
 
 
 def _local_name(uid: int, request: Request) -> str:
-    """The user at the other end of the local socket; for root, the user who called sudo."""
+    """Return the name of the user `uid` at the other end of the local socket; for root, whoever called sudo."""
     works_for = request.headers.get("farmd-for", "")
     if uid == 0 and re.fullmatch(r"[\w.-]{1,32}", works_for):
         return works_for

@@ -54,7 +54,7 @@ async def serve(
 
 @contextlib.contextmanager
 def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
-    """A listening socket at `path`, and its file's removal at the end.
+    """Yield a listening unix socket at `path`, and remove its file at the end unless it was passed on.
 
     A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
     daemon's socket file is told from a live one's without a race between two that start together.
@@ -68,11 +68,12 @@ def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
 
 
 def _made(path: Path, umask: int) -> socket.socket:
+    """Create a unix socket with `umask` that listens at `path`, replacing a stale one. Raises FarmError."""
     _remove_stale(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
-    # Under another name until it listens, so that a client that finds the socket can connect to it.
+    # Bind under another name until it listens, so that a client that finds the socket can connect to it.
     unready = f"{path}.new"
-    before = os.umask(umask)
+    old_umask = os.umask(umask)
     try:
         Path(unready).unlink(missing_ok=True)
         listener.bind(unready)
@@ -82,12 +83,13 @@ def _made(path: Path, umask: int) -> socket.socket:
         listener.close()
         raise _cannot(path, error) from error
     finally:
-        os.umask(before)
+        os.umask(old_umask)
     return listener
 
 
 @contextlib.contextmanager
 def _lock(path: Path) -> Iterator[None]:
+    """Hold the lock file beside the socket `path`. Raises FarmError if another daemon holds it."""
     try:
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -102,18 +104,23 @@ def _lock(path: Path) -> Iterator[None]:
 
 
 def _remove_stale(path: Path) -> None:
+    """Delete a socket file at `path` at which nobody listens.
+
+    Raises FarmError if somebody does listen, or if the file is not a socket.
+    """
     try:
         if not stat.S_ISSOCK(path.lstat().st_mode):
             raise API_SOCKET_BLOCKED.error(path=path)
     except FileNotFoundError:
         return
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
-        # BlockingIOError: somebody listens, with a full backlog.
-        answer = probe.connect_ex(str(path))
-    if answer in (0, errno.EAGAIN):
+        # EAGAIN means that somebody listens, with a full backlog.
+        error_number = probe.connect_ex(str(path))
+    if error_number in (0, errno.EAGAIN):
         raise API_SOCKET_IN_USE.error(path=path)
     path.unlink(missing_ok=True)
 
 
 def _cannot(path: Path, error: OSError) -> FarmError:
+    """Return the error that says that the API's socket at `path` could not be created because of `error`."""
     return API_SOCKET_NOT_MADE.error(path=path, cause=reason(error))

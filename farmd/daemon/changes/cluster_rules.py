@@ -29,26 +29,32 @@ from farmd.revisions.change_lock import check_majority, has_majority
 
 
 def check_members(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if the change removes so many voters that the remaining voters are not a majority of the present ones."""
-    stay = {member.id for member in after.members}
-    gone = [member.name for member in before.members if member.id in before.voters - stay]
-    if gone and not has_majority(before.voters, stay):
+    """Refuse a change that removes so many voters that the rest are no majority of the present voters."""
+    remaining = {member.id for member in after.members}
+    gone = [member.name for member in before.members if member.id in before.voters - remaining]
+    if gone and not has_majority(before.voters, remaining):
         refuse_renumbered(gone, after, "the others are not a majority", "change fewer than half of the voters")
         raise TOO_FEW_VOTERS_LEFT.error(gone=gone)
 
 
 def check_voter_set(before: FarmConfig, after: FarmConfig, store: ConfigStore) -> None:
-    """As `check_members`, for the voter set on this disk: the voters of `before` may not be in force yet."""
-    stay, text = {member.id for member in after.members}, store.voter_set()
+    """Refuse to remove nodes if the rest would be no quorum of the voter set stored on this node's disk.
+
+    This complements `check_members`: the voters of `before` may not be in force yet.
+    """
+    remaining, text = {member.id for member in after.members}, store.voter_set()
     if text is not None and (voter_set := read_voter_set(text)).since > NO_BALLOT:
-        gone = [member.name for member in before.members if member.id in voter_set.voters - stay]
+        gone = [member.name for member in before.members if member.id in voter_set.voters - remaining]
         # A removed server never gets the new files. If it alone could change the view, they would never be in force.
-        if gone and not voter_set.quorum(stay):
+        if gone and not voter_set.quorum(remaining):
             raise VOTER_CHANGE_UNFINISHED.error(gone=gone)
 
 
 def check_roles(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if several servers get another role: their engines would restart together, and might be a majority."""
+    """Refuse to change the role of several nodes at once.
+
+    Their engines would restart together, and might be a majority.
+    """
     roles = {member.name: member.role for member in before.members}
     changed = [member.name for member in after.members if roles.get(member.name, member.role) is not member.role]
     if len(changed) > 1:
@@ -56,7 +62,7 @@ def check_roles(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
-    """Refused if a member takes over another member's number: during the change, two servers would have it."""
+    """Refuse to give a node the id of another node: during the change, two servers would have that id."""
     names = {member.id: member.name for member in before.members}
     for member in after.members:
         if member.name in names.values() and (owner := names.get(member.id, member.name)) != member.name:
@@ -64,7 +70,7 @@ def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
 
 
 def check_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
-    """Refuse new engines for the members `names` if the farm has a majority only with them, as other voters are away.
+    """Refuse to restart the engines of the nodes `names` if that would lose the quorum because other voters are down.
 
     If the farm would need them with all voters there, too, waiting would not help.
     """
@@ -76,35 +82,41 @@ def check_restart(config: ClusterConfig, names: Sequence[str], heard: Collection
 
 
 def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other_way: str) -> None:
-    """Refused if a member of `gone`, whose numbers `after` lacks, is still in `after` with a different number."""
+    """Raise Refused if a node named in `gone` is still in `after`, under another id.
+
+    `gone` names the nodes whose ids `after` lacks. `harm` and `other_way` go into the message.
+    """
     for member in after.members:
         if member.name in gone:
             raise MEMBER_RENUMBERED.error(node=member.name, number=member.id, harm=harm, other_way=other_way)
 
 
 async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes) -> None:
-    """Refused if the change needs more servers than those that agreed, though these are a majority."""
-    there = set(await heard())
-    _check_voters(before, after, agreed, there)
-    if not (again := needing_new_engine(before, after)):
+    """Refuse a change that needs more nodes than the majority that has `agreed` to it.
+
+    That is so if the new voters would lack a majority, or if engines must restart while a voter or a farmd is down.
+    """
+    alive = set(await heard())
+    _check_voters(before, after, agreed, alive)
+    if not (restarting := needing_new_engine(before, after)):
         return
-    check_restart(before, again, there | {before.me.id} if there else agreed)
+    check_restart(before, restarting, alive | {before.me.id} if alive else agreed)
     # An old engine without its farmd would keep the old configuration in force, and the new engines out of the farm.
-    mute = there - set(agreed)
-    if names := [member.name for member in after.members if member.id in mute]:
+    without_farmd = alive - set(agreed)
+    if names := [member.name for member in after.members if member.id in without_farmd]:
         raise ENGINE_WITHOUT_FARMD.error(names=names)
 
 
 def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: Collection[NodeId]) -> None:
-    """Refused if the servers that answer are not a majority of the new voters: they could not take the change back."""
+    """Refuse a change if the nodes that answer are no majority of the new voters: they could not undo it."""
     if has_majority(after.voters, agreed):
         return
-    known = {member.id for member in before.members}
-    if new := [member.name for member in after.members if member.id in after.voters - known]:
+    old_ids = {member.id for member in before.members}
+    if new := [member.name for member in after.members if member.id in after.voters - old_ids]:
         raise TOO_MANY_NEW_VOTERS.error(new=new, voters=len(after.voters))
-    there = {*agreed, *heard}  # A farmd may be restarting after the last change.
-    if not has_majority(after.voters, there):
-        away = listed([member.name for member in after.members if member.id in after.voters - there])
+    alive = {*agreed, *heard}  # A farmd may be restarting after the last change.
+    if not has_majority(after.voters, alive):
+        away = listed([member.name for member in after.members if member.id in after.voters - alive])
         raise NEW_VOTERS_AWAY.error(away=away)
 
 
@@ -115,15 +127,20 @@ HeardNodes = Callable[[], Awaitable[Mapping[NodeId, ConfigId | None]]]
 async def check_reached(
     config: FarmConfig, asked: Collection[Member], agreed: Collection[NodeId], heard: HeardNodes
 ) -> None:
-    """Refused unless a majority of the voters has agreed. If enough of them run, `--alone` would be bad advice."""
+    """Raise Refused unless a majority of the voters has `agreed` to a change.
+
+    If enough voters still send heartbeats, the error does not advise `--alone`.
+    """
     if has_majority(config.voters, agreed):
         return
-    there = {*agreed, *(await heard())}
-    mute = [one for one in asked if one.id in there - set(agreed)]
-    if has_majority(config.voters, {*agreed, *(one.id for one in mute)}):
-        raise only_heard("the configuration", [one.name for one in mute])
-    if has_majority(config.voters, there):
-        unasked = listed([one.name for one in config.members if one.id in config.voters and one not in asked])
-        away = listed([one.name for one in asked if one.id in config.voters - there])
+    alive = {*agreed, *(await heard())}
+    without_farmd = [member for member in asked if member.id in alive - set(agreed)]
+    if has_majority(config.voters, {*agreed, *(member.id for member in without_farmd)}):
+        raise only_heard("the configuration", [member.name for member in without_farmd])
+    if has_majority(config.voters, alive):
+        unasked = listed(
+            [member.name for member in config.members if member.id in config.voters and member not in asked]
+        )
+        away = listed([member.name for member in asked if member.id in config.voters - alive])
         raise AGREEING_VOTERS_AWAY.error(away=away, unasked=unasked)
     check_majority(config.voters, agreed)

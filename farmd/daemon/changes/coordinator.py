@@ -61,6 +61,7 @@ MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 
 
 async def _nobody() -> Mapping[NodeId, ConfigId | None]:
+    """Return no heard nodes. The default for `HeardNodes` where no engine runs."""
     return {}
 
 
@@ -76,7 +77,7 @@ class Changed(NamedTuple):
 
 
 class ChangeCoordinator:
-    """Makes and takes revisions on this server.
+    """Creates revisions of the configuration for the whole cluster, and installs those of other nodes.
 
     After a FarmError a revision may be archived all the same, here or elsewhere. It then still comes into force.
     """
@@ -91,7 +92,7 @@ class ChangeCoordinator:
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
         heard: HeardNodes = _nobody,
     ) -> None:
-        """`examine` lists why this host could not serve with a configuration.
+        """Open the archive of revisions in `state_dir`. `examine` lists why this host could not use a configuration.
 
         If its second argument is True, it lists only what keeps farmd from starting.
         """
@@ -107,7 +108,7 @@ class ChangeCoordinator:
         self.exclusion = ""
         """Why another server does not accept this server as a member; "" if no server has refused it."""
         self._strange_ns = 0
-        """Since when every server that answered has had other keys than this server; 0: the keys are the same."""
+        """Since when every node that answered has had other keys than this node; 0 while the keys are the same."""
         self.misnamed = Counter[str]()
         """By member: how often in a row the server at its address showed a certificate for another address. Once means
         nothing: a server whose address has changed renews its certificate.
@@ -121,22 +122,26 @@ class ChangeCoordinator:
         """One change is made or taken at a time on this server."""
 
     def here(self) -> tuple[FarmConfig, ClusterFiles]:
-        """The parsed farm.toml and the cluster's files, as they are on this server's disk now."""
+        """Return the parsed farm.toml and the cluster's files, as they are on this node's disk now."""
         config = reader.load(self.farm_toml)
         return config, folder.read(config)
 
     def newest(self) -> Revision:
-        """The newest revision on this server; number 0 if nothing was ever applied."""
-        known = self.archive.newest()
-        return revision_zero(self.here()[1]) if known is None else known.revision
+        """Return the newest revision on this node; revision 0 of the files on disk if nothing was ever applied."""
+        archived = self.archive.newest()
+        return revision_zero(self.here()[1]) if archived is None else archived.revision
 
     def basis(self) -> Revision:
-        """What a change begins with: the newest revision, with the files that reloads have put in force since."""
+        """Return the revision that a change builds on: the newest one, with the files that reloads
+        put in force since.
+        """
         newest = self.newest()
         return replace(newest, files=self.reloaded.get(newest.rank, newest.files))
 
     def newest_config(self) -> FarmConfig:
-        """`basis`, parsed for this server. It lacks edits of farm.toml that are not in force."""
+        """Return the configuration of `basis`, parsed for this node. It lacks edits of farm.toml
+        that are not in force.
+        """
         return parse_here(self.basis().files, self.farm_toml)
 
     # -- commands of people -----------------------------------------------------------------------------------------
@@ -160,7 +165,7 @@ class ChangeCoordinator:
         `is_trial`: all servers check the change, and none takes it.
         """
         async with self._one_at_a_time:
-            is_late = await asyncio.to_thread(self._install)
+            was_installed_late = await asyncio.to_thread(self._install)
             old = await asyncio.to_thread(self.newest)
             basis = await asyncio.to_thread(self.basis)
             if not is_verdict:
@@ -169,8 +174,8 @@ class ChangeCoordinator:
             files, why = await asyncio.to_thread(make, basis)
             is_same = old.number and old.files == basis.files == files and not old.confirm_s
             # A new revision replaces what some nodes have reloaded. That would come into force when the others fail.
-            if is_same and (is_late or len({*(await self.heard()).values()} - {None}) <= 1):
-                if is_late:
+            if is_same and (was_installed_late or len({*(await self.heard()).values()} - {None}) <= 1):
+                if was_installed_late:
                     self._reload()
                 return Changed(old, old, ())
             confirms = is_verdict and files == basis.files
@@ -178,9 +183,9 @@ class ChangeCoordinator:
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
             before, after = await self._check_step(basis.files, files, alone=alone)
-            servers = ChangeRound(self.ask, self._lock, new, before, after, alone=alone)
+            change_round = ChangeRound(self.ask, self._lock, new, before, after, alone=alone)
             try:
-                agreed = await servers.get_majority(old, self.heard)
+                agreed = await change_round.get_majority(old, self.heard)
                 if not (alone or is_join):
                     await check_agreed(before, after, agreed, self.heard)
                 for content in contents:
@@ -189,17 +194,22 @@ class ChangeCoordinator:
                     check_new_pairs(before, after, agreed)
                 await asyncio.to_thread(self._check_in_time, old, confirms)  # Silent servers make the locks take long.
                 if not is_trial:
-                    await servers.spread(agreed, contents, self._take)
+                    await change_round.spread(agreed, contents, self._take)
             except FarmError:
-                await servers.release_locks()
+                await change_round.release_locks()
                 raise
-            await servers.release_locks()
+            await change_round.release_locks()
         if is_trial:
             return Changed(old, old, ())
-        if after.me.id in servers.took:
+        if after.me.id in change_round.took:
             self._reload()
-        check_taken(before.voters, servers.took, new, alone, servers.failures)
-        return Changed(old, new, [one.name for one in after.members if one.id not in servers.took], servers.failures)
+        check_taken(before.voters, change_round.took, new, alone, change_round.failures)
+        return Changed(
+            old,
+            new,
+            [member.name for member in after.members if member.id not in change_round.took],
+            change_round.failures,
+        )
 
     # -- what other servers ask -----------------------------------------------------------------------------------
 
@@ -224,7 +234,7 @@ class ChangeCoordinator:
             raise
 
     async def take(self, new: Revision, *, needs_lock: bool = False, begins: str = "") -> None:
-        """Use `new` from now on. Refused if this server has a newer revision.
+        """Check and install the revision `new` on this node, then reload. Refused if this node has a newer revision.
 
         `needs_lock`: `new` is being made right now, so the server that makes it must still hold the lock here.
 
@@ -240,10 +250,13 @@ class ChangeCoordinator:
             await asyncio.to_thread(self._take, new, begins)
         self._reload()
 
-    # -- by itself ------------------------------------------------------------------------------------------------
+    # -- without a command ------------------------------------------------------------------------------------------
 
     async def keep_up(self, others: Sequence[Member]) -> None:
-        """Ask one of `others` for a newer revision, and undo an unconfirmed one."""
+        """Do the periodic work: finish a failed install, ask a peer for a newer revision, and undo an unconfirmed one.
+
+        The peer is a random one of `others`; the peers that are known to be behind are asked too.
+        """
         with suppress(FarmError):  # The disk may have been full when the newest revision came.
             await self._finish()
         if others:
@@ -251,12 +264,13 @@ class ChangeCoordinator:
         await self.take_back_unconfirmed()
 
     def keep_up_in_s(self) -> float:
-        """Seconds until `keep_up` is due."""
+        """Return the seconds until `keep_up` should be called again."""
         if (left_s := self.confirm_left_s()) is None:
             return _ASK_S
         return min(_ASK_S, left_s) if left_s > 0 else _OVERDUE_S
 
     async def _finish(self) -> None:
+        """Install the newest archived revision and reload, if its files are not installed yet."""
         async with self._one_at_a_time:
             await asyncio.to_thread(self._begin)
             if not await asyncio.to_thread(self._install):
@@ -264,7 +278,9 @@ class ChangeCoordinator:
         self._reload()
 
     async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
-        """Fetch what this server missed while it was away. A farmd that cannot start still does this.
+        """Fetch from `others` the revisions that this node missed while it was down, and undo an unconfirmed one.
+
+        A farmd that cannot start still does this.
 
         `is_in_force`: see `_begin`.
         """
@@ -288,19 +304,26 @@ class ChangeCoordinator:
                     self._note_unfit(undo, error.cause, f"this node cannot undo revision {newest.number}: {error}")
 
     def confirm_left_s(self) -> float | None:
-        """How long the newest revision still waits for `farmctl cluster confirm`; None if it does not."""
-        known = self.archive.newest()
-        if known is None or not known.revision.confirm_s:
+        """Return the seconds that the newest revision still waits for `farmctl cluster confirm`.
+
+        The result is negative once that is overdue, and None if the revision needs no confirmation.
+        """
+        archived = self.archive.newest()
+        if archived is None or not archived.revision.confirm_s:
             return None
-        return known.since_s + known.revision.confirm_s - time.time()
+        return archived.since_s + archived.revision.confirm_s - time.time()
 
     def is_undo_empty(self) -> bool:
-        """Whether the undo of the newest revision would leave all files as they are."""
+        """Return whether undoing the newest revision would leave all files as they are."""
         newest = self.newest()
         before = self.archive.before(newest)
         return before is not None and newest.taken_back(before).files == newest.files
 
     async def _fetch(self, member: Member) -> None:
+        """Ask `member` for a newer revision and install it. Failures are ignored.
+
+        Also records whether `member` has other keys, shows a certificate for another address, or is behind.
+        """
         with suppress(FarmError, LookupError, TypeError, ValueError):  # The peer is away or has another version.
             newest = await asyncio.to_thread(self.newest)
             try:
@@ -325,6 +348,7 @@ class ChangeCoordinator:
                 await self._take_theirs(member, Revision.unpack(answer.revision))
 
     async def _take_theirs(self, member: Member, new: Revision) -> None:
+        """Install the revision `new` that was fetched from `member`, or record why this node cannot use it."""
         try:
             await self.take(new)
         except FarmError as error:
@@ -338,15 +362,21 @@ class ChangeCoordinator:
             self._note_unfit(new, error.cause if is_member else "", text)
 
     def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:
-        """Set `unfit`. The event is emitted once, though this server tries the revision again and again."""
+        """Record in `unfit` that this node cannot use `revision`, and why.
+
+        The event is emitted only once, though this node tries the revision again and again.
+        """
         if self.unfit != (revision.rank, why):
             self.unfit = revision.rank, why
             self._emit("configuration.rejected", event_text)
 
-    # -- how it is done -------------------------------------------------------------------------------------------
+    # -- checks and installation ------------------------------------------------------------------------------------
 
     async def _check_step(self, old: ClusterFiles, new: ClusterFiles, *, alone: bool) -> tuple[FarmConfig, FarmConfig]:
-        """Check a change on this server, before other servers are asked. Returns the configuration before and after."""
+        """Check the change from the files `old` to `new` on this node, before other nodes are asked.
+
+        Returns the configurations before and after. Raises FarmError if the change is not possible.
+        """
         after = await asyncio.to_thread(self._check, new)
         before = await asyncio.to_thread(parse_here, old, self.farm_toml)
         check_change(before, after)
@@ -359,22 +389,22 @@ class ChangeCoordinator:
         return before, after
 
     def _check_in_time(self, old: Revision, confirms: bool) -> None:
-        """Refused if the change `confirms` `old` too late. Other servers may have undone `old` already."""
+        """Refuse a change that `confirms` the revision `old` after its deadline: other nodes may have undone it."""
         if confirms and old.confirm_s and (self.confirm_left_s() or 0) < 0:
             raise CONFIRMED_TOO_LATE.error(confirm_s=old.confirm_s, number=old.number)
 
     def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
-        """Raises a FarmError if this server could not use `files`.
+        """Return `files` parsed for this node. Raises FarmError if this node could not use them.
 
         Faults that the newest revision has, too, are ignored: they would block every change. `is_agreed`: the other
         servers use `files` already, so only faults that keep farmd from starting count.
         """
         config = parse_here(files, self.farm_toml)
-        if found := self._examine(config, is_agreed):
-            known: Collection[FarmError] = ()
+        if faults := self._examine(config, is_agreed):
+            present_faults: Collection[FarmError] = ()
             with suppress(FarmError):
-                known = self._examine(self.newest_config(), is_agreed)
-            for fault in new_faults(found, known):
+                present_faults = self._examine(self.newest_config(), is_agreed)
+            for fault in new_faults(faults, present_faults):
                 raise fault
         return config
 
@@ -391,12 +421,15 @@ class ChangeCoordinator:
                 self.archive.add(zero)
 
     def _install(self) -> bool:
-        """Install the files of the newest revision. Returns False if they were installed already."""
+        """Install the files of the newest revision. Return False if they were installed already."""
         emit = partial(self._emit, "configuration.edited")
         return install(self.farm_toml, self.archive, emit, self.reloaded.values())
 
     def _take(self, new: Revision, begins: str = "") -> None:
-        """Archive `new`, then install its files. After a power cut in between, `folder.finish` installs them."""
+        """Archive the revision `new`, then install its files. After a power cut in between, `folder.finish` does that.
+
+        `begins` names the modules whose new mirrors begin with this node's files, one a line.
+        """
         self._begin()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
             self.archive.add(new)

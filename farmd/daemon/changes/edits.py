@@ -21,45 +21,53 @@ MODULE_TOML = "/module.toml"
 def back_to(
     number: int, old: ClusterFiles, files: ClusterFiles, since: Iterable[ClusterFiles] = ()
 ) -> tuple[ClusterFiles, str]:
-    """The files `old` of revision `number`, with today's members and keys. Refused if only those differ.
+    """Return the files for a rollback to revision `number`, and the change in words.
+
+    They are that revision's files `old`, with the nodes and keys of the present `files`. Raises Refused if only those
+    differ.
 
     A rollback gives the same files as the timed undo (`undone_to`), but it neither adds nor removes a server.
     The later revisions `since` show whether a server was renamed, or was removed before a new server got its number.
     """
-    back = earlier = files.with_those_of(old)
-    stayed = [{was["name"] for was, _ in same_members(old.farm_toml, one.farm_toml)} for one in (*since, files)]
+    restored = earlier = files.with_those_of(old)
+    stayed = [
+        {member["name"] for member, _ in same_members(old.farm_toml, later.farm_toml)} for later in (*since, files)
+    ]
     for name in farm_text.gone(old.farm_toml, files.farm_toml) - set.intersection(*stayed):
-        back = without_member(back, name)
-    back = files.undone_to(back)
-    back = replace(back, farm_toml=farm_text.with_servers_of(back.farm_toml, files.farm_toml))
-    if back == files and back != earlier:
+        restored = without_member(restored, name)
+    restored = files.undone_to(restored)
+    restored = replace(restored, farm_toml=farm_text.with_servers_of(restored.farm_toml, files.farm_toml))
+    if restored == files and restored != earlier:
         raise ONLY_MEMBERS_DIFFER.error(number=number)
-    if back == files and back != old:
+    if restored == files and restored != old:
         raise ONLY_KEYS_DIFFER.error(number=number)
-    kept = ["the keys"] * (earlier != old) + ["the nodes and their addresses"] * (back != earlier)
-    return back, f"back to revision {number}" + (f", except for {', '.join(kept)}" if kept else "")
+    unchanged = ["the keys"] * (earlier != old) + ["the nodes and their addresses"] * (restored != earlier)
+    return restored, f"back to revision {number}" + (f", except for {', '.join(unchanged)}" if unchanged else "")
 
 
 def with_module(
     files: ClusterFiles, config: FarmConfig, module: str, text: str | None, packed: Mapping[str, StoredFile] | None
 ) -> tuple[ClusterFiles, str]:
-    """`files` with the module's `packed` files, or with `text` as its module.toml. With neither, it is removed."""
+    """Return `files` with `module` added, changed or removed, and the change in words.
+
+    The module gets the `packed` files, or `text` as its module.toml. With neither, it is removed.
+    """
     check_name(module)
     others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}
     if packed is not None:
-        what = "changed" if len(others) < len(files.modules) else "added"
-        return replace(files, modules={**others, **packed}), f"module {module} is {what}"
+        action = "changed" if len(others) < len(files.modules) else "added"
+        return replace(files, modules={**others, **packed}), f"module {module} is {action}"
     if text is None:
         farm_toml = without_replaced_rules(files.farm_toml, config.modules, module)
         return replace(files, farm_toml=farm_toml, modules=others), f"module {module} is removed"
     path = f"{module}{MODULE_TOML}"
-    what = "changed" if path in files.modules else "added"
+    action = "changed" if path in files.modules else "added"
     changed = {**files.modules, path: StoredFile(plain_module(text.encode()))}
-    return replace(files, modules=changed), f"module {module} is {what}"
+    return replace(files, modules=changed), f"module {module} is {action}"
 
 
 def without_member(files: ClusterFiles, name: str) -> ClusterFiles:
-    """`files` without the member `name`, its vote and its weights. NotFound without such a member."""
+    """Return `files` without the node `name`, its vote and its weights. Raises NotFound if there is no such node."""
     modules = dict(files.modules)
     for path, file in files.modules.items():
         if path.endswith(MODULE_TOML) and path.count("/") == 1:

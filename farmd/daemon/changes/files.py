@@ -27,7 +27,9 @@ _READINGS = 5
 
 
 def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
-    """The configuration at `path`, and the `folder.snapshot` of the very files that it came from. Raises ConfigError.
+    """Load the configuration at `path`, and return it with a snapshot of the very files that it came from.
+
+    Raises ConfigError.
 
     Somebody may edit the files meanwhile. So they count when they are the same before and after they were loaded.
     """
@@ -43,25 +45,29 @@ def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
 def reloaded(
     configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
 ) -> dict[RevisionRank, ClusterFiles]:
-    """{the newest revision's rank: the loaded `files`} if their configuration differs from that revision's.
+    """Return `{rank of the newest revision: files}` if the loaded `files` give another configuration than that
+    revision.
 
-    That is so after `farmctl node reload`. Once they are in force, a change based on the revision's files would undo
-    them.
+    Otherwise the result is empty. They differ after `farmctl node reload`. Once they are in force, a change based on
+    the revision's files would undo them.
     """
-    known, here = archive.newest(), configs.newest
-    if known is None or not archive.is_installed(known.revision):
+    archived, loaded = archive.newest(), configs.newest
+    if archived is None or not archive.is_installed(archived.revision):
         return {}
-    path, applied = here.config.path, known.revision.files
+    path, applied = loaded.config.path, archived.revision.files
     with suppress(FarmError):
         if files and (files := replace(files, farm_toml=shared(files.farm_toml))) != applied:
             ring = KeyRing.parse(applied.keys[FARM_KEY], path)
-            if KeyedConfig(folder.check(applied, path), ring).id != here.id:
-                return {known.revision.rank: files}
+            if KeyedConfig(folder.check(applied, path), ring).id != loaded.id:
+                return {archived.revision.rank: files}
     return {}
 
 
 def after_undo(config: FarmConfig) -> FarmConfig | None:
-    """The configuration after an undo of the newest revision. None if no undo is pending, or it is unknown here."""
+    """Return the configuration that the timed undo of the newest revision would bring.
+
+    Returns None if no undo is pending, or this node cannot tell its result.
+    """
     archive = RevisionArchive(config.state_dir)
     newest = archive.newest()
     if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
@@ -71,7 +77,7 @@ def after_undo(config: FarmConfig) -> FarmConfig | None:
 
 
 def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
-    """The configuration that this server would have after `install` of `files`. Raises as `folder.check`."""
+    """Return the configuration that this node would have once `files` are installed. Raises as `folder.check` does."""
     return folder.check(files, farm_toml, _table_to_keep(files, farm_toml, folder.archive_of(farm_toml)))
 
 
@@ -81,7 +87,10 @@ def install(
     emit: Callable[[str], None] = lambda _: None,
     in_force: Iterable[ClusterFiles] = (),
 ) -> bool:
-    """`folder.finish`, which also puts an edit of the `[node]` table aside if `_table_to_keep` says so."""
+    """Install the files of the newest revision in `archive`. Return False if there was nothing to install.
+
+    An edit of the `[node]` table is set aside if `_table_to_keep` says so.
+    """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
         return False
@@ -89,22 +98,22 @@ def install(
 
 
 def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:
-    """The farm.toml with which farmd came up, if its `[node]` table was edited since and `files` must not get the edit.
+    """Return the farm.toml with which farmd started, if an edit of its `[node]` table must not go into `files`.
 
-    That is so if `check_node_table` refuses the edit. On a server that has not left its farm, `check_attachment` must
-    accept it, too.
+    That is so if `check_node_table` refuses the edit or, on a node that has not left its cluster, `check_attachment`
+    does. Returns None if the table was not edited, or the edit may stay.
     """
     in_farm = archive.used()
     used = in_farm or archive.left()
     with suppress(FarmError, OSError):  # Another release wrote `used`, or the fault is not in the table.
         text = folder.text_here(farm_toml)
         if used is not None and with_own("", text) != with_own("", used.farm_toml):
-            now = reader.parse(used.farm_toml, farm_toml)
+            running = reader.parse(used.farm_toml, farm_toml)
             try:
                 edited = reader.parse(with_own(files.farm_toml, text), farm_toml)
                 if in_farm is not None:
-                    check_attachment(edited, now)
-                check_node_table(edited, now)
+                    check_attachment(edited, running)
+                check_node_table(edited, running)
             except (ConfigError, Refused):
                 return used.farm_toml
     return None

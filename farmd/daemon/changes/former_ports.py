@@ -22,8 +22,8 @@ _FOLDER = "mirrored-ports"
 
 
 def note_ports(config: FarmConfig) -> None:
-    """Write the ports of each mirror module down. If the disk refuses, the next farmd tries again."""
-    for module in (one for one in config.modules if one.pair):
+    """Record the ports of each mirror module in the state folder. If the disk refuses, the next farmd tries again."""
+    for module in (candidate for candidate in config.modules if candidate.pair):
         file = config.state_dir / _FOLDER / module.name
         ports = [(str(rule.vip), rule.protocol, rule.ports.start, rule.ports.stop) for rule in module.rules]
         data = json.dumps(ports).encode()
@@ -34,11 +34,17 @@ def note_ports(config: FarmConfig) -> None:
 
 
 def two_databases(config: FarmConfig) -> Iterator[Finding]:
-    """Each rule that gives a former mirror module's port to several nodes. Another module may do that."""
-    modules, mirrored = {one.name for one in config.modules}, {one.name for one in config.modules if one.pair}
+    """Yield a finding for each rule that spreads a former mirror module's port over several nodes.
+
+    The rules of a module with another name are exempt.
+    """
+    modules, mirrored = (
+        {module.name for module in config.modules},
+        {module.name for module in config.modules if module.pair},
+    )
     files: list[Path] = []
     with suppress(OSError):
-        files = sorted(one for one in (config.state_dir / _FOLDER).glob("[!.]*") if one.name not in mirrored)
+        files = sorted(path for path in (config.state_dir / _FOLDER).glob("[!.]*") if path.name not in mirrored)
     for file in files:
         for rule in _on_ports(config.rules, file):
             is_shared = sum(weight > 0 for weight in config.weights[rule.group].values()) > 1
@@ -47,15 +53,15 @@ def two_databases(config: FarmConfig) -> Iterator[Finding]:
 
 
 def _on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:
-    """Those of `rules` that have a port which `file` names; none if the file is damaged."""
+    """Return those of `rules` that cover a port recorded in `file`; none if the file is damaged."""
     with suppress(OSError, ValueError, TypeError):
-        noted = json.loads(file.read_bytes())
+        recorded = json.loads(file.read_bytes())
         return [
             rule
             for rule in rules
             if any(
                 (vip, protocol) == (str(rule.vip), rule.protocol) and start < rule.ports.stop and rule.port < stop
-                for vip, protocol, start, stop in noted
+                for vip, protocol, start, stop in recorded
             )
         ]
     return []

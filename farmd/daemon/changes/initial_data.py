@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whose files a new mirror begins with, as part of a change of the configuration. Pure."""
+"""Decides which node's files a new mirror begins with, as part of a change of the configuration. Pure."""
 
 from __future__ import annotations
 
@@ -21,17 +21,17 @@ class MirrorContent(NamedTuple):
 
 
 def begun_on(member: Member, contents: Iterable[MirrorContent]) -> str:
-    """The modules whose first content `member` has, one a line."""
+    """Return the names of the modules whose new mirror begins with the files of `member`, one a line."""
     return "\n".join(content.module for content in contents if content.node == member.name)
 
 
 def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
-    """Raise Refused unless the server with the first content is in `agreed`, the servers that agree to this change.
+    """Raise Refused unless the node that has a new mirror's first `content` is a replica node and has `agreed`.
 
     Otherwise the module would wait until a person promotes a replica.
     """
     module, node = content
-    pair = next((one.pair for one in after.modules if one.name == module), None)
+    pair = next((config.pair for config in after.modules if config.name == module), None)
     if pair is None or node not in pair.nodes:
         raise NOT_A_REPLICA_NODE.error(module=module, node=node)
     if not any(member.name == node and member.id in agreed for member in after.members):
@@ -46,20 +46,24 @@ def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[No
     """
     for module, node in absent_from_new_pairs(before, after, agreed):
         raise REPLICA_NODE_AWAY.error(module=module, node=node)
-    there = {member.name for member in after.members if member.id in agreed}
+    agreed_names = {member.name for member in after.members if member.id in agreed}
     for module, move in standby_moves(before, after).items():
-        if move.stays not in there:  # It alone knows whether it is the primary.
+        if move.stays not in agreed_names:  # It alone knows whether it is the primary.
             raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module, stays=move.stays)
 
 
 def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
-    """Module and server, for each server of a new mirror that is not in `agreed`."""
+    """Return (module, node) for each node that gets a new mirror and is not in `agreed`."""
     away = (member for member in after.members if member.id not in agreed)
     return [(name, member.name) for member in away for name in new_mirrors(before, after, member)]
 
 
 def new_mirrors(before: FarmConfig, after: FarmConfig, member: Member) -> list[str]:
-    """The modules for which `member` gets a new mirror."""
+    """Return the modules of which `member` has a replica in the configuration `after`, but not in `before`."""
     old_name = next((old.name for old in before.members if old.id == member.id), member.name)
-    known = {one.name for one in before.modules if one.pair and old_name in one.pair.nodes}
-    return [one.name for one in after.modules if one.pair and one.name not in known and member.name in one.pair.nodes]
+    old_mirrors = {module.name for module in before.modules if module.pair and old_name in module.pair.nodes}
+    return [
+        module.name
+        for module in after.modules
+        if module.pair and module.name not in old_mirrors and member.name in module.pair.nodes
+    ]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module that comes through the API as one file: what it would do in this farm, and its files."""
+"""Module packages that are uploaded through the API: what one would do in this cluster, and its files."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from farmd.revisions.files import StoredFile
 
 @dataclass(frozen=True, slots=True)
 class SentPackage:
-    """A file that somebody has sent."""
+    """An uploaded module package, written to a temporary file."""
 
     file: Path
     words: Sequence[Explained]
@@ -52,13 +52,15 @@ def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
         except FarmError as error:
             subject = error.subject.removeprefix(f"{sent.file}/")
             problem = error_data(reworded(error, subject=subject))
-    words = [{"line": one.line, "word": one.word.strip(), "effect": one.effect, "text": one.says} for one in sent.words]
+    words = [
+        {"line": item.line, "word": item.word.strip(), "effect": item.effect, "text": item.says} for item in sent.words
+    ]
     answer = {"words": words, "macros": {**sent.macros, **sent.changed}, "text": text, "problem": problem}
-    return answer | {"warnings": [one.as_problem() for one in warnings]}
+    return answer | {"warnings": [warning.as_problem() for warning in warnings]}
 
 
 def files_of(body: PackageBody, farm_toml: Path) -> Mapping[str, StoredFile]:
-    """The package's files as a revision holds them, by path below `modules/`. Raises FarmError."""
+    """Return the files of an uploaded package as a revision holds them, by path below `modules/`. Raises FarmError."""
     with (
         _opened(body) as sent,
         store.prepared(farm_toml, sent.file, sent.changed, body.module) as staged,
@@ -68,6 +70,7 @@ def files_of(body: PackageBody, farm_toml: Path) -> Mapping[str, StoredFile]:
 
 @contextmanager
 def _opened(body: PackageBody) -> Iterator[SentPackage]:
+    """Decode the package in `body` into a temporary folder, and yield it with its explanation and macros."""
     macros = body.macros or {}
     try:
         data = base64.b64decode(body.package, validate=True)
@@ -77,6 +80,8 @@ def _opened(body: PackageBody) -> Iterator[SentPackage]:
         file, unpacked = Path(name) / f"package{store.PACKAGE_SUFFIX}", Path(name) / "module"
         file.write_bytes(data)
         unpack(file, unpacked)
-        words, own = explain(unpacked) if is_package(unpacked) else ([], {})
-        changed = {str(macro): str(value).strip() for macro, value in macros.items() if value != own.get(macro)}
-        yield SentPackage(file, words, own, changed)
+        words, package_macros = explain(unpacked) if is_package(unpacked) else ([], {})
+        changed = {
+            str(macro): str(value).strip() for macro, value in macros.items() if value != package_macros.get(macro)
+        }
+        yield SentPackage(file, words, package_macros, changed)

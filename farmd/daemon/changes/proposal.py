@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A change of the cluster's files, as the rules see it, whichever way it comes."""
+"""A proposed change of the cluster's files, in the one form that the rules check for all ways of changing them."""
 
 from __future__ import annotations
 
@@ -32,29 +32,31 @@ class Via(Enum):
     START = auto()
     """farmd starts, and farm.toml or the key may hold an edit that nobody has applied."""
     START_MODULES = auto()
-    """The same for the folder `modules`."""
+    """farmd starts, and the folder `modules` may hold an edit that nobody has applied."""
 
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """A change from `before` to `after`. Each way fills in what its rules need."""
+    """A change from `before` to `after`. The caller fills in the optional fields that the rules for its `via` need."""
 
     via: Via
     before: FarmConfig
     after: FarmConfig
     serving: Prediction | None = None
-    """Who serves now; None if that is unknown."""
+    """Which nodes serve which clients now; None if that is unknown."""
     heard: Mapping[NodeId, int] = field(default_factory=dict)
     """The members that are not silent. For a reload, with their connections."""
     key: KeyRing | None = None
     keys_in_use: Sequence[KeyRing] = ()
-    """What the other servers may have; empty if there is nobody to lose."""
+    """The keys that the other nodes may have; empty if there is no other node to lose."""
     requested: FarmConfig | None = None
-    """What comes without this change: by an earlier reload, by the newest revision, or by the timed undo."""
+    """The configuration that comes without this change: by an earlier reload, the newest revision,
+    or the timed undo.
+    """
     is_accepted: bool = False
     """`after` itself has passed an earlier reload."""
     may_end: Collection[str] = ()
-    """The mirror modules whose end somebody has asked for."""
+    """The mirror modules whose removal somebody has asked for."""
     returning: Sequence[str] = ()
     """New members that an earlier change has removed."""
     has_undo: bool = False

@@ -24,7 +24,7 @@ from farmd.model.view import View
 
 
 class Reloader:
-    """The reloads of a server that is in a farm."""
+    """Checks and stages reloads of the configuration on a node of a cluster."""
 
     def __init__(
         self,
@@ -33,41 +33,49 @@ class Reloader:
         engine: EngineSupervisor,
         write_filter: Callable[[KeyedConfig], None],
     ) -> None:
-        """farmd runs with `config`. `write_filter` writes the filter's tables for a new configuration."""
+        """Remember `config`, with which farmd runs. `write_filter` writes the filter's tables for a
+        new configuration.
+        """
         self._configs, self._config, self._engine, self._write_filter = configs, config, engine, write_filter
         self._staging = asyncio.Lock()
 
     def warnings(self, edited: FarmConfig, view: View | None) -> str:
-        """What `farmctl apply` would warn of for the configuration `edited`."""
+        """Return the warnings that `farmctl apply` would print for the configuration `edited`, as one text."""
         return paragraphs([*warnings(self._config, edited), *weights_warnings(self._config, edited, view)])
 
     def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
-        """The faults that `edited` adds on this host and its network, as `apply` finds them. Call it in a thread."""
-        now = self._config
+        """Return the faults that `edited` adds on this host and its network, as `apply` finds them.
+
+        Blocks, so call it in a thread.
+        """
+        running = self._config
         with suppress(FarmError):
-            check_node_table(edited, now)  # If this fails, `check` says why, with the line in farm.toml.
-            return [*new_faults(host_faults(edited, now), host_faults(now, now))] or [*taken_vips(edited, now)]
+            check_node_table(edited, running)  # If this fails, `check` says why, with the line in farm.toml.
+            return [*new_faults(host_faults(edited, running), host_faults(running, running))] or [
+                *taken_vips(edited, running)
+            ]
         return []
 
     def check(self, newest: KeyedConfig, heard: Mapping[NodeId, int], view: View | None = None) -> None:
-        """Refused if the farm cannot change to `newest`, neither by a view nor by a restart.
+        """Raise Refused if the cluster can change to the configuration `newest` neither by a view nor by a restart.
 
         `heard` and `view` are given if the files were edited on this server. `heard` has the members that are not
         silent, and their connections.
         """
-        now, edited, accepted = self._config, newest.config, self._configs.newest
-        gone = mirrors_of(now) - mirrors_of(edited) if heard else ()
+        running, edited, accepted = self._config, newest.config, self._configs.newest
+        gone = mirrors_of(running) - mirrors_of(edited) if heard else ()
         may_end = [
             name for name in gone if name not in mirrors_of(accepted.config) or is_removed_by_reload(edited, name)
         ]
         proposal = Proposal(
             Via.RELOAD if heard else Via.INSTALL,
-            now,
+            running,
             edited,
-            serving=None if view is None else Prediction(now, view),
+            serving=None if view is None else Prediction(running, view),
             heard=heard,
             key=newest.ring,
-            keys_in_use=[accepted.ring] if len(heard) > 1 else [],  # Who hears nobody may be getting the right key.
+            # A node that hears no other may be getting the right key.
+            keys_in_use=[accepted.ring] if len(heard) > 1 else [],
             requested=accepted.config,
             is_accepted=newest.id == accepted.id,
             may_end=may_end,
@@ -75,7 +83,7 @@ class Reloader:
         rules.check(proposal)
 
     async def stage(self, newest: KeyedConfig) -> bool:
-        """Have a changed farm.toml ready for the view that puts it in force; farmd starts again only then.
+        """Prepare the configuration `newest` and offer it to the engine; farmd restarts once a view puts it in force.
 
         False if farmd has to start again now.
         """
@@ -95,15 +103,19 @@ class Reloader:
         return True
 
     def _write(self, newest: KeyedConfig) -> None:
+        """Store the configuration `newest` on the disk, and write the filter's tables for it."""
         self._configs.store.keep(newest)
         self._write_filter(newest)
 
     async def is_change_due(self) -> bool:
-        """Whether a view is about to put our new farm.toml in force: the farm serves, and all live members have it."""
+        """Return whether a view is about to put the staged configuration in force.
+
+        That is so if the cluster serves, and all live nodes have that configuration.
+        """
         if self._configs.waits:
             with suppress(FarmError):
                 report, newest = await self._engine.report(), self._configs.newest.id
-                there = [peer for peer in report.peers if peer.state not in SILENT]
-                serves = report.has_lease or any(peer.leased for peer in there)
-                return serves and all(peer.config_ids[:1] == (newest,) for peer in there)
+                live_peers = [peer for peer in report.peers if peer.state not in SILENT]
+                serves = report.has_lease or any(peer.leased for peer in live_peers)
+                return serves and all(peer.config_ids[:1] == (newest,) for peer in live_peers)
         return False

@@ -12,6 +12,8 @@ _CHANGES = ("revision", "confirm", "remove", "third_vote", "keys", "module", "fa
 
 
 class _WithFiles:
+    """The base of request bodies that may be large because they carry files."""
+
     MOST_BYTES: ClassVar[int] = 1 << 20
 
 
@@ -26,7 +28,7 @@ class PackageBody(_WithFiles):
 
 @dataclass(frozen=True)
 class WantedFiles(_WithFiles):
-    """One change. Without any, the files on this server's disk are meant."""
+    """A request for one change of the cluster's files. If it names none, the files on this node's disk are meant."""
 
     revision: int | None = None
     """Go back to this revision."""
@@ -34,7 +36,7 @@ class WantedFiles(_WithFiles):
     """With `revision`: only these parts go back, each `farm.toml` or `modules/NAME`."""
     confirm: bool | None = None
     remove: str | None = None
-    """A member."""
+    """The name of the node to remove."""
     third_vote: str | None = None
     keys: str | None = None
     """A `KeyStep`."""
@@ -51,17 +53,19 @@ class WantedFiles(_WithFiles):
 
     @property
     def changes(self) -> list[str]:
-        """The names of the changes that it asks for. More than one is an error."""
+        """The names of the fields that ask for a change. More than one is an error."""
         return [name for name in _CHANGES if (value := getattr(self, name)) is not None and value is not False]
 
     @property
     def is_edit(self) -> bool:
-        """Whether a person has written the files."""
+        """Whether the change consists of files that a person wrote, and not of a command that farmd
+        turns into files.
+        """
         return self.changes in ([], ["farm_toml"])
 
     @property
     def is_removal(self) -> bool:
-        """Whether it removes a member or a module."""
+        """Whether the change removes a node or a module."""
         return (self.remove, self.module) != (None, None) and self.module_toml is None and self.package is None
 
 
@@ -75,7 +79,7 @@ class ChangeBody(WantedFiles):
     data_on: str = ""
     """The new mirror of module `data_of` begins with this server's files. Otherwise a person is asked later."""
     first_primaries: dict[str, Any] | None = None
-    """The same for several modules: a server for each."""
+    """For several modules, the node whose files each new mirror begins with."""
 
 
 @dataclass(frozen=True)
@@ -100,7 +104,10 @@ class LockBody(_WithFiles):
 
 @dataclass(frozen=True)
 class TakeBody(_WithFiles):
-    """`first`: the modules whose new mirrors begin with this server's files, one a line."""
+    """A packed `revision` to install. `first` lists the modules whose new mirrors begin with this node's files.
+
+    `first` has one name a line.
+    """
 
     revision: str
     first: Annotated[str, SPARSE] = ""
@@ -108,14 +115,14 @@ class TakeBody(_WithFiles):
 
 @dataclass(frozen=True)
 class NewestBody:
-    """`place`: the rank of the asking server's newest revision."""
+    """A request for a newer revision. `place` is the rank of the asking node's newest revision."""
 
     place: list[Any]
 
 
 @dataclass(frozen=True)
 class NewestAnswer:
-    """The packed newest `revision`, if the asking server has an older one; and why this one cannot take a newer one."""
+    """The packed newest `revision`, if the asking node has an older one, and why this node cannot use a newer one."""
 
     revision: str
     why_unfit: str = ""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts a revision that is about to be made, and its timed undo, before the `rules`. Call these in a thread."""
+"""Checks a revision that is about to be made, and its timed undo, against the `rules`. Call these in a thread."""
 
 from __future__ import annotations
 
@@ -40,7 +40,10 @@ def check_revision(
     alone: bool = False,
     has_undo: bool = False,
 ) -> FarmConfig:
-    """Refused if `new` must not follow `old`. Returns `new`, parsed for this server."""
+    """Check the change from the revision `old` to the files `new` against the rules, and return `new` parsed.
+
+    Raises Refused if a rule forbids the change.
+    """
     after, before = (parse_here(files, coordinator.farm_toml) for files in (new, old.files))
     in_use = (
         (old.files, coordinator.archive.used()) if len(before.members) > 1 else ()
@@ -65,11 +68,14 @@ def check_revision(
 
 
 def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
-    """Refused if the timed undo from `new` to `applied` could miss a new name, or would be invalid or unsafe."""
+    """Refuse the change from `applied` to `new` if its timed undo would be invalid or unsafe.
+
+    A change that both adds and drops node names is refused too, because the undo could miss a new name.
+    """
     undone = new.undone_to(applied)
-    old, now = _names(undone), _names(new)
-    if old - now and now - old:
-        raise UNDO_OF_NAMES.error(new=min(now - old), old=min(old - now))
+    old_names, new_names = _names(undone), _names(new)
+    if old_names - new_names and new_names - old_names:
+        raise UNDO_OF_NAMES.error(new=min(new_names - old_names), old=min(old_names - new_names))
     if undone.farm_toml != applied.farm_toml:
         try:
             parse_here(undone, farm_toml)
@@ -78,14 +84,17 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
     if undone.modules != new.modules:
         before, text = parse_here(new, farm_toml), undone.farm_toml
         after = parse_here(undone, farm_toml)
-        ended = [one for one in before.modules if one.name in mirrors_of(before) - mirrors_of(after)]
+        ended = [module for module in before.modules if module.name in mirrors_of(before) - mirrors_of(after)]
         # The undo may take a new mirror away, unless farm.toml then has a [[rule]] for its port.
-        may_end = [one.name for one in ended if without_replaced_rules(text, ended, one.name) == text]
+        may_end = [module.name for module in ended if without_replaced_rules(text, ended, module.name) == text]
         rules.check(Proposal(Via.UNDO, before, after, may_end=may_end))
 
 
 def _after_timed_undo(old: Revision, coordinator: ChangeCoordinator) -> FarmConfig | None:
-    """What farmd goes back to if `old` waits for its confirmation. None if it does not, or the undo is invalid."""
+    """Return the configuration that farmd goes back to unless the revision `old` is confirmed.
+
+    Returns None if `old` needs no confirmation, or the undo is invalid.
+    """
     if old.confirm_s and (last := coordinator.archive.before(coordinator.newest())):
         with suppress(ConfigError):
             return parse_here(old.files.undone_to(last.files), coordinator.farm_toml)
@@ -93,11 +102,12 @@ def _after_timed_undo(old: Revision, coordinator: ChangeCoordinator) -> FarmConf
 
 
 def _returning(old: ClusterFiles, new: ClusterFiles, archive: RevisionArchive) -> list[str]:
-    """The members that `new` adds, and that an earlier revision has removed."""
+    """Return the names of the nodes that `new` adds to `old`, and that an earlier revision has removed."""
     if added := _names(new) - _names(old):
-        return sorted(added.intersection(former_members((one.revision.files for one in archive.all()), old)))
+        return sorted(added.intersection(former_members((archived.revision.files for archived in archive.all()), old)))
     return []
 
 
 def _names(files: ClusterFiles) -> set[str]:
-    return {one["name"] for one in tables(files.farm_toml)["member"]}
+    """Return the names of the nodes in the farm.toml of `files`."""
+    return {member["name"] for member in tables(files.farm_toml)["member"]}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the server that makes a revision asks of the other servers: first their locks, then to take the revision.
+"""Spreads a new revision: the node that makes it first gets the other nodes' locks, then has them install it.
 
 `farmd.revisions.change_lock` says why the locks are needed. `ChangeCoordinator` answers on the other servers.
 """
@@ -24,8 +24,8 @@ from farmd.model.nodes import NodeId
 from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision
 
-LOCK, TAKE, NEWEST = (f"/v1/configuration/{what}" for what in ("lock", "take", "newest"))
-"""What servers ask each other."""
+LOCK, TAKE, NEWEST = (f"/v1/configuration/{action}" for action in ("lock", "take", "newest"))
+"""The API paths that nodes call on each other during a change."""
 _TRIES = 10
 _RETRY_S = 1.0
 _AWAY = (PeerError, DaemonUnreachable, TimedOut)
@@ -40,7 +40,9 @@ class ChangeRound:
     def __init__(
         self, ask: AskServer, lock: ChangeLock, new: Revision, before: FarmConfig, after: FarmConfig, *, alone: bool
     ) -> None:
-        """`lock` is this server's own. `new` changes the configuration from `before` to `after`.
+        """Prepare to spread the revision `new`, which changes the configuration from `before` to `after`.
+
+        `lock` is this node's own lock.
 
         `alone`: the change needs no majority.
         """
@@ -51,9 +53,9 @@ class ChangeRound:
         self._after = after
         self._me = after.me
         self._alone = alone
-        stay = {member.id for member in after.members}
+        remaining = {member.id for member in after.members}
         # Ask at the old addresses: a server that gets a new address can then object to a typing error in it.
-        self._asked = [member for member in before.members if member.id in stay]
+        self._asked = [member for member in before.members if member.id in remaining]
         self.took: set[NodeId] = set()
         """The servers that have taken the revision."""
         self.failures: list[str] = []
@@ -74,7 +76,7 @@ class ChangeRound:
             if is_enough or boot_ns() > until_ns:
                 break
             await asyncio.sleep(_RETRY_S)  # Their farmd may be restarting after the last change.
-            agreed |= await self._get_locks([one for one in self._asked if one.id not in agreed], old)
+            agreed |= await self._get_locks([member for member in self._asked if member.id not in agreed], old)
         await check_reached(self._before, self._asked, agreed, heard)
         return agreed
 
@@ -89,8 +91,8 @@ class ChangeRound:
         me = self._me
         others = [member for member in self._asked if member.id in agreed and member.id != me.id]
         reasons = await asyncio.gather(*(self._give(member, begun_on(member, contents)) for member in others))
-        self.took = {member.id for member, why in zip(others, reasons, strict=True) if not why}
-        self.failures = [why for why in reasons if why]
+        self.took = {member.id for member, failure in zip(others, reasons, strict=True) if not failure}
+        self.failures = [failure for failure in reasons if failure]
         if not (self.took or self._alone or has_majority(self._before.voters, {me.id})):
             return
         try:
@@ -121,6 +123,7 @@ class ChangeRound:
         question = LockBody(self._new.pack(), list(old.rank), ends=False)
 
         async def ask(member: Member) -> None:
+            """Request the lock of `member`, and add it to `agreed` unless it is down. A refusal is raised."""
             with suppress(*_AWAY):
                 if member.id == self._me.id:
                     self._lock.grant(old, self._new, old.rank, boot_ns())
@@ -137,6 +140,9 @@ class ChangeRound:
         return agreed
 
     async def _ask_for_lock(self, member: Member, question: LockBody) -> None:
+        """Request the change lock from the other node `member`. Raises FarmError, with that node's
+        name, if it refuses.
+        """
         # A server that has missed a module's removal cannot tell by itself that the module is new.
         if not self._alone and (names := new_mirrors(self._before, self._after, member)):
             question = replace(question, new_mirrors="\n".join(names))
@@ -148,7 +154,10 @@ class ChangeRound:
             raise reworded(error, subject=f"{member.name}: {error.subject}") from error
 
     async def _give(self, member: Member, begins: str) -> str:
-        """Why `member` has not taken the revision; "" if it has."""
+        """Send the new revision to `member`, and return why it did not install it, or "" if it did.
+
+        `begins` names the modules whose new mirrors begin with that node's files, one a line.
+        """
         try:
             await self._ask(member, TAKE, to_json(TakeBody(self._new.pack(), begins)))
         except FarmError as error:
