@@ -498,14 +498,14 @@ def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
     The other node saw more.
     """
 
-    def is_known_better(one: StoryData) -> bool:
+    def is_known_better(story: StoryData) -> bool:
         """Return whether `story` is a node's account of itself, and another node has told of the same incident."""
-        author = one["id"].rpartition("-")[0]
-        return one["about"] == author and any(
+        author = story["id"].rpartition("-")[0]
+        return story["about"] == author and any(
             _is_about_nodes(other)
             and author in other["nodes"]
             and author != other["id"].rpartition("-")[0]
-            and abs(utc_ms(one["at"]) - utc_ms(other["at"])) < BEFORE_MS
+            and abs(utc_ms(story["at"]) - utc_ms(other["at"])) < BEFORE_MS
             for other in stories
         )
 

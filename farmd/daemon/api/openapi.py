@@ -90,18 +90,18 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
-def _operation(each: ApiRoute) -> dict[str, Any]:
+def _operation(route: ApiRoute) -> dict[str, Any]:
     """Return the OpenAPI operation object of `route`, tagged as internal."""
-    names = _PARAMETER.findall(each.path)
+    names = _PARAMETER.findall(route.path)
     operation: dict[str, Any] = {
-        "operationId": re.sub(r"\W+", "-", each.method.lower() + _PARAMETER.sub(r"\1", each.path)),
+        "operationId": re.sub(r"\W+", "-", route.method.lower() + _PARAMETER.sub(r"\1", route.path)),
         "tags": ["internal"],
-        "description": f"For the role {each.role} and those above it.",
+        "description": f"For the role {route.role} and those above it.",
         "parameters": [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names],
-        "responses": {"200": _answer(each.kind), "default": _answer(_ERROR)},
+        "responses": {"200": _answer(route.kind), "default": _answer(_ERROR)},
     }
-    if each.method != "GET":
-        operation["requestBody"] = {"content": {"application/json": {"schema": _request(each.body)}}}
+    if route.method != "GET":
+        operation["requestBody"] = {"content": {"application/json": {"schema": _request(route.body)}}}
     return operation
 
 

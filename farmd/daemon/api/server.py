@@ -148,11 +148,11 @@ def build(
 def from_network(app: ASGIApp) -> ASGIApp:
     """Wrap `app` for the network's socket, where a caller without credentials is anonymous and not root."""
 
-    async def apart(scope: Scope, receive: Receive, send: Send) -> None:
+    async def mark_as_network(scope: Scope, receive: Receive, send: Send) -> None:
         """Mark the request as coming from the network, and pass it to `app`."""
         await app({**scope, _NETWORK: True}, receive, send)
 
-    return apart
+    return mark_as_network
 
 
 class _Api:

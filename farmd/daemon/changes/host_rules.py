@@ -52,13 +52,13 @@ _GATEWAY_S = 1.0
 """How long a change waits for a new gateway to answer."""
 
 
-def new_faults(found: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
+def new_faults(faults: Iterable[FarmError], known: Iterable[FarmError]) -> Iterator[FarmError]:
     """Return those of `faults` that are not in `known`, the faults of the present configuration.
 
     A fault that exists already must not block every change.
     """
     old = list(map(_identity, known))
-    return (fault for fault in found if _identity(fault) not in old)
+    return (fault for fault in faults if _identity(fault) not in old)
 
 
 def _identity(fault: FarmError) -> tuple[str, object]:
