@@ -89,7 +89,7 @@ class DaemonBackend(ServerBackend):
         ledger: TrafficLedger | None = None,
         blocks: BlockReplica | None = None,
     ) -> None:
-        """`check_modules` raises Refused if this node's modules must not move."""
+        """Store the parts that answer the API. `check_modules` raises Refused if this node's modules must not move."""
         super().__init__(daemon)
         self._configs = configs
         self._config = config
@@ -106,20 +106,20 @@ class DaemonBackend(ServerBackend):
         self.with_cluster_verdict: Callable[[FarmStatus], FarmStatus] = lambda status: status
 
     async def status(self) -> FarmStatus:
-        """The farm as this node sees it, with the cluster's verdict as it was last judged."""
+        """Return the cluster's status as this node sees it, with the cluster's latest verdict."""
         return self.with_cluster_verdict(await self.own_status())
 
     async def own_status(self) -> FarmStatus:
-        """The farm as this node sees it."""
+        """Return the cluster's status as this node sees it, judged without the other nodes."""
         report = await self._engine.report()
-        shown = await self._show_controllers()
+        statuses = await self._show_controllers()
         findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
-        findings += [one for controller in shown.values() for one in controller.findings]
+        findings += [finding for controller in statuses.values() for finding in controller.findings]
         # By the report's own time: farmd may be delayed for longer than a short lease lasts.
-        return with_controllers(farm_status(self._config, report, report.at_ns, self._facts(findings)), shown)
+        return with_controllers(farm_status(self._config, report, report.at_ns, self._facts(findings)), statuses)
 
     async def counters(self) -> Counters:
-        """Packets by rule and reason, and each rule's traffic; none on a witness."""
+        """Return the packet counts by rule and reason, and the traffic of each rule. A witness has none."""
         names = {rule.index: rule.name for rule in self._config.rules}
         counted = {} if self._filter is None else self._filter.counters()
         return Counters(
@@ -135,27 +135,29 @@ class DaemonBackend(ServerBackend):
         )
 
     def _limits(self) -> list[LimitData]:
+        """Return the filter's data on each rule that has client limits; empty on a node without a filter."""
         limited = self._config.limited_rules
         return self._filter.limits.read(limited) if limited and self._filter is not None else []
 
     def _traffic(self, names: Mapping[int, str]) -> list[TrafficData]:
+        """Return the traffic totals of each rule that has had traffic. `names` maps rule indexes to names."""
         totals = {}
         with suppress(FarmError), closing(TrafficMeter(self._config.pin_dir)) as meter:  # `status` reports lost pins.
             totals = meter.totals(names)
         return [
             TrafficData(
                 rule=names[index],
-                connections=one.connections,
-                bytes_in=one.bytes_in,
-                bytes_out=one.bytes_out,
-                resets=one.resets,
-                errors=one.errors,
-                waiting=one.waiting,
-                answers=sum(one.answers),
-                response_seconds=one.waited_us / 1e6,
+                connections=total.connections,
+                bytes_in=total.bytes_in,
+                bytes_out=total.bytes_out,
+                resets=total.resets,
+                errors=total.errors,
+                waiting=total.waiting,
+                answers=sum(total.answers),
+                response_seconds=total.waited_us / 1e6,
             )
-            for index, one in totals.items()
-            if one.bytes_in or one.connections
+            for index, total in totals.items()
+            if total.bytes_in or total.connections
         ]
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
@@ -166,10 +168,10 @@ class DaemonBackend(ServerBackend):
         undone = None if force else await asyncio.to_thread(after_undo, self._config)
         report = await self._engine.report()
         movable = self._movable() if target.id == self._config.me.id else frozenset[str]()
-        now, check = Snapshot(self._config, report, undone, movable), partial(check_drain, target=target)
+        snapshot, check = Snapshot(self._config, report, undone, movable), partial(check_drain, target=target)
         try:
             if not force:
-                check(now)
+                check(snapshot)
         except Refused:
             if target.id != self._config.me.id:
                 try:  # Only the node itself knows which of its modules can move.
@@ -188,13 +190,13 @@ class DaemonBackend(ServerBackend):
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"
-        done = await self._command(text, Drain(target.id))
+        operation = await self._command(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
-            await self._check_again(check, now, [Ready(target.id)])
-        return done
+            await self._check_again(check, snapshot, [Ready(target.id)])
+        return operation
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """End the drain of `member`, and call it back if it has left. `alone`: it should serve without a majority."""
+        """End the drain of `member`, and call it back if it has left. With `alone`, let it serve without a quorum."""
         if alone:
             return await self._go_on_alone(self._serving(member))
         target, peers = self._config.member(member), (await self._engine.report()).peers
@@ -210,11 +212,14 @@ class DaemonBackend(ServerBackend):
             raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
     async def _pass_on(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
-        """Give a command about `target` to its own farmd. Raises FarmError."""
+        """Forward `command` about the node `target` to that node's own farmd, and return its
+        answer. Raises FarmError.
+        """
         path = f"/v1/members/{quote(target.name, safe='')}/{command}"
         return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
 
     async def _end_drain(self, target: Member) -> Operation:
+        """End the drain of the node `target`, and call off its departure if it is this node."""
         member = target.name
         if target.id == self._config.me.id:
             self.departure.take_back()
@@ -228,16 +233,16 @@ class DaemonBackend(ServerBackend):
         return await self._command(text, Ready(target.id))
 
     async def _command(self, text: str, request: MemberRequest) -> Operation:
-        """Carry a person's command out, and answer with `text`.
+        """Submit an administrator's `request` to the engine, and return the API's answer with the message `text`.
 
         The answer says so if the command still waits, or if this server's disk may not keep it.
         """
         if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
-            step = (
+            advice = (
                 "Watch `farmctl status`. Until it is carried out, only this node can take the command back. "
                 "It is dropped if other nodes serve without this node"
             )
-            text = f"ordered, but not carried out yet: {text}. {step}"
+            text = f"ordered, but not carried out yet: {text}. {advice}"
         if any(disk_findings(self._config.state_dir)):
             text += (
                 f". The disk of {self._config.state_dir} on {self._config.me.name} is nearly full, or read-only. "
@@ -264,6 +269,7 @@ class DaemonBackend(ServerBackend):
             raise undone.as_error() from None
 
     async def _go_on_alone(self, target: Member) -> Operation:
+        """Make this node serve without the voters that are lost. Refused if `target` is another node."""
         if target.id != self._config.me.id:
             raise ALONE_ONLY_LOCALLY.error(node=target.name)
         await self._engine.go_on_alone()
@@ -275,71 +281,87 @@ class DaemonBackend(ServerBackend):
         """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
         target, groups = self._serving(member), self._weighed(group)
         undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
-        now = Snapshot(self._config, await self._engine.report(), undone)
+        snapshot = Snapshot(self._config, await self._engine.report(), undone)
         check = partial(check_weight, target=target, weight=weight, groups=groups)
-        check(now)
+        check(snapshot)
         where = f" in group {group}" if group else ""
         text = f"weight {weight} for {member}{where}"
         self._events.append(
             "weight.requested", f"{text} requested", {"member": member, "weight": weight, "group": group}
         )
-        said = f"{member} has the weight {weight}{where}"
-        each = groups if len(groups) < len(self._config.groups) else [None]  # None: one command sets all groups.
-        done = await asyncio.gather(*(self._command(said, SetWeight(target.id, weight, index)) for index in each))
-        if weight == 0 and (view := now.report.view) is not None:
+        result_text = f"{member} has the weight {weight}{where}"
+        group_indexes = (
+            groups if len(groups) < len(self._config.groups) else [None]
+        )  # None: one command sets all groups.
+        operations = await asyncio.gather(
+            *(self._command(result_text, SetWeight(target.id, weight, index)) for index in group_indexes)
+        )
+        if weight == 0 and (view := snapshot.report.view) is not None:
             undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
-            await self._check_again(check, now, undo)
-        return min(done, key=lambda one: one["accepted"])
+            await self._check_again(check, snapshot, undo)
+        return min(operations, key=lambda operation: operation["accepted"])
 
     def _weighed(self, group: str | None) -> list[int]:
-        """The groups in which a person's weight counts. Raises NotFound, and Refused if there is none.
+        """Return the indexes of the groups that a weight command applies to: `group`, or all shared groups for None.
+
+        Raises NotFound for an unknown group, and Refused if no shared group is meant.
 
         If one node serves a group alone, only the group's module sets weights: no other node could answer the clients.
         """
         named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
         if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
             return shared
-        raise WEIGHT_HAS_NO_EFFECT.error(groups=[one.name for one in named])
+        raise WEIGHT_HAS_NO_EFFECT.error(groups=[named_group.name for named_group in named])
 
     async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
-        """Who would serve after `change` of `member`, even if that command would be refused."""
+        """Return the weights that the nodes would have after `change` of `member`, even if it would be refused."""
         node, config = self._serving(member).id, self._config
-        now = Snapshot(config, await self._engine.report())
+        snapshot = Snapshot(config, await self._engine.report())
         match change:
             case MemberChange.DRAIN:
-                then = now.predict(Drain(node))
+                prediction = snapshot.predict(Drain(node))
             case MemberChange.UNDRAIN:
-                then = now.predict(Ready(node))
+                prediction = snapshot.predict(Ready(node))
             case MemberChange.WEIGHT:
-                then = now.predict(*(SetWeight(node, weight, group) for group in shared_groups(config)))
+                prediction = snapshot.predict(*(SetWeight(node, weight, group) for group in shared_groups(config)))
             case MemberChange.FAILURE:
-                then = (before := now.predict()) and before.without(node)
-        if then is None or not self._engine.goes_by_our_config(now.report):
+                prediction = (before := snapshot.predict()) and before.without(node)
+        if prediction is None or not self._engine.goes_by_our_config(snapshot.report):
             raise NO_VIEW_YET.error(action=f"{change} of {member}")
-        served = {group.name: then.weights(group.index) for group in config.groups}
+        served = {group.name: prediction.weights(group.index) for group in config.groups}
         return PredictionData(
             weights={
-                name: {one.name: by[one.id] for one in config.nodes if one.id in by} for name, by in served.items()
+                name: {
+                    node_config.name: weight_by_id[node_config.id]
+                    for node_config in config.nodes
+                    if node_config.id in weight_by_id
+                }
+                for name, weight_by_id in served.items()
             }
         )
 
     async def explain(self, question: Question) -> Explanation:
-        """Which node serves this client, checked against the verdict of the loaded filter."""
+        """Explain which node serves the client in `question`, checked against the verdict of the loaded filter."""
         report = await self._engine.report()
         probe = None if self._filter is None else partial(self._probe, self._filter)
-        found = explain(self._config, self._hash_key, report, question, probe, report.at_ns)
+        explanation = explain(self._config, self._hash_key, report, question, probe, report.at_ns)
         if self._blocks is not None:
-            found["block"] = await asyncio.to_thread(self._blocks.block_of, host_network(question.client))
-            found["holds"] = await asyncio.to_thread(self._blocks.holds_on, host_network(question.client))
+            explanation["block"] = await asyncio.to_thread(self._blocks.block_of, host_network(question.client))
+            explanation["holds"] = await asyncio.to_thread(self._blocks.holds_on, host_network(question.client))
         if self._balancing is not None:
-            found["why"] = "; ".join((found["why"], *await self._balancing.reasons(self._group(found["group"]))))
-        return found
+            explanation["why"] = "; ".join(
+                (explanation["why"], *await self._balancing.reasons(self._group(explanation["group"])))
+            )
+        return explanation
 
     def _probe(self, filter_: Filter, frame: bytes) -> Probe:
-        """The filter's verdict on a frame. Without a virtual MAC, the frame is addressed to this node's own MAC."""
+        """Run `frame` through the filter and return its verdict.
+
+        Without a virtual MAC, the frame is first addressed to this node's own MAC.
+        """
         if self._config.shared_mac is None:
-            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-                frame = mac_of(filter_.attachments[0].interface, ask) + frame[6:]
+            with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ioctl_socket:
+                frame = mac_of(filter_.attachments[0].interface, ioctl_socket) + frame[6:]
         return filter_.probe(frame)
 
     async def leave(self, force: bool, within_s: int) -> Operation:
@@ -352,12 +374,16 @@ class DaemonBackend(ServerBackend):
         self._events.append("leave.requested", f"{self.name} leaves the cluster {when}", {"within_seconds": within_s})
         is_drained = await self.departure.has_drained()
         doing = "takes no new clients, and leaves" if within_s and is_drained else "leaves"
-        still = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""
+        caveat = ". Until then it takes new clients, as no other node can" if within_s and is_drained is False else ""
         if is_drained and self._config.filters and (deadline_s := self._config.drain_deadline_s) < within_s:
-            still = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
-        return Operation(accepted=True, text=f"{self.name} {doing} {when}{still}")
+            caveat = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
+        return Operation(accepted=True, text=f"{self.name} {doing} {when}{caveat}")
 
     def _facts(self, first: Sequence[Finding]) -> LocalFacts:
+        """Collect what only this node knows for its status: filters, findings, and the state of its configuration.
+
+        The findings `first` come before those about the disk and a departure.
+        """
         current, newest = self._configs.current, self._configs.newest
         new_port = 0 if newest.config.port == current.config.port else newest.config.port
         findings = (*first, *disk_findings(self._config.state_dir), *self.departure.findings())
@@ -365,23 +391,31 @@ class DaemonBackend(ServerBackend):
         return LocalFacts(self._filters(), findings, current.id, newest.id, is_applied, is_undo_stuck, new_port)
 
     def _filters(self) -> tuple[FilterData, ...]:
+        """Return where and how the filter is attached, for each interface; empty on a node without a filter."""
         if self._filter is None:
             return ()
         return tuple(
-            FilterData(interface=one.interface, mode=one.mode, reason=one.reason, reattached=one.reattached)
-            for one in self._filter.attachments
+            FilterData(
+                interface=attachment.interface,
+                mode=attachment.mode,
+                reason=attachment.reason,
+                reattached=attachment.reattached,
+            )
+            for attachment in self._filter.attachments
         )
 
     def _serving(self, name: str) -> Member:
+        """Return the node called `name`. Raises FarmError if there is none, or it is only a witness."""
         member = self._config.member(name)
         if member is None:
-            names = ", ".join(one.name for one in self._config.nodes)
+            names = ", ".join(node.name for node in self._config.nodes)
             raise NO_SUCH_FARM_MEMBER.error(name=name, names=names)
         if member.role is not Role.NODE:
             raise NODE_IS_WITNESS.error(node=name)
         return member
 
     def _group(self, name: str) -> int:
+        """Return the index of the group `name`. Raises FarmError if there is no such group."""
         for group in self._config.groups:
             if group.name == name:
                 return group.index
@@ -390,10 +424,13 @@ class DaemonBackend(ServerBackend):
 
 
 def disk_findings(folder: Path) -> Iterator[Finding]:
-    """Warn of a disk that is read-only or full. The server goes on serving, so nobody would notice it otherwise."""
+    """Yield a warning if the disk of `folder` is read-only or nearly full.
+
+    The node goes on serving, so nobody would notice it otherwise.
+    """
     with suppress(OSError):
         disk = os.statvfs(folder)
         if disk.f_flag & os.ST_RDONLY:
             yield STATE_DISK_READ_ONLY(folder=folder)
-        elif (left := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
-            yield STATE_DISK_FULL(folder=folder, left_mb=left >> 20)
+        elif (free_bytes := disk.f_bavail * disk.f_frsize) < _LEAST_BYTES:
+            yield STATE_DISK_FULL(folder=folder, left_mb=free_bytes >> 20)

@@ -94,7 +94,10 @@ class LocalFarm:
         daemon: DaemonLifetime,
         nodes: ClusterNodes,
     ) -> None:
-        """`config` is that of `configs.current`, with the names of the interfaces filled in."""
+        """Create this node's engine supervisor and controllers, and add them to `daemon`.
+
+        `config` is that of `configs.current`, with the names of the interfaces filled in.
+        """
         self._configs, self._config = configs, config
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
         self._filter = filter_
@@ -124,13 +127,13 @@ class LocalFarm:
         self._host = self._add_serving_controllers(nodes) if config.me.role is Role.NODE else None
         balancing = None
         ledger = None
-        kept = None
+        keep_alive = None
         clients = ClientSockets(config, self._hash_key)
         daemon.add(proxies := NodeProxies(config, engine, nodes, emit))
         if filter_ is not None:
             daemon.add(balancing := LoadBalancing(config, clients, engine, self._eligibility, self._weights, emit))
-            daemon.add(kept := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))
-            self._census.count_streams = kept.count_streams
+            daemon.add(keep_alive := KeptConnections(config, self._hash_key, clients, engine, balancing, emit))
+            self._census.count_streams = keep_alive.count_streams
             daemon.add(traffic := TrafficMonitor(config, balancing, clients, proxies))
             ledger = traffic.ledger
             daemon.add(LimitRefusals(config, filter_.limits, emit))
@@ -160,7 +163,7 @@ class LocalFarm:
                     self._modules,
                     balancing,
                     clients,
-                    kept,
+                    keep_alive,
                     proxied,
                     nodes,
                     emit,
@@ -208,18 +211,20 @@ class LocalFarm:
         self._emit_start()
 
     def _departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
+        """Create the `Departure` that takes this node out of the cluster, wired to the tiebreaker or `gateway`."""
         missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
         probe_store = self._votes.probe_store if self._votes else None
         return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, probe_store)
 
     def _lone_fence(self) -> LoneFence | None:
+        """Add the controller of the fence for a node without a filter, and return that fence; None on a witness."""
         if self._config.me.role is not Role.NODE:
             return None
         self._daemon.add(controller := BalancerFence(self._config))
         return controller.fence
 
     def _add_serving_controllers(self, nodes: ClusterNodes) -> HostController:
-        """Those that a witness does not have, because it serves no clients."""
+        """Add the controllers that only a node with clients needs, and not a witness. Return the `HostController`."""
         config, daemon, engine = self._config, self._daemon, self._engine
         host = HostController(config, self._hash_key, self._filter, self._facts, engine, self._listeners, daemon.emit)
         daemon.controllers.insert(0, host)  # Problems that clients feel are shown first.
@@ -251,10 +256,11 @@ class LocalFarm:
         return host
 
     def _note_cut_off(self, causes: Mapping[str, Finding]) -> None:
+        """Tell the module manager which modules clients cannot reach on this node, with the finding for each."""
         self._modules.note_cut_off(causes)
 
     def _interfaces(self) -> Sequence[InterfaceFacts]:
-        """The interfaces as they are now: one may get another MAC address, or be made again."""
+        """Return the current facts of the client interfaces: one may get another MAC address, or be recreated."""
         return self._facts if self._host is None else self._host.interfaces()
 
     def _emit_start(self) -> None:
@@ -262,9 +268,11 @@ class LocalFarm:
         for event in self._configs.missed:
             if event["type"] != UNWRITTEN:
                 self._on_event(event)
-        for one in () if self._filter is None else self._filter.attachments:
-            how = "reattached" if one.reattached else "attached"
-            self._emit("filter.attached", f"{how} to {one.interface} in {one.mode} mode: {one.reason}")
+        for attachment in () if self._filter is None else self._filter.attachments:
+            how = "reattached" if attachment.reattached else "attached"
+            self._emit(
+                "filter.attached", f"{how} to {attachment.interface} in {attachment.mode} mode: {attachment.reason}"
+            )
 
     @property
     def is_leaving(self) -> bool:
@@ -272,7 +280,9 @@ class LocalFarm:
         return self._engine.leaving
 
     def stop_soon(self) -> None:
-        """farmd ends and is not restarted at once: tell balancers to send no clients here."""
+        """Fail the health URLs, so that load balancers send no clients here: farmd ends and is not
+        restarted at once.
+        """
         self._checks.stopping = True
 
     async def run(self) -> None:
@@ -282,31 +292,38 @@ class LocalFarm:
         await asyncio.sleep(_LEFT_S)
 
     async def peers(self) -> Mapping[NodeId, int]:
-        """The members that are not silent, and their connections. All members if the engine does not answer."""
+        """Return the connection count of each node that sends heartbeats, by node id.
+
+        If the engine does not answer, all configured nodes are returned with 0.
+        """
         with suppress(FarmError):
             report, me = await self._engine.report(), self._config.me
-            there = {peer.id: peer.connections or 0 for peer in report.peers if peer.state not in SILENT}
-            if me.id in there and me.role is Role.NODE and self._engine.goes_by_our_config(report):
+            connections = {peer.id: peer.connections or 0 for peer in report.peers if peer.state not in SILENT}
+            if me.id in connections and me.role is Role.NODE and self._engine.goes_by_our_config(report):
                 with suppress(FarmError, OSError, RuntimeError):  # The engine's count may be seconds old.
-                    there[me.id] = (await self._census.take(report)).established
-            return there
+                    connections[me.id] = (await self._census.take(report)).established
+            return connections
         return {member.id: 0 for member in self._config.members}
 
     async def heard(self) -> Mapping[NodeId, ConfigId | None]:
-        """See `HeardNodes`. Empty if the engine does not answer."""
+        """Return the nodes that send heartbeats, each with the id of the configuration it loaded last, if known.
+
+        Empty if the engine does not answer.
+        """
         with suppress(FarmError):
             peers = (await self._engine.report()).peers
             return {peer.id: next(iter(peer.config_ids), None) for peer in peers if peer.state not in SILENT}
         return {}
 
     async def view(self) -> View | None:
-        """The view; None if the engine does not answer, or if the view uses another configuration than this farmd."""
+        """Return the current view; None if the engine does not answer, or the view uses another configuration."""
         with suppress(FarmError):
             report = await self._engine.report()
             return report.view if self._engine.goes_by_our_config(report) else None
         return None
 
     def _write_filter(self, newest: KeyedConfig) -> None:
+        """Write the filter's tables for the configuration `newest` ahead of time, if this node has a filter."""
         if self._filter is not None:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 
@@ -317,13 +334,16 @@ class LocalFarm:
         await self._ports.end(ending)
 
     def _module_here(self, name: str) -> ModuleHere | None:
+        """Return the state of the module `name` on this node, or None if this node does not run it."""
         supervisor = self._modules.supervisors.get(name)
         return None if supervisor is None else ModuleHere(*supervisor.standing, supervisor.serving)
 
     def _listeners(self) -> list[listeners.Listener]:
+        """Return this host's listening sockets for the protocols that the rules use."""
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
 
     def _served(self) -> list[listeners.Listener]:
+        """Return this host's listening sockets, plus the ports that it serves by NAT."""
         return self._listeners() + ([] if self._host is None else self._host.served_by_nat())
 
     def _on_event(self, event: dict[str, Any]) -> None:
@@ -344,7 +364,7 @@ class LocalFarm:
             action()
 
     def _in_force(self, config_id: ConfigId) -> None:
-        """A view says which configuration the farm uses. If that is our new farm.toml, start again with it."""
+        """Handle a view that puts the configuration `config_id` in force: restart farmd if it is the staged one."""
         configs = self._configs
         if config_id in (configs.current.id, configs.newest.id):
             with suppress(OSError):  # If the disk refuses, that was already reported at the start.

@@ -61,7 +61,7 @@ from farmd.revisions.archive import RevisionArchive
 
 EXIT_FAILED = 1
 EXIT_CONFIG = 9
-"""As farmctl's: the configuration is invalid and nothing was changed."""
+"""The exit code, the same as farmctl's, for an invalid configuration. Nothing was changed."""
 
 _LOADING_S = 300
 """Seconds that systemd's watchdog gives the next farmd, which may have to load its code on a busy server."""
@@ -90,7 +90,7 @@ nodes have it. To take the node out of the cluster use `farmctl node leave`."""
 
 
 def main() -> None:
-    """Entry point of the console script `farmd`."""
+    """Run the `farmd` command: serve as the daemon, or only check the configuration or purge the host."""
     arguments = _parse(sys.argv[1:])
     log_libraries("farmd")
     try:
@@ -120,7 +120,7 @@ def main() -> None:
 
 
 def _note_failure(arguments: argparse.Namespace, why: str) -> None:
-    """Leave the reason beside the socket, where each command of farmctl looks that finds no farmd."""
+    """Write `why` farmd failed to start into a file beside its socket, where farmctl looks if no farmd answers."""
     if arguments.check or arguments.purge:
         return
     socket = DEFAULT_SOCKET if arguments.systemd else None
@@ -132,7 +132,10 @@ def _note_failure(arguments: argparse.Namespace, why: str) -> None:
 
 
 def _check(path: Path, server: ServerConfig | None) -> None:
-    """Print this server's name and farm. `server` is None unless this server is in no farm. Raises ConfigError."""
+    """Validate the configuration at `path`, and print this server's name and cluster. Raises ConfigError.
+
+    `server` is None unless this server is in no cluster.
+    """
     if server is None:
         config = KeyedConfig.load(path).config
         text = f"this node is {config.me.name} of cluster {config.farm}"
@@ -142,6 +145,7 @@ def _check(path: Path, server: ServerConfig | None) -> None:
 
 
 def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
+    """Load the configuration, set this node of a cluster up, and run the daemon with all its controllers."""
     newest, files, put_aside = load_at_start(arguments.config, as_ordered=arguments.as_ordered)
     # From here on, somebody may have edited the files on the disk.
     config = newest.config
@@ -204,7 +208,7 @@ def _daemon(
     nodes: ClusterNodes | None = None,
     members: tuple[Member, ...] = (),
 ) -> Daemon:
-    """The daemon with everything that it runs on any server."""
+    """Create the daemon with the controllers that every server has, whether or not it is in a cluster."""
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
     daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
     daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
@@ -245,6 +249,7 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    """Parse farmd's command line."""
     parser = argparse.ArgumentParser(
         prog="farmd", description=_DESCRIPTION, formatter_class=argparse.RawDescriptionHelpFormatter
     )
@@ -256,13 +261,14 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
         action="store_true",
         help="start engine and mirrors as systemd units (farm-engine, farm-mirror@NAME), not as plain processes",
     )
-    for inner in (_LEFT, _ORDERED):
-        parser.add_argument(inner, action="store_true", help=argparse.SUPPRESS)
+    for hidden_option in (_LEFT, _ORDERED):
+        parser.add_argument(hidden_option, action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--version", action="version", version=f"farmd {__version__}")
     return parser.parse_args(argv)
 
 
 async def _serve(daemon: Daemon) -> Ending:
+    """Run `daemon` with handlers for SIGTERM, SIGINT and SIGHUP, and log and return how it ended."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, daemon.stop)
@@ -276,5 +282,6 @@ async def _serve(daemon: Daemon) -> Ending:
 
 
 async def _reload(daemon: Daemon) -> None:
+    """Reload the configuration after a SIGHUP."""
     with suppress(FarmError):  # The error is logged as an event; there is no caller to answer.
         await daemon.reload_edit()

@@ -184,9 +184,10 @@ def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> N
 
 
 def unsafe_moves(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error for each module whose standby moves to another node while this node is in the wrong state.
+    """Yield an error for each module whose standby moves, if this node is in the wrong state for that.
 
-    The node that leaves ends its mirror, so it must not have, or get, a commit that the other one lacks.
+    The module must run on the node that stays, and be stopped on the node that leaves. That node ends its mirror, so it
+    must not have, or get, a commit that the other one lacks.
     """
     for name, move in standby_moves(now, config).items():
         remembered = memory.load(config.state_dir / "modules" / name)

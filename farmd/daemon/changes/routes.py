@@ -77,11 +77,12 @@ _UNDO_S = 5
 
 
 async def _no_view() -> None:
+    """Return None: the default for the `view` callback where no engine runs."""
     return None
 
 
 class ConfigurationRoutes(Controller):
-    """Answers people who see or change the configuration, and the other servers."""
+    """The API routes that show and change the configuration, for users and for the other nodes."""
 
     name = "configuration"
     tolerates = ()
@@ -95,7 +96,7 @@ class ConfigurationRoutes(Controller):
         is_in_force: bool,
         view: Callable[[], Awaitable[View | None]] = _no_view,
     ) -> None:
-        """`held_up`: see `Daemon.why_held_up`."""
+        """Declare the routes. `held_up` returns why this node cannot use a revision; see `Daemon.why_held_up`."""
         super().__init__()
         admin = AccessRole.ADMIN
         self.routes = (
@@ -119,7 +120,7 @@ class ConfigurationRoutes(Controller):
         self._has_caught_up = False
 
     async def step(self) -> StepResult:
-        """Catch up with all other servers, and from then on keep up with them."""
+        """Fetch missed revisions from all other nodes at the first step, and later poll for newer ones."""
         others = [member for member in self._config.members if member != self._config.me]
         if self._has_caught_up:
             await self._coordinator.keep_up(others)
@@ -130,7 +131,7 @@ class ConfigurationRoutes(Controller):
         return StepResult(again_s=await asyncio.to_thread(self._coordinator.keep_up_in_s))
 
     async def show(self) -> ControllerStatus:
-        """Problems with other servers, former members, edits that were put aside, and unconfirmed changes."""
+        """Report differing keys, revisions not taken, former nodes, edits set aside, and unconfirmed changes."""
         coordinator = self._coordinator
         findings = [KEYS_DIFFER(cause=coordinator.exclusion)] if coordinator.exclusion else []
         findings += [
@@ -140,88 +141,96 @@ class ConfigurationRoutes(Controller):
         findings += [REVISION_NOT_TAKEN(peer=member.name, cause=why) for member, why in behind.items() if why]
         if self._former:
             findings.append(KEYS_EXPOSED(former=self._former))
-        for kept in await asyncio.to_thread(folder.edits_aside, coordinator.farm_toml):
-            findings.append(EDIT_PUT_ASIDE(file=kept, verb="apply"))
+        for saved_edit in await asyncio.to_thread(folder.edits_aside, coordinator.farm_toml):
+            findings.append(EDIT_PUT_ASIDE(file=saved_edit, verb="apply"))
         if (left_s := await asyncio.to_thread(coordinator.confirm_left_s)) is not None:
             findings.append(_unconfirmed(left_s, await asyncio.to_thread(coordinator.is_undo_empty)))
         return ControllerStatus(findings=findings)
 
     def _find_former(self) -> list[str]:
+        """Return the names of removed nodes that still know the cluster's present keys."""
         with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
-            known = [one.revision.files for one in self._coordinator.archive.all()]
-            still_out = rekeying.former_members(known, self._coordinator.basis().files)  # A reload makes no revision.
-            return [name for name in rekeying.former_members(known, known[-1]) if name in still_out]
+            history = [archived.revision.files for archived in self._coordinator.archive.all()]
+            still_out = rekeying.former_members(history, self._coordinator.basis().files)  # A reload makes no revision.
+            return [name for name in rekeying.former_members(history, history[-1]) if name in still_out]
         return []
 
-    # -- for people -----------------------------------------------------------------------------------------------
+    # -- for users --------------------------------------------------------------------------------------------------
 
     async def _current(self, _: Request) -> Mapping[str, Any]:
+        """Return this node's newest revision with its files, and whether it is in force and confirmed."""
         newest = await asyncio.to_thread(self._coordinator.newest)
         # Only the daemon that starts after a change knows whether that change is in force.
         is_in_force = newest.rank == self._began_with and self._is_in_force
         files = (await asyncio.to_thread(self._coordinator.basis)).files
-        about = await asyncio.to_thread(self._coordinator.archive.summary, newest)
-        known = {"revision": about, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
-        known["is_reloaded"] = files != newest.files
-        known["confirm_left_s"] = await asyncio.to_thread(self._coordinator.confirm_left_s)
-        known["kept_by_undo"] = await asyncio.to_thread(self._kept_by_undo, newest)
+        revision_summary = await asyncio.to_thread(self._coordinator.archive.summary, newest)
+        answer = {"revision": revision_summary, "farm_toml": files.farm_toml, "is_in_force": is_in_force}
+        answer["is_reloaded"] = files != newest.files
+        answer["confirm_left_s"] = await asyncio.to_thread(self._coordinator.confirm_left_s)
+        answer["kept_by_undo"] = await asyncio.to_thread(self._kept_by_undo, newest)
         texts = {path.rpartition("/")[0]: file for path, file in files.modules.items() if path.endswith(MODULE_TOML)}
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
         # A removal that is not in force yet has not restarted farmd.
         former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former)
         behind = await asyncio.to_thread(self._why_behind, newest)
-        return known | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
+        return answer | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
 
     def _kept_by_undo(self, newest: Revision) -> list[str]:
-        """The files that the timed undo of `newest` does not restore in full."""
+        """Return the paths of the files that the timed undo of the revision `newest` does not restore in full."""
         before = self._coordinator.archive.before(newest) if newest.confirm_s else None
         return [] if before is None else edited(before.files, newest.taken_back(before).files)
 
     def _why_behind(self, newest: Revision) -> str:
-        """Why this server does not use the cluster's newest revision; "" if it knows of no reason."""
+        """Return why this node does not use the cluster's newest revision, or "" if it knows of no reason."""
         is_placed = not newest.number or self._coordinator.archive.is_installed(newest)
         late = "its files are not in their place yet: the disk may be full or read-only"
         return self._why_unfit() or ("" if is_placed else late)
 
     def _why_unfit(self) -> str:
-        """Why this server could not take a newer revision than it uses; "" if there is none."""
+        """Return why this node could not install a revision newer than the one it uses, or "" if
+        nothing prevents it.
+        """
         unfit = self._coordinator.unfit
         if unfit is None or self._coordinator.exclusion:
             return self._held_up()
-        known = self._coordinator.archive.newest()
-        if known is None or unfit[0] > known.revision.rank:
+        archived = self._coordinator.archive.newest()
+        if archived is None or unfit[0] > archived.revision.rank:
             return unfit[1]
-        is_only_archived = unfit[0] == known.revision.rank and not self._coordinator.archive.is_installed(
-            known.revision
+        is_only_archived = unfit[0] == archived.revision.rank and not self._coordinator.archive.is_installed(
+            archived.revision
         )
         return unfit[1] if is_only_archived else self._held_up()
 
     def _is_settled(self) -> bool:
-        """Whether the voter set on this server is free of former members."""
+        """Return whether the voter set on this node's disk no longer contains any former node."""
         voter_set = ConfigStore(self._config.state_dir).voter_set()
         return voter_set is None or read_voter_set(voter_set).voters <= self._config.voters
 
     async def _all(self, _: Request) -> Mapping[str, Any]:
+        """Return a summary of each revision in this node's archive."""
         return {"revisions": await asyncio.to_thread(self._coordinator.archive.summaries)}
 
     async def _one(self, request: Request) -> Mapping[str, Any]:
-        known = await asyncio.to_thread(self._coordinator.archive.all)
-        one = await asyncio.to_thread(self._coordinator.archive.find, request.path_params["number"])
-        before = next((old.revision.files for old in known if old.revision.rank.digest == one.follows), one.files)
-        changes = with_warnings = difference(before, one.files)
-        if changes and one.rank == known[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
+        """Return one revision with its farm.toml and its difference from the revision before it."""
+        history = await asyncio.to_thread(self._coordinator.archive.all)
+        revision = await asyncio.to_thread(self._coordinator.archive.find, request.path_params["number"])
+        before = next(
+            (old.revision.files for old in history if old.revision.rank.digest == revision.follows), revision.files
+        )
+        changes = with_warnings = difference(before, revision.files)
+        if changes and revision.rank == history[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
             with suppress(FarmError):  # The previous revision's files may no longer be valid.
-                with_warnings = await asyncio.to_thread(self._changes, before, one.files)
+                with_warnings = await asyncio.to_thread(self._changes, before, revision.files)
         return {
-            "revision": await asyncio.to_thread(self._coordinator.archive.summary, one),
-            "farm_toml": one.files.farm_toml,
+            "revision": await asyncio.to_thread(self._coordinator.archive.summary, revision),
+            "farm_toml": revision.files.farm_toml,
             "difference": changes,
             "with_warnings": with_warnings,
         }
 
     async def _change(self, request: Request, body: ChangeBody) -> Mapping[str, Any]:
-        """Make the next revision: of the files on this server, with another farm.toml, or of an earlier revision."""
+        """Make the next revision from the files on this node, another farm.toml, a command, or an earlier revision."""
         confirm_s, alone, coordinator = body.confirm_s, body.alone, self._coordinator
         if not 0 <= confirm_s <= _LONGEST_CONFIRM_S:
             raise CONFIRM_OUT_OF_RANGE.error(confirm_s=confirm_s)
@@ -231,6 +240,7 @@ class ConfigurationRoutes(Controller):
         heard = await coordinator.heard() if via is Via.ROLLBACK else {}
 
         def make(old: Revision) -> tuple[ClusterFiles, str]:
+            """Return the checked files of the revision after `old`, and the change in words."""
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
             files, why = self._proposed(body, old)
@@ -253,13 +263,13 @@ class ConfigurationRoutes(Controller):
         made = await coordinator.change(
             make, by, alone=alone, is_verdict=is_verdict, confirm_s=confirm_s, contents=contents
         )
-        own = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
+        node_notes = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
-            return _said(made.new, lead + self._nothing_new(made.new) + own, "")
+            return _said(made.new, lead + self._nothing_new(made.new) + node_notes, "")
         text = f"revision {made.new.number} is on all nodes"
         members = view.members if view and not made.failures else ()
-        serving = [one.name for one in self._config.nodes if one.name in made.later and one.id in members]
+        serving = [node.name for node in self._config.nodes if node.name in made.later and node.id in members]
         if made.failures:
             text += f" but {', '.join(made.later)}: {'; '.join(made.failures)}. They fetch it as soon as they can"
         elif made.later:
@@ -268,10 +278,10 @@ class ConfigurationRoutes(Controller):
             text += f"; {made.new.why}" if body.confirm else f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
-        return _said(made.new, text + own, changes) | {"later": made.later}
+        return _said(made.new, text + node_notes, changes) | {"later": made.later}
 
     async def _compare(self, _: Request, body: DifferenceBody) -> Mapping[str, Any]:
-        """Check what `_change` would make, and say what it changes. With `ask_all` the other servers check it, too."""
+        """Check a change without making it, and return what it would change. With `ask_all`, all nodes check it."""
         newest = await asyncio.to_thread(self._coordinator.basis)
         if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
@@ -282,35 +292,43 @@ class ConfigurationRoutes(Controller):
         if body.ask_all:
             await self._coordinator.change(lambda _: (files, why), self._config.me.name, is_trial=True)
         diff = await asyncio.to_thread(difference, newest.files, files)
-        warned = await asyncio.to_thread(self._warnings, newest.files, files, view)
-        changes = diff + paragraphs(warned)
-        more: dict[str, Any] = {"diff": diff, "warnings": [one.text for one in warned]}
-        more["findings"] = [one.as_problem() for one in warned]
-        more |= {"files": edited(newest.files, files), "differing": await self._differing()}
-        own = paragraphs(node_warnings(self._config, after, is_applied=bool(changes))).strip()
-        return _said(newest, "this is what would change", changes) | more | {"node_edit": own}
+        findings = await asyncio.to_thread(self._warnings, newest.files, files, view)
+        changes = diff + paragraphs(findings)
+        details: dict[str, Any] = {"diff": diff, "warnings": [finding.text for finding in findings]}
+        details["findings"] = [finding.as_problem() for finding in findings]
+        details |= {"files": edited(newest.files, files), "differing": await self._differing()}
+        node_notes = paragraphs(node_warnings(self._config, after, is_applied=bool(changes))).strip()
+        return _said(newest, "this is what would change", changes) | details | {"node_edit": node_notes}
 
     async def _differing(self) -> list[str]:
-        """The other servers that have loaded a configuration that is neither in force nor this server's."""
+        """Return the other nodes that have loaded a configuration that is neither in force nor this node's."""
         loaded = await self._coordinator.heard()
         in_force = await asyncio.to_thread(ConfigStore(self._config.state_dir).in_force)
-        known = (None, in_force, loaded.get(self._config.me.id))
-        return [member.name for member in self._config.members if loaded.get(member.id) not in known]
+        expected = (None, in_force, loaded.get(self._config.me.id))
+        return [member.name for member in self._config.members if loaded.get(member.id) not in expected]
 
     async def _examine(self, _: Request, body: PackageBody) -> Mapping[str, Any]:
-        """What a packed module would do here."""
+        """Explain what an uploaded module package would do in this cluster."""
         return await asyncio.to_thread(packages.examine, body, self._coordinator.farm_toml)
 
     def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
-        """The difference from `old` to `new`, with warnings. Raises ConfigError if this server cannot use `new`."""
+        """Return the diff from the files `old` to `new`, with warnings. Raises ConfigError if `new`
+        is unusable here.
+        """
         return difference(old, new) + paragraphs(self._warnings(old, new, view))
 
     def _warnings(self, old: ClusterFiles, new: ClusterFiles, view: View | None) -> list[Finding]:
+        """Return the warnings about a change from the files `old` to `new`, including weights that
+        `view` would lose.
+        """
         after, before = (parse_here(files, self._coordinator.farm_toml) for files in (new, old))
         return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 
     def _proposed(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
-        """`_wanted`, with a review of the modules that a person has written. A rollback brings back what has run."""
+        """Return the files that `body` asks for and the change in words, after reviewing modules that a user wrote.
+
+        A rollback is not reviewed: it brings back what has run before.
+        """
         files, why = self._wanted(body, newest)
         if body.is_edit or body.module is not None:
             parse_here(files, self._coordinator.farm_toml)  # It names an error with its place.
@@ -318,7 +336,7 @@ class ConfigurationRoutes(Controller):
         return files, why
 
     def _wanted(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
-        """The files that `body` asks for, and the change in words."""
+        """Return the files that `body` asks for, based on the revision `newest`, and the change in words."""
         if body.based_on not in (None, newest.number):
             raise overtaken(newest)
         if len(body.changes) > 1:
@@ -326,12 +344,16 @@ class ConfigurationRoutes(Controller):
         files = newest.files
         match body:
             case WantedFiles(revision=int(number)):
-                since = [one.revision.files for one in self._coordinator.archive.all() if one.revision.number > number]
+                since = [
+                    archived.revision.files
+                    for archived in self._coordinator.archive.all()
+                    if archived.revision.number > number
+                ]
                 old = self._coordinator.archive.find(number).files
                 if body.only is None:
                     return back_to(number, old, files, since)
-                back, why = back_to(number, files.with_parts_of(old, body.only), files, since)
-                return back, f"{why} (only {listed(body.only)})"
+                restored, why = back_to(number, files.with_parts_of(old, body.only), files, since)
+                return restored, f"{why} (only {listed(body.only)})"
             case WantedFiles(confirm=True) if newest.is_undo:
                 raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
             case WantedFiles(confirm=True):
@@ -367,9 +389,11 @@ class ConfigurationRoutes(Controller):
         return changed, summary(files, changed) or "the files that are in force already"
 
     def _make_authority(self, former: str, its_key: str) -> tuple[str, str]:
+        """Make the successor of the certificate authority `former`, and return its certificate and key."""
         return certificates.make_authority(self._config.farm, (former, its_key))
 
     def _nothing_new(self, newest: Revision) -> str:
+        """Return the message that a change has the same files as the revision `newest`, naming any edit set aside."""
         text = f"revision {newest.number} has the same files already"
         edited = self._coordinator.farm_toml.with_name(folder.EDITED)
         if edited.exists():
@@ -379,34 +403,41 @@ class ConfigurationRoutes(Controller):
     # -- for the other servers ------------------------------------------------------------------------------------
 
     async def _lock(self, _: Request, body: LockBody) -> Operation:
+        """Grant or release this node's change lock for another node that is making a revision."""
         based_on, mirrors = _rank(body.based_on), tuple(filter(None, body.new_mirrors.split("\n")))
         await self._coordinator.lock(_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
         return Operation(accepted=True, text="go on")
 
     async def _take(self, _: Request, body: TakeBody) -> Operation:
+        """Install the revision that the node which holds the change lock sends."""
         new = _revision(body.revision)
         await self._coordinator.take(new, needs_lock=True, begins=body.first)
         return Operation(accepted=True, text=f"this node uses revision {new.number}")
 
     async def _newest(self, _: Request, body: NewestBody) -> Mapping[str, Any]:
-        """This server's newest revision, if the asking server has an older one; and why it cannot take a newer one."""
+        """Return this node's newest revision if the asking node has an older one, and why it cannot use a newer one."""
         newest = await asyncio.to_thread(self._coordinator.newest)
         packed = newest.pack() if newest.rank > _rank(body.place) else ""
         return dict(to_json(NewestAnswer(packed, await asyncio.to_thread(self._why_unfit))))
 
 
 def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
-    """The problem that a change waits `left_s` more seconds for its confirmation. Below 0, its undo is due."""
+    """Return the finding for a change that waits `left_s` more seconds for its confirmation.
+
+    A negative `left_s` means that its undo is due.
+    """
     if left_s < -_UNDO_S:
         return UNDO_STUCK_HERE(late_s=round(-left_s))
     return (CHANGE_UNCONFIRMED_STAYS if is_undo_empty else CHANGE_UNCONFIRMED)(left_s=max(0, round(left_s)))
 
 
 def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:
+    """Return the API's answer to a change: the number of `revision`, the message `text` and the diff `changes`."""
     return {"revision": revision.number, "text": text, "difference": changes, "later": []}
 
 
 def _with_modules(files: ClusterFiles, modules: Mapping[str, Any]) -> ClusterFiles:
+    """Return `files` with their modules replaced by the encoded `modules`. Raises FarmError if these are malformed."""
     try:
         return ClusterFiles.decode(files.encode() | {"modules": modules})
     except (LookupError, TypeError, ValueError) as error:
@@ -414,6 +445,7 @@ def _with_modules(files: ClusterFiles, modules: Mapping[str, Any]) -> ClusterFil
 
 
 def _revision(packed: str) -> Revision:
+    """Unpack a revision that another node has sent. Raises FarmError if it is malformed."""
     try:
         return Revision.unpack(packed)
     except (LookupError, TypeError, ValueError) as error:
@@ -421,6 +453,7 @@ def _revision(packed: str) -> Revision:
 
 
 def _rank(values: list[Any]) -> RevisionRank:
+    """Convert the JSON list `values` to a revision's rank. Raises FarmError if it is malformed."""
     try:
         made_at, is_undo, digest = values
         return RevisionRank(str(made_at), bool(is_undo), str(digest))

@@ -57,14 +57,14 @@ _OTHER_KEY = {Via.RELOAD: KEY_NOT_SHARED, Via.START: EDIT_HAS_OTHER_KEY}
 
 @dataclass(frozen=True, slots=True)
 class ChangeRule:
-    """`check` raises a FarmError if it refuses a proposal that comes one of the ways `via`."""
+    """A rule for the proposals that come in one of the ways `via`. `check` raises FarmError to refuse one."""
 
     check: Callable[[Proposal], object]
     via: Collection[Via]
 
 
 def check(proposal: Proposal) -> None:
-    """Raises the FarmError of the first rule that refuses `proposal`. May ask the disk and the network."""
+    """Raise the FarmError of the first rule that refuses `proposal`. May block on the disk and the network."""
     for rule in RULES:
         if proposal.via in rule.via:
             rule.check(proposal)
@@ -74,25 +74,30 @@ def check(proposal: Proposal) -> None:
 
 
 def _keeps_groups_served(change: Proposal) -> None:
+    """Refuse a change after which no node would serve a group that is served now."""
     if change.serving is not None and (lost := change.serving.under(change.after).loses(change.serving)):
         raise CHANGE_UNSERVES_GROUP.error(group=lost.name)
 
 
 def _takes_no_foreign_vip(change: Proposal) -> None:
+    """Refuse a change that adds a VIP for which a host outside the cluster answers."""
     for fault in taken_vips(change.after, change.before):
         raise fault
 
 
 def _adds_no_idle_key(change: Proposal) -> None:
-    """Refuse a key that would have no effect behind a proxy. One that is in force already is only reported."""
-    known = list(idle_keys(change.before.modules))
+    """Refuse a module setting that would have no effect behind a proxy. One that is in force already may stay."""
+    old_findings = list(idle_keys(change.before.modules))
     for finding in idle_keys(change.after.modules):
-        if finding not in known:
+        if finding not in old_findings:
             raise finding.as_error()
 
 
 def _makes_no_busy_node_a_witness(change: Proposal) -> None:
-    """The files would come into force without that node's consent. Its count of connections may be seconds old."""
+    """Refuse to make a witness of another node that has connections or a share of the clients.
+
+    The files would come into force without that node's consent. Its count of connections may be seconds old.
+    """
     before, after, heard, serving = change.before, change.after, change.heard, change.serving
     witnesses = {member.id for member in after.members} - {member.id for member in after.nodes}
     for node in (node for node in before.nodes if node != before.me and node.id in witnesses and node.id in heard):
@@ -101,6 +106,7 @@ def _makes_no_busy_node_a_witness(change: Proposal) -> None:
 
 
 def _restarts_only_a_spare_engine(change: Proposal) -> None:
+    """Refuse a change that restarts this node's engine, if the quorum needs that engine or it has connections."""
     me = change.before.me
     if fingerprint(change.after) != fingerprint(change.before):
         check_restart(change.before, [me.name], change.heard)
@@ -112,37 +118,46 @@ def _restarts_only_a_spare_engine(change: Proposal) -> None:
 
 
 def _keeps_the_engine(change: Proposal) -> None:
+    """Refuse an edit that changes the engine's fingerprint, which would take this node out of its cluster."""
     if fingerprint(change.after) != fingerprint(change.before):
         raise EDIT_LEAVES_FARM.error(path=change.after.path)
 
 
 def _drops_no_live_member(change: Proposal) -> None:
-    stay = {member.id for member in change.after.members}
-    gone = [one.name for one in change.before.members if one.id in change.heard and one.id not in stay]
+    """Refuse to remove a node that still sends heartbeats, unless an earlier reload has accepted the change."""
+    remaining = {member.id for member in change.after.members}
+    gone = [member.name for member in change.before.members if member.id in change.heard and member.id not in remaining]
     if gone and not change.is_accepted:
         refuse_renumbered(gone, change.after, "that ends its connections", "use `farmctl apply`")
         raise MEMBER_DROPPED.error(path=change.after.path, gone=gone)
 
 
 def _drops_no_member(change: Proposal) -> None:
-    """Nor does it make a witness of a node: a starting farmd cannot tell whether a server runs and has connections."""
+    """Refuse an edit found at start that removes a node or makes it a witness, unless a reload has accepted it.
+
+    A starting farmd cannot tell whether that node runs and has connections.
+    """
     before, after = change.before, change.after
     if change.is_accepted:
         return
-    stay, serve = {member.id for member in after.members}, {node.id for node in after.nodes}
-    if gone := [member.name for member in before.members if member.id not in stay]:
+    remaining, serving = {member.id for member in after.members}, {node.id for node in after.nodes}
+    if gone := [member.name for member in before.members if member.id not in remaining]:
         raise EDIT_DROPS_MEMBER.error(path=after.path, gone=gone)
-    if idle := [node.name for node in before.nodes if node.id not in serve]:
+    if idle := [node.name for node in before.nodes if node.id not in serving]:
         raise EDIT_MAKES_WITNESS.error(path=after.path, idle=idle)
 
 
 def _brings_no_removed_member_back(change: Proposal) -> None:
+    """Refuse a change that adds a node which an earlier change has removed."""
     if change.returning:
         raise MEMBER_WAS_REMOVED.error(names=change.returning)
 
 
 def _keeps_a_common_key(change: Proposal) -> None:
-    """Servers change keys at different times, and must hear each other meanwhile."""
+    """Refuse a new key file that shares no key with those in use.
+
+    Nodes change keys at different times, and must hear each other meanwhile.
+    """
     if change.key is not None and change.keys_in_use and not any(map(change.key.speaks_with, change.keys_in_use)):
         raise _OTHER_KEY.get(change.via, KEY_NOT_IN_USE).error(key_file=change.after.key_file)
 
@@ -151,27 +166,33 @@ def _keeps_a_common_key(change: Proposal) -> None:
 
 
 def _ends_no_mirror(change: Proposal) -> None:
+    """Refuse a change that removes a mirror module whose removal nobody has asked for."""
     if ended := mirrors_of(change.before).difference(mirrors_of(change.after), change.may_end):
         raise _ENDS_MIRROR[change.via].error(module=min(ended), path=change.after.path.with_name(MODULES))
 
 
 def _revives_no_mirror(change: Proposal) -> None:
+    """Refuse a rollback that would bring back a mirror module that was removed."""
     if revived := mirrors_of(change.after) - mirrors_of(change.before):
         raise ROLLBACK_REVIVES_MIRROR.error(module=min(revived))
 
 
 def _keeps_mirror_contents(change: Proposal) -> None:
-    was, requested = (renamed_pairs(each, change.after) for each in (change.before, change.requested or change.before))
+    """Refuse an edit that changes what a mirror replicates, or moves its standby, unless a revision did that."""
+    old_pairs, requested = (
+        renamed_pairs(config, change.after) for config in (change.before, change.requested or change.before)
+    )
     for module in change.after.modules:
         if module.pair != requested.get(module.name):  # Else revisions have removed the module, and added it again.
-            check_contents(module.name, was.get(module.name), module.pair)
-            if move := standby_move(module.name, was.get(module.name), module.pair):  # No server has checked it.
+            check_contents(module.name, old_pairs.get(module.name), module.pair)
+            if move := standby_move(module.name, old_pairs.get(module.name), module.pair):  # No server has checked it.
                 raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module.name, stays=move.stays)
 
 
 def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
+    """Refuse a change whose timed `undo` would alter a mirror's nodes or image size, which needs an administrator."""
     pairs = renamed_pairs(undo.before, undo.after)
-    for module in (one for one in undo.after.modules if one.name in pairs):
+    for module in (candidate for candidate in undo.after.modules if candidate.name in pairs):
         old, new = pairs[module.name], module.pair
         if new is not None and (old.nodes, old.image_bytes) != (new.nodes, new.image_bytes):
             raise MIRROR_CHANGE_HAS_NO_UNDO.error(module=module.name)
@@ -181,6 +202,10 @@ def _needs_no_person_for_a_mirror(undo: Proposal) -> None:
 
 
 def _applies_no_untested_port(change: Proposal) -> None:
+    """Refuse to apply a change that restarts the engines together with a heartbeat port they have not tested.
+
+    A new port is allowed if the change has a timed undo, but not while an earlier port change still waits.
+    """
     before = change.before
     if needing_new_engine(before, change.after):
         used = _in_force(before)
@@ -191,7 +216,10 @@ def _applies_no_untested_port(change: Proposal) -> None:
 
 
 def _reloads_no_untested_port(change: Proposal) -> None:
-    """A server that hears nobody may have missed both changes, and must be able to follow the others."""
+    """Refuse to reload a change that restarts the engines together with a heartbeat port they have not tested.
+
+    A node that hears no other is exempt: it may have missed both changes, and must be able to follow the others.
+    """
     after, accepted = change.after, change.requested or change.before
     is_accepted = after.port == accepted.port and not needing_new_engine(accepted, after)
     if len(change.heard) > 1 and not is_accepted and needing_new_engine(change.before, after):
@@ -199,27 +227,31 @@ def _reloads_no_untested_port(change: Proposal) -> None:
 
 
 def _rolls_back_to_no_untested_port(change: Proposal) -> None:
+    """Refuse a rollback that restarts the engines together with a heartbeat port they have not tested."""
     before, after, undone = change.before, change.after, change.requested or change.before
     if not (needing_new_engine(before, after) and has_majority(before.voters, change.heard)):
         return  # Without a majority nobody may serve already, and this rollback may be the remedy.
     if undone.port != after.port or not needing_new_engine(before, undone):  # Otherwise the undo takes the same risk.
-        step = (
+        remedy = (
             f"This revision needs new engines, which cannot test the port. First write `port = {after.port}` into "
             "farm.toml, and run `farmctl apply`. When that is in force, run `farmctl rollback REVISION`"
         )
-        _refuse_new_port(_in_force(before), after, "rollback", step)
+        _refuse_new_port(_in_force(before), after, "rollback", remedy)
 
 
 def _refuse_new_port(
     used: FarmConfig, after: FarmConfig, subject: str = "the new heartbeat port", step: str = _PORT_APART
 ) -> None:
-    """Refused if `after`, which needs new engines, has another port than `used`. They cannot try that port first."""
+    """Raise Refused if `after`, which needs new engines, has another heartbeat port than `used`.
+
+    New engines cannot test the port first. `subject` and the remedy `step` go into the message.
+    """
     if after.port != used.port and len(after.members) > 1:
         raise PORT_UNTESTED.error(subject=subject, port=after.port, remedy=step)
 
 
 def _in_force(applied: FarmConfig) -> FarmConfig:
-    """The configuration that was in force last on this server; `applied` if that is unknown."""
+    """Return the configuration that was last in force on this node, or `applied` if that is unknown."""
     store = ConfigStore(applied.state_dir)
     used = store.find(store.in_force(), applied)
     return applied if used is None else used.config
@@ -228,21 +260,21 @@ def _in_force(applied: FarmConfig) -> FarmConfig:
 _BY_REVISION = {Via.APPLY, Via.COMMAND, Via.ROLLBACK, Via.DIFF}
 
 RULES = (
-    ChangeRule(lambda it: check_change(it.before, it.after), {*_BY_REVISION, Via.RELOAD, Via.INSTALL}),
+    ChangeRule(lambda change: check_change(change.before, change.after), {*_BY_REVISION, Via.RELOAD, Via.INSTALL}),
     ChangeRule(_keeps_the_engine, {Via.START}),
-    ChangeRule(lambda it: refuse_wrong_card(it.after, it.before), {Via.START}),
-    ChangeRule(lambda it: check_node_table(it.after, it.before), {Via.RELOAD}),
-    ChangeRule(lambda it: check_numbers(it.before, it.after), {*_BY_REVISION, Via.RELOAD}),
+    ChangeRule(lambda change: refuse_wrong_card(change.after, change.before), {Via.START}),
+    ChangeRule(lambda change: check_node_table(change.after, change.before), {Via.RELOAD}),
+    ChangeRule(lambda change: check_numbers(change.before, change.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_keeps_groups_served, {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_adds_no_idle_key, {Via.APPLY, Via.COMMAND, Via.RELOAD}),
-    ChangeRule(lambda it: check_roles(it.before, it.after), _BY_REVISION),
+    ChangeRule(lambda change: check_roles(change.before, change.after), _BY_REVISION),
     ChangeRule(_makes_no_busy_node_a_witness, {Via.RELOAD}),
     ChangeRule(_drops_no_member, {Via.START}),
     ChangeRule(_keeps_a_common_key, {*_BY_REVISION, Via.RELOAD, Via.START}),
     ChangeRule(_takes_no_foreign_vip, _BY_REVISION),  # A reload tests that in a thread: `Reloader.edit_faults`.
     ChangeRule(_keeps_mirror_contents, {Via.START_MODULES}),
     # One node of a mirror must stay. But a server that was away may skip a move.
-    ChangeRule(lambda it: standby_moves(it.before, it.after), {*_BY_REVISION, Via.RELOAD}),
+    ChangeRule(lambda change: standby_moves(change.before, change.after), {*_BY_REVISION, Via.RELOAD}),
     ChangeRule(_needs_no_person_for_a_mirror, {Via.UNDO}),
     ChangeRule(_revives_no_mirror, {Via.ROLLBACK}),
     ChangeRule(_ends_no_mirror, _ENDS_MIRROR.keys()),
@@ -253,4 +285,4 @@ RULES = (
     ChangeRule(_restarts_only_a_spare_engine, {Via.RELOAD}),
     ChangeRule(_drops_no_live_member, {Via.RELOAD}),
 )
-"""In the order in which they are tried."""
+"""All rules, in the order in which they are tried."""

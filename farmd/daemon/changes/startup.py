@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which files farmd starts with: an edit that nobody has applied must not take this server out of its cluster."""
+"""Chooses the files that farmd starts with: an edit that nobody has applied must not take this node out."""
 
 from __future__ import annotations
 
@@ -27,7 +27,9 @@ from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
 
 
 def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, ClusterFiles | None, str]:
-    """Load the configuration, with the files that it came from. Raises ConfigError.
+    """Load the configuration at `path`, and return it with its files and a note on any edit that was set aside.
+
+    Raises ConfigError.
 
     If the files hold an edit that is invalid, would take this server out of its farm or would end a mirror, go back to
     the files with which farmd last came up. The returned text then says what was done with the edit. Files that a
@@ -62,13 +64,13 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
 
 
 def _with_reason(error: FarmError, edit: str) -> str:
-    """The event for an edit that farmd has put aside: first why, then where the edit is."""
+    """Return the event text for an edit that was set aside: the `error`, then `edit`, which says where it is now."""
     stop = "" if str(error).endswith((".", "?")) else "."
     return f"{with_private_causes(error)}{stop} {edit}"
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Refused if `newest` would put this server in a farm of its own, or end a server's service."""
+    """Raise Refused if starting with `newest` would put this node in a cluster of its own, or end a node's service."""
     config, used = newest.config, archive.used()
     if used is None:
         return
@@ -82,15 +84,15 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
 
 
 def _keys_in_use(archive: RevisionArchive, used: ClusterFiles, stored: KeyedConfig | None, path: Path) -> list[KeyRing]:
-    """The keys that the other servers may have. Empty if this release cannot read one of them."""
-    known = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
+    """Return the key rings that the other nodes may have. Empty if this release cannot read one of them."""
+    file_sets = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
     with suppress(ConfigError):
-        return [KeyRing.parse(files.keys[FARM_KEY], path) for files in known] + ([stored.ring] if stored else [])
+        return [KeyRing.parse(files.keys[FARM_KEY], path) for files in file_sets] + ([stored.ring] if stored else [])
     return []
 
 
 def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterFiles | None) -> None:
-    """Refused if `files` would end or change a mirror that farmd last came up with, and no command has.
+    """Raise Refused if `files` would end or change a mirror that farmd last started with, and no command did that.
 
     `edited` is their parsed form.
     """
@@ -112,7 +114,10 @@ def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterF
 
 
 def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
-    """Go back to the files with which farmd last came up, if they fit this host and `config` does not."""
+    """Restore the files with which farmd last started, if they fit this host and `config` does not.
+
+    Returns the event text that says so, or "" if nothing was restored.
+    """
     used = archive.used() or archive.left()
     with suppress(FarmError):
         if used and (faults := examine(config)) and not examine(reader.parse(used.farm_toml, config.path)):
@@ -124,19 +129,19 @@ def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
 def examine(
     config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None, *, has_left: bool = False
 ) -> list[FarmError]:
-    """Why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
+    """Return why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
 
     With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
     the services are tested only for a change from `now`. A node that `has_left` the farm may get its new address later.
     """
-    found: list[FarmError] = []
+    faults: list[FarmError] = []
     if has_left and not addresses.interface_of(config.me.addresses[0]):
-        return found
+        return faults
     try:
         if not keeps_farmd_out:
-            found += host_faults(config, now or config)
+            faults += host_faults(config, now or config)
         if config.me.role is Role.NODE:
             interfaces.facts(interfaces.for_clients(config))
     except KernelError as error:
-        found.append(error)
-    return found
+        faults.append(error)
+    return faults

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a change of the configuration does beyond its text."""
+"""Warnings about the effects of a configuration change that its diff does not show."""
 
 from __future__ import annotations
 
@@ -37,49 +37,58 @@ from farmd.revisions.files import ClusterFiles
 
 
 def paragraphs(found: Iterable[Finding]) -> str:
-    """For the end of a text: each warning begins with an empty line, and its remedy with a new line."""
-    return "".join("\n\n" + "\n".join(filter(None, (one.text, one.remedy))) for one in found)
+    """Format `findings` for the end of a text: an empty line before each warning, and its remedy on a new line."""
+    return "".join("\n\n" + "\n".join(filter(None, (finding.text, finding.remedy))) for finding in found)
 
 
 def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
-    """The warnings that `farmctl apply --dry-run`, `apply` and `reload` share."""
+    """Yield the warnings about a change from `before` to `after`, for `farmctl apply` and `reload`."""
     yield from delivery_warnings(before, after)
     yield from services_warnings(before, after)
     mirrored = {module.name for module in before.modules if module.pair}
     for module in after.modules:
         if module.pair and module.name not in mirrored:
             yield NEW_MIRROR_RESTARTS(module=module.name, nodes=module.pair.nodes)
-    again = needing_new_engine(before, after)
+    restarting = needing_new_engine(before, after)
     if after.port != before.port:
-        yield (NEW_PORT_MAY_STOP_FARM if again else NEW_PORT_MAY_WAIT)(port=after.port)
+        yield (NEW_PORT_MAY_STOP_FARM if restarting else NEW_PORT_MAY_WAIT)(port=after.port)
     if has_tiebreaker(before) and after.tiebreaker != before.tiebreaker:
         yield OLD_STORE_NEEDED()
-    if (few := too_few_votes(after)) and ONE_VOTER.matches(few) and few != too_few_votes(before):
-        yield few.variant(text=f"Warning: {few.kind.text}")
-    if again:
-        yield NODES_REJOIN(nodes=again)
+    if (
+        (vote_warning := too_few_votes(after))
+        and ONE_VOTER.matches(vote_warning)
+        and vote_warning != too_few_votes(before)
+    ):
+        yield vote_warning.variant(text=f"Warning: {vote_warning.kind.text}")
+    if restarting:
+        yield NODES_REJOIN(nodes=restarting)
     if after.timing.longest_pause_ns < before.timing.longest_pause_ns:
         yield TIMING_SHORTER(kept_ms=after.timing.longest_pause_ns // 1_000_000)
     if after.filters and after.drain_deadline_s < before.drain_deadline_s:
         yield DRAIN_DEADLINE_SHORTER(deadline_s=after.drain_deadline_s)
     added = [vip for vip in after.vips if vip not in before.vips and after.filters]
     networks = founding.own_networks()
-    if far := [vip for vip in added if not any(vip in network for network in networks)]:
-        yield NEW_VIP_NEEDS_ROUTER(vips=far)
-    stay = {member.id for member in after.members}
-    if gone := [member.name for member in before.members if member.id not in stay and member.name not in again]:
+    if off_link := [vip for vip in added if not any(vip in network for network in networks)]:
+        yield NEW_VIP_NEEDS_ROUTER(vips=off_link)
+    remaining = {member.id for member in after.members}
+    if gone := [
+        member.name for member in before.members if member.id not in remaining and member.name not in restarting
+    ]:
         yield NODES_LEAVE(nodes=gone)
     if ended := given_up(before, after):
         yield SERVING_ENDS(ended=ended)
 
 
 def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> Iterator[Finding]:
-    """Names the weights that only `view` has, and that `after` replaces. `view` uses the configuration `now`."""
+    """Yield a warning if `after` would replace weights that were set by command, and so are only in `view`.
+
+    `now` is the configuration that `view` uses.
+    """
     if view is None:
         return
     wanted = {group.name: after.weights[group.index] for group in after.groups}
     commands = []
-    for group in (one for one in now.groups if one.name not in now.single):
+    for group in (candidate for candidate in now.groups if candidate.name not in now.single):
         for node in now.nodes:
             written, weight = now.weights[group.index].get(node.id, 0), view.weights[group.index][node.id]
             if written not in (weight, wanted.get(group.name, {}).get(node.id)):
@@ -89,7 +98,7 @@ def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> I
 
 
 def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> Iterator[Finding]:
-    """Names the edited keys of `[node]`: the diff of the shared files omits that table.
+    """Yield a warning that names the edited keys of `[node]`, because the diff of the shared files omits that table.
 
     `is_applied`: a new revision restarts farmd, which puts the edit in force.
     A new name shows in its `[[member]]`, and `check_attachment` refuses the other keys.
@@ -100,7 +109,10 @@ def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> It
 
 
 def undo_warnings(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) -> Iterator[Finding]:
-    """Says how the timed undo of `new` differs from `basis`. `applied` are the files of the newest revision."""
+    """Yield warnings if the timed undo of the files `new` would not restore `basis` exactly.
+
+    `applied` are the files of the newest revision.
+    """
     if new.undone_to(applied).farm_toml != applied.farm_toml:
         yield UNDO_KEEPS_MEMBERS()
     if basis != applied:
@@ -108,15 +120,15 @@ def undo_warnings(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles)
 
 
 def services_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
-    """One for each service that a module loses."""
-    kept = {one.name: one.services for one in after.modules}
-    for module in (one for one in before.modules if one.name in kept):
-        for unit in (one for one in module.services if one not in kept[module.name]):
+    """Yield a warning for each systemd unit that a module has in `before` and loses in `after`."""
+    new_services = {module.name: module.services for module in after.modules}
+    for module in (candidate for candidate in before.modules if candidate.name in new_services):
+        for unit in (service for service in module.services if service not in new_services[module.name]):
             yield SERVICE_DROPPED(unit=unit, module=module.name)
 
 
 def delivery_warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
-    """For a change to a delivery that needs a switch or a balancer."""
+    """Yield a warning if `after` changes to a forwarding mode that needs a flooding switch or a load balancer."""
     if after.delivery in (before.delivery, Delivery.DIRECTED):
         return
     if after.delivery is Delivery.EXTERNAL:

@@ -16,7 +16,7 @@ _ANY_BOOT = "any boot"
 
 
 class BootConsent:
-    """Whether this node may go on alone if its gateway answers."""
+    """Remembers on the disk whether this node may serve alone if its gateway answers."""
 
     def __init__(self, state_dir: Path) -> None:
         self._file = StateFile[str](state_dir / "may-serve-alone.json", "")
@@ -25,18 +25,21 @@ class BootConsent:
 
     @property
     def is_given(self) -> bool:
-        """Whether it may."""
+        """Whether this node may serve alone in the present boot."""
         return self._valid_for in (_ANY_BOOT, boot_id())
 
     def note(self, *, meets_peer: bool, has_lease: bool) -> None:
-        """Take what is so now."""
+        """Update the consent: for this boot if the node `meets_peer`, for any boot if it
+        `has_lease` without its peer.
+        """
         self._keep(boot_id() if meets_peer else _ANY_BOOT if has_lease else self._valid_for)
 
     def revoke(self) -> None:
-        """This node has learned that it is out."""
+        """Withdraw the consent to serve alone, because this node was removed from the cluster."""
         self._keep("")
 
     def _keep(self, valid_for: str) -> None:
+        """Store the boot id for which the consent is valid, if it has changed."""
         if valid_for != self._valid_for:
             self._valid_for = valid_for
             self._file.try_write(valid_for)

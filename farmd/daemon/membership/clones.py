@@ -33,7 +33,7 @@ _UDP_BYTES = 8
 
 
 class CloneMonitor(Controller):
-    """Listens at this server's own addresses."""
+    """Warns of clones of a node, by capturing foreign heartbeats at this node's own addresses."""
 
     name = "clones"
     every_s = first_s = 1.0
@@ -50,18 +50,18 @@ class CloneMonitor(Controller):
         self._counts: dict[Finding, int] = {}
 
     async def run(self) -> None:
-        """Listen until cancelled."""
+        """Open the capture sockets, and watch them until cancelled."""
         with ExitStack() as stack:
             self._capture_sockets = [stack.enter_context(capture) for capture in self._open()]
             await super().run()
 
     async def step(self) -> StepResult:
-        """A warning for each clone. While there is none, wait for a foreign datagram."""
+        """Return a warning for each clone of a node. While there is none, first wait for a foreign datagram."""
         if not self._counts and not self._open_findings.shown:
-            with select.epoll() as any_ear:
+            with select.epoll() as poller:
                 for capture in self._capture_sockets:
-                    any_ear.register(capture, select.EPOLLIN)
-                await readable(any_ear)
+                    poller.register(capture, select.EPOLLIN)
+                await readable(poller)
         self._counts = {
             clone: self._counts.get(clone, 0) + 1 for capture in self._capture_sockets for clone in self._heard(capture)
         }
@@ -71,6 +71,7 @@ class CloneMonitor(Controller):
         return StepResult(self._clones.now(), again_s=self.every_s)
 
     def _open(self) -> Iterator[socket.socket]:
+        """Yield a raw socket for each of this node's addresses, which captures heartbeats from unknown sources."""
         members = [str(address) for member in self._config.members for address in member.addresses]
         for address in self._config.me.addresses:
             family = socket.AF_INET if address.version == 4 else socket.AF_INET6
@@ -83,16 +84,21 @@ class CloneMonitor(Controller):
                 yield capture
 
     def _heard(self, capture: socket.socket) -> set[Finding]:
-        """A finding for each foreign address that sends a member's heartbeats. These may be mere replays."""
-        found = set()
-        known = {str(address) for member in self._configs.newest.config.members for address in member.addresses}
+        """Read waiting packets from `capture`, and return a finding for each foreign sender of a node's heartbeats.
+
+        These may be mere replays.
+        """
+        clones = set()
+        member_addresses = {
+            str(address) for member in self._configs.newest.config.members for address in member.addresses
+        }
         with suppress(OSError):  # The socket has no more packets.
             for _ in range(_AT_ONCE):
                 packet, (source, *_rest) = capture.recvfrom(_PACKET_BYTES)
                 ip_bytes = 4 * (packet[0] & 0xF) if capture.family == socket.AF_INET else 0
                 datagram = packet[ip_bytes + _UDP_BYTES :]
                 opened = self._channel.open(datagram, boot_ns(), frozenset())
-                if source not in known and opened == Dropped(DropReason.MISNUMBERED):
+                if source not in member_addresses and opened == Dropped(DropReason.MISNUMBERED):
                     member = self._members[sender_of(datagram)]
-                    found.add(NODE_CLONED(address=source, peer=member.name, addresses=member.addresses))
-        return found
+                    clones.add(NODE_CLONED(address=source, peer=member.name, addresses=member.addresses))
+        return clones

@@ -25,7 +25,7 @@ _MISSES = 3
 
 
 class GatewayMonitor(Controller):
-    """Runs in profile `available`."""
+    """Probes the gateway in profile `available`, and tells the engine whether it answers."""
 
     name = "gateway"
     every_s = _EVERY_S
@@ -39,7 +39,7 @@ class GatewayMonitor(Controller):
         engine: EngineSupervisor,
         lockout: Lockout,
     ) -> None:
-        """`facts` returns the interface through which the gateway is asked. Its MAC address may change."""
+        """Set up the probes. `facts` returns the interface towards the gateway, whose MAC address may change."""
         super().__init__()
         self._facts = facts
         self._config = replace(config, gateway=gateway)
@@ -48,25 +48,27 @@ class GatewayMonitor(Controller):
         self._misses = 0
 
     def unreachable(self) -> str:
-        """Names the gateway if it does not answer; else ""."""
+        """Return the gateway's name for a message if it has missed `_MISSES` probes in a row; else ""."""
         return f"the gateway {self._gateway}" if self._misses >= _MISSES else ""
 
     async def show(self) -> ControllerStatus:
-        """A gateway that does not answer: a warning, or an error if this node serves nobody because of that."""
+        """Report a gateway that does not answer: as a warning, or as an error if this node serves
+        nobody because of it.
+        """
         if not self.unreachable():
             return ControllerStatus()
         kind = GATEWAY_UNREACHABLE_ALONE if await self._is_unserved() else GATEWAY_UNREACHABLE
         return ControllerStatus(findings=[kind(me=self._me.name, gateway=self._gateway, interface=self._interface)])
 
     async def _is_unserved(self) -> bool:
-        """Whether this node has neither a lease nor its peer, in a farm that has served."""
+        """Return whether this node has neither a lease nor its peer, in a cluster that has served before."""
         with suppress(FarmError):
             report = await self._engine.report()
             return report.founded and report.is_cut_off(self._me.id)
         return False
 
     async def step(self) -> StepResult:
-        """Ask the gateway, and tell the engine the result. A server that is locked out reports "no"."""
+        """Probe the gateway, and tell the engine the result. A node that is locked out reports no answer."""
         may_be_alone = await self._lockout.may_be_alone()
         asked_ns = boot_ns()
         answers = may_be_alone and await gateway_answers(self._config, self._facts(), _EVERY_S)

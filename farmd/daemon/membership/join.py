@@ -78,7 +78,7 @@ class ClusterAdmission(Controller):
         self._one_at_a_time = asyncio.Lock()
 
     async def _invite(self, *, replaced: str = "", alone: bool = False) -> Mapping[str, Any]:
-        """Make a token for one server. `Invitation` explains the fields."""
+        """Create a token with which one server may join. `Invitation` explains the fields."""
         config, files = await asyncio.to_thread(self._coordinator.newest_config), self._coordinator.newest().files
         if AUTHORITY_KEY not in files.keys:
             raise NO_AUTHORITY_KEY.error(file=self._path.with_name(AUTHORITY_KEY))
@@ -90,35 +90,39 @@ class ClusterAdmission(Controller):
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
     async def _meet(self) -> Mapping[str, Any]:
-        """The port on which this server will call the server that wants to join, and the cluster's delivery."""
+        """Return the port on which this node will call a joining server, and the cluster's forwarding mode."""
         return {"port": self._port, "delivery": self._delivery.value}
 
     async def _members(self, *, secret: str) -> Mapping[str, Any]:
-        """The addresses from which the members will call an invited server, which opens its firewall for them."""
+        """Return the addresses from which the nodes will call an invited server, so that it can open its firewall."""
         self._invited(secret)
         config = await asyncio.to_thread(self._coordinator.newest_config)
         return {"addresses": [str(member.addresses[0]) for member in config.members]}
 
     async def _reach(self, body: ReachBody) -> Operation:
-        """Another member asks whether this server reaches the new server, too. Raises Refused if it does not."""
+        """Test for another node whether this node reaches a joining server too. Raises Refused if it does not."""
         await self._call(body.address)
         return Operation(accepted=True, text=f"{body.address} answers")
 
     async def _call(self, address: str) -> None:
+        """Test whether this node reaches the joining server at `address`. Raises Refused if it does not."""
         await asyncio.to_thread(echo.check, self._own, address, self._port, PORT, secrets.token_bytes(16))
 
     async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
-        """Have all members call the new server: a firewall may let only some through. Silent members are skipped."""
+        """Have this node and `others` test that they reach the joining server at `address`. Raises Refused if not.
+
+        A firewall may let only some nodes through. Nodes that do not answer are skipped.
+        """
         await self._call(address)
-        asked = [self._coordinator.ask(member, _REACH, to_json(ReachBody(address))) for member in others]
-        for answer in await asyncio.gather(*asked, return_exceptions=True):
+        requests = [self._coordinator.ask(member, _REACH, to_json(ReachBody(address))) for member in others]
+        for answer in await asyncio.gather(*requests, return_exceptions=True):
             if isinstance(answer, Refused):
                 raise answer
 
     async def _join(
         self, *, secret: str, name: str, address: str, version: str, is_witness: bool = False
     ) -> Mapping[str, Any]:
-        """Let a new server in, which shows the `secret` of its token."""
+        """Add a new server to the cluster. The server shows the `secret` of its token."""
         async with self._one_at_a_time:
             invitation = self._invited(secret)
             if version != __version__:
@@ -126,9 +130,11 @@ class ClusterAdmission(Controller):
             config = await asyncio.to_thread(self._coordinator.newest_config)
             invited = self._read()[self._invited(secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
-            asked = NewMember(name, 0, address, is_witness)
-            new = newcomer(config, asked, replaced)
-            await self._call_from_all([one for one in config.members if one not in (config.me, replaced)], new.address)
+            requested = NewMember(name, 0, address, is_witness)
+            new = newcomer(config, requested, replaced)
+            await self._call_from_all(
+                [member for member in config.members if member not in (config.me, replaced)], new.address
+            )
             delivery = config.delivery
             is_far = not new.is_witness and network.is_behind_router(ip_address(new.address))
             if is_far and delivery is not Delivery.EXTERNAL:
@@ -137,13 +143,14 @@ class ClusterAdmission(Controller):
                 delivery = await asyncio.to_thread(frames.fitting, config, may_change=len(config.nodes) == 1)
 
             def make(newest: Revision) -> tuple[ClusterFiles, str]:
+                """Return the files of the revision `newest` with the new node added, and the change in words."""
                 text = newest.files.farm_toml
                 # Choose the number again: another server may have joined through another member and taken it.
-                now = reader.parse(text, self._path, host_name=config.me.name)
-                known = now.member(new.name)
-                if known is None:
-                    text = farm_text.with_member(text, newcomer(now, asked, None))
-                elif ip_address(new.address) not in known.addresses:
+                current = reader.parse(text, self._path, host_name=config.me.name)
+                existing = current.member(new.name)
+                if existing is None:
+                    text = farm_text.with_member(text, newcomer(current, requested, None))
+                elif ip_address(new.address) not in existing.addresses:
                     text = farm_text.with_address(text, new.name, new.address)
                 if is_far:  # Each side of a partition would reach a router of its own, and serve.
                     text = farm_text.without_gateway(text)
@@ -152,33 +159,43 @@ class ClusterAdmission(Controller):
                 return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"
 
             made = (await self._coordinator.change(make, config.me.name, alone=invited.alone, is_join=True)).new
-            self._write({each: until for each, until in self._read().items() if each != invitation})
+            self._write(
+                {secret_hash: entry for secret_hash, entry in self._read().items() if secret_hash != invitation}
+            )
         return {"farm": config.farm, "name": new.name, "revision": made.pack()}
 
     def _invited(self, secret: str) -> str:
-        """The hash under which the invitation with this secret is kept. Raises NotPermitted if there is none."""
+        """Return the hash under which the invitation with `secret` is stored. Raises NotPermitted if there is none."""
         try:
-            wanted = _hash(bytes.fromhex(secret))
+            secret_hash = _hash(bytes.fromhex(secret))
         except ValueError:
-            wanted = ""
-        if wanted not in self._read():
+            secret_hash = ""
+        if secret_hash not in self._read():
             raise TOKEN_INVALID.error()
-        return wanted
+        return secret_hash
 
     def _read(self) -> dict[str, Invitation]:
-        """The valid invitations, by the hash of their secret. They survive a reload, but not a reboot."""
+        """Return the unexpired invitations, by the hash of their secret. They survive a reload, but not a reboot."""
         with suppress(OSError, ValueError, TypeError):
-            known = {each: Invitation(*given) for each, given in json.loads(self._invitations.read_text()).items()}
-            return {each: given for each, given in known.items() if given.until_ns > boot_ns()}
+            stored = {
+                secret_hash: Invitation(*fields)
+                for secret_hash, fields in json.loads(self._invitations.read_text()).items()
+            }
+            return {
+                secret_hash: invitation for secret_hash, invitation in stored.items() if invitation.until_ns > boot_ns()
+            }
         return {}
 
     def _write(self, known: Mapping[str, Invitation]) -> None:
+        """Replace the stored invitations with `known`, which is keyed by the hash of each secret."""
         with writing(self._invitations, "See `df`"):
             replace_file(self._invitations, json.dumps(known).encode())
 
 
 def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> NewMember:
-    """The new member: it replaces a lost member, or gets the lowest free number. Refused if name or address is taken.
+    """Return the node that `asked` to join, with the id of the node `replaced` or else the lowest free id.
+
+    Raises Refused if its name or address is taken.
 
     A member may join again with its own name and address: its first join was cut short, or it was reinstalled. Its
     engine cannot be running, because the joining server answers on the engine's port.
@@ -198,4 +215,5 @@ def newcomer(config: FarmConfig, asked: NewMember, replaced: Member | None) -> N
 
 
 def _hash(secret: bytes) -> str:
+    """Return the SHA-256 of a token's `secret` in hex, under which its invitation is stored."""
     return hashlib.sha256(secret).hexdigest()

@@ -51,9 +51,9 @@ _PATIENCE_S = 1.0
 
 
 async def missed_by_peer(config: FarmConfig, nodes: ClusterNodes) -> str | None:
-    """Names the store or gateway if the other of two servers says that it does not answer there; else "".
+    """Ask the other of two nodes whether it reaches the tiebreaker and the gateway.
 
-    None if that server cannot be asked.
+    Returns the name of the one that it does not reach, "" if none is missing, and None if that node cannot be asked.
     """
     if config.profile is not Profile.AVAILABLE and not has_tiebreaker(config):
         return ""
@@ -86,7 +86,7 @@ class Departure:
         missed_here: Callable[[], str] = lambda: "",
         probe_store: Callable[[], str] | None = None,
     ) -> None:
-        """`movable` returns the modules that run here, and move to another node when this node is drained.
+        """Store the callbacks. `movable` returns the modules that run on this node and move away when it is drained.
 
         `missed_here` names the store or gateway if it does not answer this server.
         `probe_store`: see `TiebreakerController`.
@@ -122,22 +122,31 @@ class Departure:
         self._task.add_done_callback(lambda _: polled.set())
 
     async def has_drained(self) -> bool | None:
-        """Whether the view that names the departure drains this node. None: no view names it after the first try."""
+        """Wait for the departure's first attempt, and return whether this node then takes no new clients.
+
+        Returns None if no view names the departure yet.
+        """
         await self._has_polled.wait()
         return self._is_drained if self._is_agreed else None
 
     async def unreachable(self) -> str:
-        """See `check_leave`. The server that stays needs the answer, so its word counts if it can be asked."""
+        """Return why the tiebreaker or the gateway is unusable, or "" if it is fine. See `check_leave`.
+
+        The node that stays depends on it, so that node's word counts if it can be asked.
+        """
         if self._probe_store is not None:
             with suppress(TimeoutError):
                 if fault := await asyncio.wait_for(in_loose_thread(self._probe_store), _PATIENCE_S):
                     return fault
-        said = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
-        missed = self._missed_here() if said is None else said
+        peer_missed = None if self._nodes is None else await missed_by_peer(self._config, self._nodes)
+        missed = self._missed_here() if peer_missed is None else peer_missed
         return missed and f"{missed} does not answer"
 
     async def undone(self) -> FarmConfig | None:
-        """See `after_undo`. None also if the disk fails or hangs: such a server must be able to leave."""
+        """Return the configuration that a pending timed undo would bring, or None. See `after_undo`.
+
+        Also None if the disk fails or hangs: such a node must be able to leave.
+        """
         with suppress(FarmError, OSError):  # includes TimeoutError
             return await asyncio.wait_for(in_loose_thread(lambda: after_undo(self._config)), _PATIENCE_S)
         return None
@@ -154,7 +163,7 @@ class Departure:
 
     @property
     def is_wanted(self) -> bool:
-        """Whether this node waits to leave, or has begun to."""
+        """Whether this node waits to leave the cluster, or has begun to leave."""
         return self._engine.leaving or (self._task is not None and not self._task.done())
 
     def take_back(self) -> None:
@@ -164,7 +173,7 @@ class Departure:
             self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))
 
     def findings(self) -> Iterator[Finding]:
-        """For `status`: what a departure still waits for."""
+        """Yield a finding that says what a pending departure still waits for."""
         if self.is_wanted:
             name = self._config.me.name
             modules = sorted(self.movable())
@@ -172,9 +181,14 @@ class Departure:
             yield SELF_LEAVING(me=name, modules=modules, connections=not modules, within_s=within_s, is_departure=True)
 
     def _left_ns(self) -> int:
+        """Return the nanoseconds until this node leaves at the latest. Modules that must move get a later deadline."""
         return (self._handed_over_ns if self.movable() else self._until_ns) - boot_ns()
 
     async def _drain_and_leave(self) -> None:
+        """Drain this node, wait until its connections and modules are gone or the time is up, then leave.
+
+        The node stays if the departure is called off or, unless it is forced, if the cluster needs the node.
+        """
         while True:
             try:
                 report = await self._engine.report()
@@ -208,7 +222,7 @@ class Departure:
             self._emit(EventType.LEAVE_FAILED, str(error))
 
     async def _why_needed(self) -> FarmError | None:
-        """Why this node must stay now; None if it may go."""
+        """Return the error that says why this node must stay in the cluster now, or None if it may leave."""
         undone, unreachable = await self.undone(), await self.unreachable()
         try:
             view = (await self._engine.report()).view
@@ -217,7 +231,8 @@ class Departure:
             report = await self._engine.report()
             heard = report.heard
             if report.view is not None and {node.id for node in self._config.nodes} & heard - report.view.members:
-                await asyncio.sleep(_TURN_S)  # A node that leaves is out of the view before it says goodbye.
+                # A node that leaves is out of the view before it announces that it has left.
+                await asyncio.sleep(_TURN_S)
                 report = await self._engine.report()
             if self._is_taken_back(report):
                 return LEAVE_CALLED_OFF.error(me=self._config.me.name)
@@ -229,23 +244,28 @@ class Departure:
         return None
 
     def _stay(self, why: FarmError) -> None:
+        """Give up the departure, and emit an event that says `why` this node stays."""
         self._forget()
         self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the cluster: {why.cause}", event_of(why))
 
     def _forget(self) -> None:
+        """Delete the file that marks a pending departure."""
         self._written = ""
         with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
             self._mark.unlink()
 
     def _is_taken_back(self, report: EngineReport) -> bool:
-        """Whether a person has ended the departure, on any node."""
+        """Return whether an administrator has called off this node's departure, on any node."""
         view = report.view
         if not self._is_agreed or view is None or self._me not in view.members:
             return False
         return self._me not in view.departures.waiting
 
     async def _is_free(self, report: EngineReport) -> bool:
-        """Whether no connection is left here. First brings the departure into a view. Raises FarmError."""
+        """Return whether this node has no connections left. Raises FarmError.
+
+        The first calls submit the departure until a view names it, and return False.
+        """
         view = report.view
         if view is None or self._me not in view.members:
             return True
@@ -255,18 +275,25 @@ class Departure:
                 await self._write_mark()
             return False
         await self._write_mark()
-        mine = [peer for peer in report.peers if peer.id == self._me]
+        own_entries = [peer for peer in report.peers if peer.id == self._me]
         if self._me in view.drained:
-            return any(peer.state is MemberState.DRAINED for peer in mine)
-        return not any(peer.connections for peer in mine)  # All other nodes are drained, so this one still serves.
+            return any(peer.state is MemberState.DRAINED for peer in own_entries)
+        return not any(
+            peer.connections for peer in own_entries
+        )  # All other nodes are drained, so this one still serves.
 
     def _takes_no_clients(self, view: View) -> bool:
-        """A drained node still takes the clients that no other node can serve."""
+        """Return whether `view` drains this node and leaves it no weight in any shared group.
+
+        A drained node still takes the clients that no other node can serve.
+        """
         groups = set(shared_groups(self._config)) & set(range(len(view.weights)))  # The view may have newer settings.
         return self._me in view.drained and not any(view.weight(group, self._me) for group in groups)
 
     async def _write_mark(self) -> None:
-        """Write the mark if it has changed. If the disk refuses, the next poll tries again."""
+        """Write the file that marks a pending departure, if its text has changed. After a failure the next poll
+        retries.
+        """
         if (text := f"{boot_id()} {self._until_ns}{_FORCED * self._is_forced}") != self._written:
             self._written = text
             try:

@@ -45,23 +45,27 @@ class Lockout(Controller):
         self._consent = BootConsent(config.state_dir) if goes_by_gateway else None
 
     async def may_be_alone(self) -> bool:
-        """Whether this server may take itself for a member. After farmd's start, waits for the first check."""
+        """Return whether this node may serve without its peer: it was not removed, and does not wait after a boot.
+
+        After farmd's start, waits for the first check.
+        """
         await self._known.wait()
         return not self._is_out and not self._waits
 
     @property
     def _waits(self) -> bool:
+        """Whether this node has booted and must meet its peer before it may serve alone."""
         return self._consent is not None and not self._consent.is_given
 
     async def show(self) -> ControllerStatus:
-        """What a person has to know on a server that is out, or may be."""
+        """Report that this node was removed from the cluster, or that it waits for its peer after a boot."""
         if self._waits and self._known.is_set() and not self._is_out:
             others = [member.name for member in self._config.members if member != self._config.me]
             return ControllerStatus(findings=[WAITS_AFTER_BOOT(me=self._config.me.name, others=others)])
         return ControllerStatus(findings=[NODE_REMOVED()] if self._is_out else [])
 
     async def step(self) -> StepResult:
-        """Check, unless this server is the only member."""
+        """Check whether this node was removed from the cluster, unless it is the only node."""
         if len(self._config.members) == 1:
             return StepResult(again_s=UNTIL_WOKEN)
         await self._check()
@@ -69,7 +73,7 @@ class Lockout(Controller):
         return StepResult()
 
     async def _check(self) -> None:
-        """Find out whether this server is out. If no other server answers, the last result stands."""
+        """Find out whether this node was removed from the cluster. If no other node answers, the last result stands."""
         report, me = await self._engine.report(), self._config.me
         if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):
             self._is_out = False
@@ -77,23 +81,27 @@ class Lockout(Controller):
             return
         others = [member for member in self._config.members if member != me]
         others = random.sample(others, min(len(others), _ASKED))  # farmd has few threads.
-        said = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
-        is_out = self._is_out if set(said) == {None} else True in said
+        answers = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
+        is_out = self._is_out if set(answers) == {None} else True in answers
         if is_out and not self._is_out:
             self._emit("cluster.locked-out", NODE_REMOVED().text)
         self._is_out = is_out
-        self._note(report, meets_peer=False in said)
+        self._note(report, meets_peer=False in answers)
 
     def _note(self, report: EngineReport, *, meets_peer: bool) -> None:
+        """Update the consent to serve alone after a boot; revoke it if this node was removed."""
         if self._consent is not None and self._is_out:
             self._consent.revoke()
         elif self._consent is not None:
             self._consent.note(meets_peer=meets_peer, has_lease=report.has_lease)
 
     def _is_out_for(self, member: Member) -> bool | None:
-        """Whether `member` has a newer authority. None if it does not answer, or the cluster has no authority."""
+        """Return whether `member` has a newer certificate authority than this node, which means this node was removed.
+
+        Returns None if `member` does not answer, or the cluster has no authority.
+        """
         for address in member.addresses:
             with suppress(FarmError, OSError, ValueError):
-                theirs, _ = caller.ask_authority(str(address), _ANSWER_S)
-                return is_later_authority(theirs, (self._config.path.parent / AUTHORITY).read_text())
+                peer_authority, _ = caller.ask_authority(str(address), _ANSWER_S)
+                return is_later_authority(peer_authority, (self._config.path.parent / AUTHORITY).read_text())
         return None

@@ -16,31 +16,34 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.answers import PauseData, TimingData
 
 _KEPT = timedelta(days=30)
-"""After this a pause is forgotten: its cause may be gone."""
+"""A pause older than this is forgotten, because its cause may be gone."""
 _WRITE_S = 600.0
-"""While no longer pause comes, a crash loses this much of the time that was observed."""
+"""Longest time between two writes of the file. A crash loses at most this much of the observed time."""
 
 PausesByDay = Mapping[date, SeenPauses]
 
 
 def with_seen(days: PausesByDay, today: date, seen: SeenPauses) -> PausesByDay:
-    """`days` with what was seen today, and without the days that are too old."""
+    """Return the pauses `days` with `seen` merged into `today`, and without the days older than `_KEPT`."""
     old = days.get(today, SeenPauses(0, 0, 0))
-    both = SeenPauses(
+    merged = SeenPauses(
         old.observed_ns + seen.observed_ns, max(old.engine_ns, seen.engine_ns), max(old.heartbeat_ns, seen.heartbeat_ns)
     )
-    return {day: one for day, one in days.items() if abs(today - day) < _KEPT} | {today: both}
+    return {day: pauses for day, pauses in days.items() if abs(today - day) < _KEPT} | {today: merged}
 
 
 def _decode(text: str) -> PausesByDay:
-    return {date.fromisoformat(day): SeenPauses(*map(int, one)) for day, one in json.loads(text).items()}
+    """Parse the JSON `text` of the state file into pauses by day."""
+    return {date.fromisoformat(day): SeenPauses(*map(int, numbers)) for day, numbers in json.loads(text).items()}
 
 
 def _encode(days: PausesByDay) -> str:
-    return json.dumps({str(day): astuple(one) for day, one in days.items()})
+    """Serialize the pauses by day as JSON. The inverse of `_decode`."""
+    return json.dumps({str(day): astuple(pauses) for day, pauses in days.items()})
 
 
 def _longest(by_day_ns: Mapping[date, int]) -> PauseData:
+    """Return the longest of the pauses in `by_day_ns`, rounded up to milliseconds, with its day."""
     day = max(by_day_ns, key=by_day_ns.__getitem__)
     return PauseData(milliseconds=-(-by_day_ns[day] // 1_000_000), day=str(day))
 
@@ -59,24 +62,24 @@ class PauseHistory(Controller):
         self._written_s = time.monotonic()
 
     def after_run(self) -> None:
-        """Save what the file lacks."""
+        """Save the pauses that have not been written to the state file yet."""
         if self._days != self._written:
             self._file.try_write(self._days)
 
     async def step(self) -> StepResult:
-        """Add what the engine has seen."""
+        """Add the pauses that the engine has seen since the last step, and return the longest for the status."""
         seen, today = await self._take(), datetime.now(UTC).date()
         self._days = days = with_seen(self._days, today, seen)
-        known = self._written.get(today)
-        is_longer = known is None or seen.engine_ns > known.engine_ns or seen.heartbeat_ns > known.heartbeat_ns
+        saved = self._written.get(today)
+        is_longer = saved is None or seen.engine_ns > saved.engine_ns or seen.heartbeat_ns > saved.heartbeat_ns
         if is_longer or time.monotonic() - self._written_s > _WRITE_S:
             self._file.try_write(days)
             self._written, self._written_s = days, time.monotonic()
         data = TimingData(
             heartbeat_ms=self._timing.heartbeat_ms,
             lease_ms=self._timing.lease_ms,
-            observed_seconds=sum(one.observed_ns for one in days.values()) // 10**9,
-            engine_pause=_longest({day: one.engine_ns for day, one in days.items()}),
-            heartbeat_delay=_longest({day: one.heartbeat_ns for day, one in days.items()}),
+            observed_seconds=sum(pauses.observed_ns for pauses in days.values()) // 10**9,
+            engine_pause=_longest({day: pauses.engine_ns for day, pauses in days.items()}),
+            heartbeat_delay=_longest({day: pauses.heartbeat_ns for day, pauses in days.items()}),
         )
         return StepResult(data=[data])

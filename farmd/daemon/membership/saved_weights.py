@@ -39,10 +39,14 @@ class SavedWeights(Controller):
         self._kept: Overrides | None = None
 
     async def step(self) -> StepResult:
-        """Save what the present view says. Until that has worked, try again each second."""
+        """Save the drains and weights of the present view. Until that has worked, try again each second."""
         return StepResult(again_s=UNTIL_WOKEN if await self._save(await self._engine.report()) else None)
 
     async def _save(self, report: EngineReport) -> bool:
+        """Write the drains and weights of the view in `report` to the disk, if they have changed.
+
+        Also ends a departure that this node no longer wants. Returns False if the work must be repeated later.
+        """
         view, me = report.view, self._config.me.id
         if view is None or not report.started or not self._engine.goes_by_our_config(report):
             return False
@@ -55,9 +59,12 @@ class SavedWeights(Controller):
         return not is_forgotten
 
     def _overrides(self, view: View) -> Overrides:
-        """What to save of `view`. The owner of a module that runs on one node is not saved, but chosen again."""
+        """Return the drains and weights of `view` that are to be saved.
+
+        The owner of a module that runs on one node is not saved, but chosen again.
+        """
         weights = (
-            weights_table(self._config.weights[group.index]) if group.name in self._config.single else said
-            for group, said in zip(self._config.groups, view.weights, strict=True)
+            weights_table(self._config.weights[group.index]) if group.name in self._config.single else view_weights
+            for group, view_weights in zip(self._config.groups, view.weights, strict=True)
         )
         return Overrides(view.drained_by_command, tuple(weights))

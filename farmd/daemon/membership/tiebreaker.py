@@ -89,23 +89,24 @@ class StoreChange:
 
     @property
     def _is_moving(self) -> bool:
-        """Whether farm.toml names another store than the one in force, or none."""
+        """Whether the newest farm.toml names another tiebreaker store than the one in force, or none."""
         return self._configs.newest.config.tiebreaker != self._store
 
     async def may_ask(self) -> bool:
-        """Whether this server may ask its store for the vote now. Raises FarmError if no engine answers."""
-        may = True
+        """Return whether this node may ask its store for the vote now. Raises FarmError if no engine answers."""
+        is_allowed = True
         if self._is_moving or not self._agreement.is_agreed:
             report = await self._report()
             offers = next((peer.config_ids for peer in report.peers if peer.id != self._me.id), ())
             in_force = NO_CONFIG if report.view is None else report.view.config_id
-            may = self._agreement.may_ask(in_force, offers, is_moving=self._is_moving)
+            is_allowed = self._agreement.may_ask(in_force, offers, is_moving=self._is_moving)
         text = self._store if self._agreement.is_agreed else ""
         if text != self._written and (self._writing is None or self._writing.done()):  # No failover waits for a disk.
             self._writing = asyncio.create_task(in_loose_thread(lambda: self._write(text)))
-        return may
+        return is_allowed
 
     def _write(self, text: str) -> None:
+        """Write `text`, the agreed store's name or "", into the state file. A failure is ignored."""
         with suppress(OSError):  # The next call of `may_ask` tries again.
             if self._written:
                 os.truncate(self._path, 0)  # This forgets the old store even on a full disk.
@@ -113,7 +114,10 @@ class StoreChange:
             self._written = text
 
     async def finding(self) -> Finding | None:
-        """For `status`: why this server may not ask its store, or still needs the old one. None: nothing changes."""
+        """Return a finding that says why this node may not ask its store, or still needs the old one.
+
+        Returns None if the tiebreaker is not being moved.
+        """
         try:
             if await self.may_ask():
                 return TIEBREAKER_MOVING(store=self._store) if self._is_moving else None
@@ -141,7 +145,7 @@ class TiebreakerController(Controller):
         change: StoreChange,
         gives_way: Callable[[], bool],
     ) -> None:
-        """`gives_way` says whether this server serves alone although the peer should."""
+        """Prepare to ask the store. `gives_way` returns whether this node serves alone although the peer should."""
         super().__init__()
         self._gives_way = gives_way
         self._config = config
@@ -152,16 +156,16 @@ class TiebreakerController(Controller):
         self._error = self._write_error = ""
         self._silent_since_ns = 0
         self._is_needed = False
-        """The engine has lost its peer."""
+        """Whether the engine has lost its peer, and so needs the vote."""
         self._next_write_ns = 0
         self._asking: asyncio.Task[VoteRecord | bool] | None = None
 
     def unreachable(self) -> str:
-        """Names the store if it does not answer; else ""."""
+        """Return "the tiebreaker" for a message if its store fails reads or writes; else ""."""
         return "the tiebreaker" if self._error or self._write_error else ""
 
     def probe_store(self) -> str:
-        """Try a write now, and return the fault that the peer may not know yet, or "". Call it in a thread.
+        """Try a write to the store now, and return the fault that the peer may not know yet, or "". Blocks.
 
         The peer's last write may be minutes old, and its last read `POLL_NS`.
         """
@@ -174,10 +178,11 @@ class TiebreakerController(Controller):
         return "the tiebreaker refuses writes" if self._write_error else ""
 
     def _open(self) -> RegisterStore:
+        """Open the tiebreaker's store with the cluster's credentials."""
         return RenewingStore(self._config.tiebreaker, self._config.path.with_name(CREDENTIALS))
 
     async def show(self) -> ControllerStatus:
-        """Whether the store answers. People must know that before a failover needs it."""
+        """Report whether the tiebreaker's store answers. Administrators must know that before a failover needs it."""
         cause = self._error or self._write_error
         findings = [moving] if (moving := await self._change.finding()) else []
         if cause:
@@ -198,33 +203,36 @@ class TiebreakerController(Controller):
             await asyncio.sleep(_POLL_S / 10)
 
     async def _serve(self, store: RegisterStore) -> None:
-        """Get the vote for one engine. Returns when another engine has started."""
-        voice = Tiebreaker(self._config.me.id, self._config.timing.clock_error)
+        """Run the `Tiebreaker` state machine for the present engine, and return when another engine has started."""
+        machine = Tiebreaker(self._config.me.id, self._config.timing.clock_error)
         first = await self._engine.call(TiebreakerVote())
         wanted = await self._asks(is_wanted=first.is_wanted)
-        commands = voice.want(boot_ns(), wanted)
+        commands = machine.want(boot_ns(), wanted)
         while True:
             while commands:
-                next_ones: list[VoteCommand] = []
+                follow_ups: list[VoteCommand] = []
                 for command in commands:
-                    next_ones = await self._carry_out(store, voice, command)
-                commands = next_ones
-            wait_s = min(max(voice.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
+                    follow_ups = await self._carry_out(store, machine, command)
+                commands = follow_ups
+            wait_s = min(max(machine.next_ns() - boot_ns(), 0) / 1e9, _POLL_S)
             await is_set_within(self._woken, wait_s)
             self._woken.clear()
-            now = await self._engine.call(TiebreakerVote())
-            if now.boot != first.boot:
+            current = await self._engine.call(TiebreakerVote())
+            if current.boot != first.boot:
                 return
-            wanted = await self._asks(is_wanted=now.is_wanted)
+            wanted = await self._asks(is_wanted=current.is_wanted)
             gives_way = self._gives_way() and not await self._has_peer_left()
-            commands = voice.want(boot_ns(), wanted, gives_way=gives_way)
+            commands = machine.want(boot_ns(), wanted, gives_way=gives_way)
 
     async def _has_peer_left(self) -> bool:
-        """A peer that has said goodbye does not take the vote, so giving way would only stop the other services."""
+        """Return whether the peer has left the cluster on purpose.
+
+        Such a peer does not take the vote, so giving way would only stop the other services.
+        """
         return any(peer.state is MemberState.LEFT for peer in (await self._engine.report()).peers)
 
     async def _asks(self, *, is_wanted: bool) -> bool:
-        """Whether to ask the store for the vote. `is_wanted`: the engine has lost its peer."""
+        """Return whether to ask the store for the vote. `is_wanted` says that the engine has lost its peer."""
         self._is_needed = is_wanted
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
@@ -244,7 +252,10 @@ class TiebreakerController(Controller):
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
     async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
-        """Ask the store, one question at a time: a hanging file server blocks each thread that asks it."""
+        """Carry out the read or write `command` in a thread. Raises FarmError if the store is silent for `_ANSWER_S`.
+
+        Only one request runs at a time, because a hanging file server blocks each thread that asks it.
+        """
         if self._asking is None or self._asking.done():
             self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask(store, command)))
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
@@ -253,6 +264,7 @@ class TiebreakerController(Controller):
         raise no_answer(self._config.tiebreaker, f"no answer came within {_ANSWER_S:g} s")
 
     def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
+        """Carry out `command` on `store`: return the vote's record for a read, or whether a write succeeded. Blocks."""
         if isinstance(command, ReadVote):
             self._held = store.read(self._register)
             self._marks.check(self._held)
@@ -265,7 +277,10 @@ class TiebreakerController(Controller):
         return _record(self._held) == command.old and self._swap(store, command.new)
 
     def _try_write(self, store: RegisterStore) -> None:
-        """Write to a register of this server's own: a full store still answers reads. PeerError if the read fails."""
+        """Test whether `store` takes writes, with a register of this node's own: a full store still answers reads.
+
+        The result goes into `_write_error`. Raises PeerError if the read fails.
+        """
         held = store.read(name := f"{self._config.farm}-probe-{self._config.me.id}")
         try:
             store.swap(name, held, secrets.token_hex().encode())
@@ -274,6 +289,7 @@ class TiebreakerController(Controller):
             self._write_error, self._next_write_ns = f"It can read but not write {error}", 0
 
     def _swap(self, store: RegisterStore, new: VoteRecord) -> bool:
+        """Write the vote's record `new` by compare-and-swap. Return False if somebody else has changed it meanwhile."""
         text = json.dumps({"holder": new.holder, "count": new.count, "keys": self._marks.now})
         held = store.swap(self._register, self._held, text.encode())
         self._held, self._write_error = held or self._held, ""
@@ -281,6 +297,7 @@ class TiebreakerController(Controller):
 
 
 def _register(config: FarmConfig) -> str:
+    """Return the name of the register that holds the tiebreaker's vote for this cluster."""
     return f"{config.farm}-third-vote"
 
 
@@ -302,28 +319,30 @@ class Marks:
         ring = read_key_file(config.key_file)
         others = frozenset(map(_mark, ring.keys.values()))
         former: set[str] = set()
-        for one in RevisionArchive(config.state_dir).all():
+        for archived in RevisionArchive(config.state_dir).all():
             with suppress(FarmError, LookupError):
-                earlier = KeyRing.parse(one.revision.files.keys[FARM_KEY], config.key_file)
+                earlier = KeyRing.parse(archived.revision.files.keys[FARM_KEY], config.key_file)
                 former.update(map(_mark, earlier.keys.values()))
         return cls(_mark(ring.keys[ring.active]), others, frozenset(former - others))
 
     def check(self, held: StoredValue) -> None:
-        """Raises Refused if the record was written with keys that this server never had."""
+        """Raise Refused if the stored record `held` was written with keys that this node never had."""
         if self._of(held) not in {"", self.now, *self.others, *self.former}:
             raise NO_VOTE_FOR_OLD_KEYS.error()
 
     def is_old(self, held: StoredValue) -> bool:
-        """Whether the record was written with former keys, which a removed server still knows."""
+        """Return whether the stored record `held` was written with former keys, which a removed server still knows."""
         return self._of(held) in self.former
 
     @staticmethod
     def _of(held: StoredValue) -> str:
+        """Return the key fingerprint in the stored record `held`, or "" if it has none."""
         data = json.loads(held.data or b"{}")
         return str(data.get("keys", "")) if isinstance(data, dict) else ""
 
 
 def _mark(key: bytes) -> str:
+    """Return a short fingerprint of `key` for the vote's record."""
     return hashlib.sha256(b"third vote" + key).hexdigest()[:16]
 
 

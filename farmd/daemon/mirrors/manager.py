@@ -115,7 +115,7 @@ class MirrorsModule:
     is_stopped: Callable[[], bool] = lambda: False
     """Whether the module is stopped on both servers."""
     explains: Callable[[], bool] = lambda: False
-    """Whether the module tells people now why the mirror does not start."""
+    """Whether the module itself reports now why the mirror does not start."""
 
 
 class Mirrors(Controller):
@@ -135,7 +135,7 @@ class Mirrors(Controller):
         slack: int = 1,
         emits_found: bool = True,
     ) -> None:
-        """`folder` has a subfolder for each mirror; it may be missing until the first one is created.
+        """Declare the routes. `folder` has a subfolder for each mirror, and may be missing until the first is created.
 
         `slack`: see `Timing.slack`. `emits_found`: whether an agent that runs already gets `mirror.process.found`.
         """
@@ -162,7 +162,7 @@ class Mirrors(Controller):
 
     @property
     def is_needed(self) -> bool:
-        """Whether a mirror is to run here."""
+        """Whether any mirror is meant to run on this node."""
         return any(self._folder.glob(f"*/{WANTED}"))
 
     async def run(self) -> None:
@@ -176,7 +176,7 @@ class Mirrors(Controller):
             await asyncio.gather(*running, return_exceptions=True)
 
     async def step(self) -> StepResult:
-        """Begin to keep new mirrors."""
+        """Start a task that keeps the agent running for each mirror that has none yet."""
         for name in self.names():
             if name not in self._running:
                 work = self._process(name).run(partial(self._is_wanted, name))
@@ -187,32 +187,36 @@ class Mirrors(Controller):
         return StepResult()
 
     async def show(self) -> ControllerStatus:
-        """Every mirror of this server, and its problems."""
-        found = await asyncio.gather(*(self.status(name) for name in self.names()))
-        found = await asyncio.gather(*(self._outside.added_to(each, self._modules) for each in found))
+        """Return the status of every mirror on this node, and their problems."""
+        statuses = await asyncio.gather(*(self.status(name) for name in self.names()))
+        statuses = await asyncio.gather(*(self._outside.added_to(status, self._modules) for status in statuses))
         stopped = {name for name, module in self._modules.items() if module.is_stopped()}
-        found = [with_stopped_module(each) if each["name"] in stopped else each for each in found]
+        statuses = [with_stopped_module(status) if status["name"] in stopped else status for status in statuses]
         skipped = {name for name, module in self._modules.items() if module.explains()}
-        findings = [one for each in found for one in path_findings(each)]
-        findings += [one for each in found if each["name"] not in skipped and (one := self._finding(each))]
+        findings = [finding for status in statuses for finding in path_findings(status)]
+        findings += [
+            finding for status in statuses if status["name"] not in skipped and (finding := self._finding(status))
+        ]
         findings += [
             RESTORE_UNFINISHED(
-                module=each["name"], primary="the primary", directories=[one["path"] for one in each["directories"]]
+                module=status["name"],
+                primary="the primary",
+                directories=[directory["path"] for directory in status["directories"]],
             )
-            for each in found
-            if each.get("restoring")
+            for status in statuses
+            if status.get("restoring")
         ]
-        brief = [{**each, "why": "it does not start"} if each["name"] in skipped else each for each in found]
+        brief = [{**status, "why": "it does not start"} if status["name"] in skipped else status for status in statuses]
         return ControllerStatus(brief, findings=findings)
 
     # ---- for modules ----
 
     def subscribe(self, name: str, module: MirrorsModule) -> None:
-        """`module` runs the mirror `name`, which need not exist yet."""
+        """Register `module` as the owner of the mirror `name`, which need not exist yet."""
         self._modules[name] = module
 
     async def ensure(self, config: MirrorConfig) -> None:
-        """Create this mirror unless it exists already. Do not start it."""
+        """Create the mirror that `config` describes, unless it exists already. Do not start it."""
         if not (self._folder / config.name / FILE).exists():
             await asyncio.to_thread(self._make, await with_real_paths(config))
 
@@ -222,28 +226,28 @@ class Mirrors(Controller):
         await self._start(config.name)
 
     async def restart(self, name: str) -> None:
-        """Give a secondary a new agent. Raises FarmError."""
+        """Stop the agent of the standby's mirror `name`, and start a new one. Raises FarmError."""
         await self.stop(name)
         await self._start(name)
 
     async def update(self, config: MirrorConfig) -> None:
-        """Save `config` if it has changed. `AddressMonitor` says what a running agent adopts of it."""
+        """Save a mirror's `config` if it has changed. `AddressMonitor` says which changes a running agent adopts."""
         old = self._config(config.name)
         first = replace(old.directories[0], image_bytes=config.image_bytes)
         if old != (new := replace(config, directories=(first, *old.directories[1:]))):
             await asyncio.to_thread(save, self._folder / config.name, new, replace_it=True)
 
     def folder(self, name: str) -> Path:
-        """The mirror's own folder: its settings and state, not its replicated directories."""
+        """Return the folder with the settings and state of the mirror `name`, not its replicated directories."""
         return self._folder / name
 
     def of_modules(self, keys: Path) -> list[str]:
-        """Names of the mirrors that were made for modules: their keys are below the folder `keys`."""
-        found = []
+        """Return the names of the mirrors that were made for modules: their keys are below the folder `keys`."""
+        module_mirrors = []
         for name in self.names():
             with suppress(FarmError):  # A mirror.toml with an error was not written for a module.
-                found += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
-        return found
+                module_mirrors += [name] if str(self._config(name).keys or "").startswith(f"{keys}/") else []
+        return module_mirrors
 
     async def drop(self, name: str) -> bool:
         """Stop and remove a mirror. Returns False if its files stay in an image. Raises FarmError if it is in use."""
@@ -254,10 +258,11 @@ class Mirrors(Controller):
     # ---- the API ----
 
     async def _list(self) -> Mapping[str, Any]:
+        """Return the status of every mirror on this node."""
         return {"mirrors": list((await self.show()).data)}
 
     async def _create(self, *, mirror: str) -> Mapping[str, Any]:
-        """`mirror` is the text of a new mirror.toml."""
+        """Create a mirror from `mirror`, the text of a new mirror.toml."""
         config = parse(mirror, Path("the new mirror"))
         await try_arbiter(config)
         with writing(self._folder, "See whether that disk is full or read-only"):
@@ -266,7 +271,7 @@ class Mirrors(Controller):
         return as_data(config)
 
     def _make(self, config: MirrorConfig) -> None:
-        """Everything is checked before anything is written."""
+        """Check the new mirror's `config`, then create its folder. Nothing is written if a check raises FarmError."""
         folder = self._folder / config.name
         check_keys(config)
         if config.name in self.names():
@@ -274,11 +279,11 @@ class Mirrors(Controller):
         if (refused := clash(config, self._folder)) is not None:
             raise refused
         if folder.exists():
-            delete(folder)  # what a removal left when the power failed: the new mirror must not read it
+            delete(folder)  # Left by a removal during a power failure. The new mirror must not read it.
         save(folder, config)
 
     async def _get_status(self, request: Request) -> Mapping[str, Any]:
-        """The status of one mirror, from its agent. Raises TimedOut if the agent does not answer in time."""
+        """Return the status of one mirror, from its agent. Raises TimedOut if the agent does not answer in time."""
         name = self._name_in(request)
         status = await self.status(name, within_s=_SINGLE_STATUS_S)
         if status["role"] == "silent":
@@ -286,15 +291,16 @@ class Mirrors(Controller):
         return await self._outside.added_to(status, self._modules)
 
     async def _last_write(self, request: Request) -> Mapping[str, Any]:
-        """When a file of this replica was last written. `at` is null if there is none."""
+        """Return when a file of this node's replica was last written. `at` is null if it has no file."""
         name = self._name_in(request)
         argv = [sys.executable, "-P", "-m", "farmd.mirror.node.last_write", str(self.folder(name))]
-        end = await systemd.run_unconfined(argv, "farmd looks at the age of a replica", timeout_s=_SEARCH_S)
-        if end.failure:
-            raise LAST_WRITE_UNKNOWN.error(mirror=name, cause=end.failure)
-        return dict(json.loads(end.output))
+        result = await systemd.run_unconfined(argv, "farmd looks at the age of a replica", timeout_s=_SEARCH_S)
+        if result.failure:
+            raise LAST_WRITE_UNKNOWN.error(mirror=name, cause=result.failure)
+        return dict(json.loads(result.output))
 
     async def _post_command(self, request: Request) -> Mapping[str, Any]:
+        """Give a command to one mirror, such as start, stop, promote, resync or remove."""
         name, verb = self._name_in(request), str(request.path_params["verb"])
         body = await read_body(request, VerbOptions, only=_OPTIONS.get(verb, ()))
         if verb == "start":
@@ -314,13 +320,17 @@ class Mirrors(Controller):
         return await self.command(name, verb, body)
 
     async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
+        """Set (if `begins`) or clear the mark that a backup is being restored into the mirror `name`."""
         with writing(self.folder(name), "See whether that disk is full or read-only"):
             await asyncio.to_thread(self._mark, name, RESTORING, is_set=begins)
         self._modules[name].on_news()
         return {"accepted": True, "text": f"{name} {'waits for a backup' if begins else 'may start again'}"}
 
     async def _start(self, name: str) -> Mapping[str, Any]:
-        """Start the agent, then mark the mirror as wanted. In the other order, `run` would repeat a failed start."""
+        """Start the agent of the mirror `name`, mark the mirror as wanted, and wait until the agent knows its role.
+
+        If it were marked first, `run` would repeat a failed start.
+        """
         self._config(name)  # Raises if mirror.toml has an error, and names its line.
         await self._process(name).start()
         self._want(name, wanted=True)
@@ -329,7 +339,10 @@ class Mirrors(Controller):
         return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
 
     async def _ready(self, name: str) -> AgentStatus:
-        """Wait until the agent knows its role, and return its status. A person also waits `_PEER_S` for the peer."""
+        """Wait until the agent of the mirror `name` knows its role, and return its status. Raises FarmError on timeout.
+
+        For a mirror without a module, also wait up to `_PEER_S` for the peer.
+        """
         for _ in range(round(_START_S * self._slack / _POLL_S)):
             if (status := await self.status(name))["role"] not in ("starting", "silent"):
                 end_s = time.monotonic() + _PEER_S
@@ -341,7 +354,7 @@ class Mirrors(Controller):
         raise MIRROR_NOT_READY.error(mirror=name, within_s=_START_S * self._slack)
 
     async def stop(self, name: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
-        """Stop the agent, and do not start it again. If the agent refuses, the mirror stays wanted."""
+        """Stop the agent of the mirror `name` for good. If the agent refuses, the mirror stays wanted."""
         if (first := FirstAgent(self.folder(name))).runs():
             return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
@@ -361,7 +374,10 @@ class Mirrors(Controller):
         return answer
 
     async def _remove(self, name: str, *, force: bool) -> Mapping[str, Any]:
-        """Remove the mirror's folder and guard mounts. Its replica's files stay. `force`: see `check_removal`."""
+        """Remove the folder and guard mounts of the mirror `name`. Its replica's files stay.
+
+        For `force`, see `check_removal`.
+        """
         folder, config = (self._folder / name).resolve(), self._config(name)
         unit, log = f"farm-mirror-removal@{name}.service", self._folder / f".{name}.removal"
         program = LastingProcess(unit, "farmd.mirror.datapath.removal", (str(folder),), log)
@@ -377,7 +393,7 @@ class Mirrors(Controller):
                     raise
         # Moving the files out of an image may take any time, so then there is no limit.
         for _ in count() if config.image_bytes else range(round(_STOP_S / _POLL_S)):
-            if (said := await self._launcher.last_words(program)) is not None:
+            if (last_words := await self._launcher.last_words(program)) is not None:
                 break
             await asyncio.sleep(_POLL_S)
         log.unlink(missing_ok=True)
@@ -385,12 +401,12 @@ class Mirrors(Controller):
             # If a moved guard mount was the reason, say so here, not only in systemd's log.
             for directory in config.directories:
                 refuse_if_guard_mount_moved(folder, directory)
-            raise MIRROR_NOT_REMOVED.error(mirror=name, cause=said or "the removal still runs")
+            raise MIRROR_NOT_REMOVED.error(mirror=name, cause=last_words or "the removal still runs")
         ordinary = "is an ordinary directory" if len(config.paths) == 1 else "are ordinary directories"
         text = f"mirror {name} is forgotten here; {', '.join(map(str, config.paths))} {ordinary} again"
-        said = said or ""
-        if keeps_image := said.startswith(KEEPS_IMAGE):
-            cause = said.removeprefix(KEEPS_IMAGE).rstrip(".")
+        last_words = last_words or ""
+        if keeps_image := last_words.startswith(KEEPS_IMAGE):
+            cause = last_words.removeprefix(KEEPS_IMAGE).rstrip(".")
             mount = f"mount -o loop {config.directory}/{IMAGE_FILE} {config.directory}"
             text = f"mirror {name} is forgotten here, but {config.directory} keeps its image: {cause}. "
             text += f"Its files are still in the image: `{mount}`"
@@ -399,7 +415,10 @@ class Mirrors(Controller):
         return {"accepted": True, "text": text, "mirror": config.mirror, "keeps_image": keeps_image}
 
     async def command(self, name: str, verb: str, body: VerbOptions = NO_OPTIONS) -> Mapping[str, Any]:
-        """Give a command and wait until it is carried out. Raises FarmError with the reason of a refusal."""
+        """Send the command `verb` to the agent of the mirror `name`, and wait until it is carried out.
+
+        Raises FarmError with the reason of a refusal.
+        """
         try:
             answer = await RunVerb(verb, body).send(self._process(name).ask, within_s=_COMMAND_S)
         except FarmError as error:
@@ -410,7 +429,10 @@ class Mirrors(Controller):
         return {"accepted": True, **answer, "text": self._named(name, answer.get("text", ""))}
 
     async def started(self, name: str) -> AgentStatus:
-        """The agent's status. Waits for one that farmd is about to start: after a boot, a crash or `module add`."""
+        """Return the status of the mirror `name`, after waiting for an agent that farmd is about to start.
+
+        That happens after a boot, a crash or `module add`.
+        """
         for _ in range(round(_START_S * self._slack / _POLL_S)):
             status = await self.status(name)
             if status["role"] not in ("stopped", "starting") or not self._will_start(name):
@@ -419,19 +441,25 @@ class Mirrors(Controller):
         return status
 
     def _will_start(self, name: str) -> bool:
+        """Return whether farmd is about to start the agent of the mirror `name`."""
         if (module := self._modules.get(name)) is not None and not self._is_wanted(name):
             return not module.explains()
         return self._is_wanted(name) and not self._process(name).failure
 
     async def is_replaced(self, name: str, *, by_register: bool = False) -> bool:
-        """Whether the register shows a takeover or, unless `by_register`, this replica is no primary. Raises
-        FarmError."""
+        """Return whether the register of the mirror `name` shows that the other node has taken over.
+
+        Unless `by_register`, it is also True if this replica is not the primary. Raises FarmError.
+        """
         return await IsReplaced(by_register).send(self._process(name).ask, within_s=_REGISTER_S)
 
     # ---- one mirror ----
 
     async def status(self, name: str, within_s: float = _STATUS_S) -> AgentStatus:
-        """The agent's status. `role` is `stopped` if no agent runs, `silent` if it does not answer; see `why` then."""
+        """Return the status of the mirror `name`, from its agent if that answers.
+
+        `role` is `stopped` if no agent runs, and `silent` if it does not answer; `why` then has the reason.
+        """
         wanted, process = self._is_wanted(name), self._process(name)
         try:
             status: Any = await GetAgentStatus().send(process.ask, within_s=within_s)
@@ -452,33 +480,39 @@ class Mirrors(Controller):
             status["promotion_refused"] = self._refused[name]
         if self._is_marked(name, RESTORING):
             status["restoring"] = True
-        said = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
-        return cast(AgentStatus, {**status, **said, "wanted": wanted, "serving": is_serving(status)})
+        named_texts = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
+        return cast(AgentStatus, {**status, **named_texts, "wanted": wanted, "serving": is_serving(status)})
 
     def names(self) -> list[str]:
-        """All mirrors of this server."""
+        """Return the names of all mirrors on this node."""
         return reader.mirror_names(self._folder)
 
     def _name_in(self, request: Request) -> str:
+        """Return the mirror name in the path of `request`. Raises FarmError if this node has no such mirror."""
         name = str(request.path_params["name"])
         if name not in (names := self.names()):
-            has = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
-            raise NO_SUCH_MIRROR.error(mirror=name, remedy=has)
+            remedy = f"It has {', '.join(names)}" if names else "It has no mirrors: see `farmctl mirror create`"
+            raise NO_SUCH_MIRROR.error(mirror=name, remedy=remedy)
         return name
 
     def _config(self, name: str) -> MirrorConfig:
+        """Load the mirror.toml of the mirror `name`. Raises FarmError if it has an error."""
         return load(self._folder / name)
 
     def _is_wanted(self, name: str) -> bool:
+        """Return whether the mirror `name` is meant to run: it was started, and not stopped since."""
         return self._is_marked(name, WANTED)
 
     def _is_marked(self, name: str, file: str) -> bool:
+        """Return whether the marker `file` exists in the folder of the mirror `name`."""
         return (self._folder / name / file).exists()
 
     def _want(self, name: str, *, wanted: bool) -> None:
+        """Record on the disk whether the mirror `name` is meant to run."""
         self._mark(name, WANTED, is_set=wanted)
 
     def _mark(self, name: str, file: str, *, is_set: bool) -> None:
+        """Durably create (if `is_set`) or delete the marker `file` in the folder of the mirror `name`."""
         path = self._folder / name / file
         if is_set:
             path.touch(mode=0o600)
@@ -487,6 +521,10 @@ class Mirrors(Controller):
         sync_folder(path.parent)
 
     def _hear(self, name: str, event: Message) -> None:
+        """Log an `event` from the agent of the mirror `name`, with node names for numbers, and wake its module.
+
+        `mirror.signalled` is held back until the agent has been started again.
+        """
         data = {"mirror": name} | event["data"] | {"at": event["at"]}
         if "cause" in data:
             data["cause"] = self._named(name, str(data["cause"]))
@@ -500,6 +538,7 @@ class Mirrors(Controller):
             self._modules[name].on_news()
 
     def _hear_process(self, name: str, event: ProcessEvent) -> None:
+        """Log that the agent process of the mirror `name` was started, found or lost."""
         if event.kind == "started" and name in self._advice:
             self._advice.pop(name)()
         data = {"mirror": name, "cause": event.cause}
@@ -509,24 +548,28 @@ class Mirrors(Controller):
             self._emit(f"mirror.process.{event.kind}", event.text, data)
 
     def _named(self, name: str, text: str) -> str:
-        """An agent's text for people: with a server's name for "node 1"."""
+        """Return an agent's `text` with "node 1" and "node 2" replaced by the node names of the mirror `name`."""
         if _NODE.search(text):
             with suppress(FarmError):  # With an error in mirror.toml the numbers stay.
                 nodes = self._modules[name].nodes if name in self._modules else self.servers.of(self._config(name))
-                text = _NODE.sub(lambda found: nodes[int(found[1]) - 1], text)
+                text = _NODE.sub(lambda match: nodes[int(match[1]) - 1], text)
         return text
 
     def _finding(self, status: AgentStatus) -> Finding | None:
-        """What is wrong with a mirror. It is about the other server if the only failure is that it is gone."""
+        """Return the gravest problem of the mirror in `status`, or None if it has none.
+
+        If the only failure is that a module's other node is gone, the finding is about that node.
+        """
         name, peer = status["name"], status.get("peer", {"connected": True})
         module = self._modules.get(name)
-        found = mirror_finding(status, has_module=module is not None)
+        problem = mirror_finding(status, has_module=module is not None)
         is_ours = any(finding["code"] != PEER_LOST.code for finding in status.get("findings", ()))
-        if not (found and module) or found.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
-            return found
-        return found.kind(**found.values, node=module.nodes[2 - status["node"]])
+        if not (problem and module) or problem.kind.severity is Severity.ERROR or peer["connected"] or is_ours:
+            return problem
+        return problem.kind(**problem.values, node=module.nodes[2 - status["node"]])
 
     def _process(self, name: str) -> KeptProcess:
+        """Return the keeper of the agent process of the mirror `name`, creating it at first use."""
         if name not in self._processes:
             folder = self._folder / name
             program = LastingProcess(f"farm-mirror@{name}.service", "farmd.mirror.node", (str(folder),), folder / "log")

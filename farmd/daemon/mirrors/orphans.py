@@ -11,7 +11,7 @@ from farmd.findings.catalogue.modules import MODULE_WITHOUT_FARM
 
 
 class OrphanedMirrors(Controller):
-    """Runs only on a server that is in no farm."""
+    """Reports the mirrors of modules on a server that is in no cluster. Runs only on such a server."""
 
     name = "lost_farm"
 
@@ -20,6 +20,6 @@ class OrphanedMirrors(Controller):
         self._server, self._mirrors = server, mirrors
 
     async def show(self) -> ControllerStatus:
-        """An error for each mirror that was made for a module."""
+        """Return an error for each mirror that was made for a module, whose cluster this server no longer has."""
         names = self._mirrors.of_modules(self._server.state_dir / MODULE_KEYS)
         return ControllerStatus(findings=[MODULE_WITHOUT_FARM(module=name) for name in names])

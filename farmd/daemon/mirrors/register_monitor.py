@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether each voter could vote on a mirror module: the module's servers reach it, and its disk takes writes.
+"""Checks that each voter could vote on a mirror module: the module's nodes reach it, and its disk takes writes.
 
 A mirror asks only for a majority. So it does not miss one voter until another one fails, and then it is too late.
 """
@@ -25,7 +25,7 @@ _ANSWER_S = 3.0
 
 
 class RegisterMonitor(Controller):
-    """A module's server asks each voter whose heartbeats come. Any other voter asks only itself.
+    """Probes the voters' register services. A module's node asks each live voter; any other voter asks only itself.
 
     `status` reports the silent voters anyway.
     """
@@ -38,30 +38,35 @@ class RegisterMonitor(Controller):
     ) -> None:
         super().__init__(emit)
         self._me, self._report = config.me.name, report
-        pairs = {one.name: one.pair.nodes for one in config.modules if one.pair}
-        own = [name for name, nodes in pairs.items() if self._me in nodes]
-        self._modules = own or list(pairs)
-        self._voters = [one for one in config.members if one.id in config.voters and (own or one == config.me)]
-        places = {one.id: (str(one.addresses[0]), REGISTER_PORT) for one in self._voters}
+        pairs = {module.name: module.pair.nodes for module in config.modules if module.pair}
+        local_modules = [name for name, nodes in pairs.items() if self._me in nodes]
+        self._modules = local_modules or list(pairs)
+        self._voters = [
+            member for member in config.members if member.id in config.voters and (local_modules or member == config.me)
+        ]
+        places = {voter.id: (str(voter.addresses[0]), REGISTER_PORT) for voter in self._voters}
         self._connections = VoterConnections(places, Keys(keys / "witness").client, WITNESS)
 
     async def run(self) -> None:
-        """Take steps until cancelled."""
+        """Run the steps until cancelled, then close the connections to the voters."""
         try:
             await super().run()
         finally:
             await self._connections.close()
 
     async def step(self) -> StepResult:
-        """An error for each mirror module, and each voter that could not vote on it."""
+        """Return an error for each mirror module and each live voter that could not vote on it."""
         heard = (await self._report()).heard
-        found = await asyncio.gather(*(self._ask(voter) for voter in self._voters if voter.id in heard))
-        return StepResult([one for findings in found for one in findings])
+        findings_by_voter = await asyncio.gather(*(self._ask(voter) for voter in self._voters if voter.id in heard))
+        return StepResult([finding for findings in findings_by_voter for finding in findings])
 
     async def _ask(self, voter: Member) -> list[Finding]:
+        """Return a finding for each mirror module if the register service of `voter` is unreachable or unusable."""
         me, peer, modules = self._me, voter.name, self._modules
         if peer != me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:
-            return [VOTER_UNREACHABLE(module=one, me=me, peer=peer, port=REGISTER_PORT, unit=UNIT) for one in modules]
+            return [
+                VOTER_UNREACHABLE(module=module, me=me, peer=peer, port=REGISTER_PORT, unit=UNIT) for module in modules
+            ]
         if cause := await self._connections.failure_of(voter.id, _ANSWER_S):
-            return [VOTER_UNUSABLE(module=one, peer=peer, cause=cause, unit=UNIT) for one in modules]
+            return [VOTER_UNUSABLE(module=module, peer=peer, cause=cause, unit=UNIT) for module in modules]
         return []

@@ -66,7 +66,10 @@ class Registers(Controller):
 
     @staticmethod
     def are_here(config: FarmConfig) -> bool:
-        """Whether a mirror uses the voters' registers. Then every member serves them: it may become a voter."""
+        """Return whether a mirror in `config` uses the voters' registers.
+
+        Then every node serves them, because it may become a voter.
+        """
         return any(module.pair is not None for module in config.modules) and bool(register_places(config))
 
     async def run(self) -> None:
@@ -93,10 +96,13 @@ class Registers(Controller):
         return StepResult()
 
     async def _listens(self) -> bool | None:
+        """Return True if the register service accepts connections, else None, as `launch` expects."""
         return await refusal(self._address, REGISTER_PORT, _POLL_S) is None or None
 
     async def show(self) -> ControllerStatus:
-        """What does not work. The farm serves meanwhile, but may not survive the loss of another server."""
+        """Report what is wrong with the register service. The cluster serves meanwhile, but may not
+        survive a failure.
+        """
         findings = list(self._open.values())
         with suppress(OSError, ValueError):
             if await asyncio.to_thread(self._disk.forgot):
@@ -104,7 +110,7 @@ class Registers(Controller):
         return ControllerStatus(findings=findings)
 
     async def before_voter_set(self, old: str | None, new: str) -> bool:
-        """Prepare to replace the voter set `old` by `new`. False: not yet, the registers are not copied."""
+        """Copy the registers before the voter set `old` is replaced by `new`. Return False if that must still wait."""
         voter_set = read_voter_set(new)
         if old is None:
             is_first = voter_set.since == NO_BALLOT and all(len(voters) == 1 for voters in voter_set.lists)
@@ -120,13 +126,16 @@ class Registers(Controller):
         if await self._copied(CopyRegisters(random_bits, voter_set.settled)):
             return True
         # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
-        meet = all(
+        do_overlap = all(
             _always_meet(voters, voter_set.lists[-1]) for voters in voter_set_for_registers(read_voter_set(old)).lists
         )
-        return meet and await asyncio.to_thread(self._go_without_replica, old)
+        return do_overlap and await asyncio.to_thread(self._go_without_replica, old)
 
     def _go_without_replica(self, old: str) -> bool:
-        """Note that the voter set `old` is left without a copy. False if an earlier one was, too: changes add up."""
+        """Record that the voter set `old` is replaced without a copy of its registers.
+
+        Returns False if an earlier set was too, because such changes add up, or if the disk refuses.
+        """
         with suppress(OSError):
             if not self._uncopied.exists():
                 replace_file(self._uncopied, old.encode())
@@ -145,9 +154,10 @@ class Registers(Controller):
                     self._emit("registers.filled", "this node has copied the registers of all mirrors to its new disk")
 
     async def _copied(self, copy: CopyRegisters) -> bool:
+        """Carry out `copy` among the voters, and return whether it succeeded. A failure becomes a finding."""
         try:
-            known = json.loads((self._folder / "places").read_text())
-            places = {NodeId(int(number)): address(place) for number, place in known.items()}
+            saved_places = json.loads((self._folder / "places").read_text())
+            places = {NodeId(int(number)): address(place) for number, place in saved_places.items()}
             voters = VoterConnections(places, self._keys.client, WITNESS)
             try:
                 await voters.carry_out(copy, _COPY_S)
@@ -160,7 +170,7 @@ class Registers(Controller):
         return True
 
     def _note(self, finding: Finding) -> None:
-        """Show `finding` from now on. It is logged only when it changes."""
+        """Show `finding` in the status from now on. It is logged only when it changes."""
         if finding != self._open.get(finding.kind):
             self._emit("registers.failed", finding.text, finding.as_event())
         self._open[finding.kind] = finding
@@ -168,22 +178,22 @@ class Registers(Controller):
     def _write_places(self) -> bool:
         """Write the addresses of all voters, former ones included. Returns whether the process must be restarted."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        known, place = self._folder / "places", self._folder / PLACE
-        before = json.loads(known.read_text()) if known.exists() else {}
-        now = {str(number): at for number, at in self._places.items()}
-        replace_file(known, json.dumps(before | now).encode())
+        places_file, place = self._folder / "places", self._folder / PLACE
+        before = json.loads(places_file.read_text()) if places_file.exists() else {}
+        current = {str(number): voter_place for number, voter_place in self._places.items()}
+        replace_file(places_file, json.dumps(before | current).encode())
         is_new = not before or not place.exists() or place.read_text() != f"LISTEN={self._place}\n"
         replace_file(place, f"LISTEN={self._place}\n".encode())
         return is_new
 
 
 def _always_meet(one: Voters, other: Voters) -> bool:
-    """Whether every majority of `one` shares a voter with every majority of `other`."""
+    """Return whether every majority of `voters` shares a voter with every majority of `other`."""
     return len(one) // 2 + len(other) // 2 + 2 > len(one | other)
 
 
 def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
-    """The folder with the keys of this farm's mirrors, made from the keys that all nodes have. Raises OSError.
+    """Return the folder with the mirrors' keys, after deriving them from the cluster's key `ring`. Raises OSError.
 
     They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.
     """

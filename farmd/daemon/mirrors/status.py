@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `status` says of a mirror on this server, with or without an agent, and what is wrong with it."""
+"""Builds the status of a mirror on this node, with or without an agent, and finds what is wrong with it."""
 
 from __future__ import annotations
 
@@ -50,22 +50,29 @@ class ServerNames:
     members: tuple[Member, ...] = ()
 
     def of(self, config: MirrorConfig) -> tuple[str, str]:
-        """The names of the mirror's nodes 1 and 2. A peer that is not a member is named by its address."""
+        """Return the names of nodes 1 and 2 of the mirror `config`. A peer outside the cluster is
+        named by its address.
+        """
         host = address(config.peer)[0]
-        known = (each.name for each in self.members if each.name != self.own and host in map(str, each.addresses))
-        peer = next(known, f"the peer ({host})")
+        matching_names = (
+            member.name for member in self.members if member.name != self.own and host in map(str, member.addresses)
+        )
+        peer = next(matching_names, f"the peer ({host})")
         return (self.own, peer) if config.node == 1 else (peer, self.own)
 
 
 def with_stopped_module(status: AgentStatus) -> AgentStatus:
-    """`status` without its advice to promote, for a module that is stopped on both servers: nothing would start."""
+    """Return a mirror's `status` without the advice to promote, for a module that is stopped on both nodes.
+
+    A promotion would start nothing.
+    """
     if status.get("promotion_advice") == PromotionAdvice.PLAIN:
         return {**status, "why": STOPPED_ON_BOTH, "is_module_stopped": True}
     return status
 
 
 def will_restart_text(name: str, server: str) -> str:
-    """The answer to a person who has stopped a module's mirror on `server`."""
+    """Return the message for a user who has stopped the mirror `name` on `server` although its module needs it."""
     return (
         f"mirror {name} has stopped. The module {name} needs it, so farmd starts it again. To keep it stopped, run "
         f"`farmctl drain {server}`, `farmctl module stop {name}`, `systemctl stop farmd`, "
@@ -74,12 +81,13 @@ def will_restart_text(name: str, server: str) -> str:
 
 
 def disk_advice(failure: BaseException) -> str:
-    """The next step if an agent does not start because of its disk; else ""."""
+    """Return advice for an agent that does not start because of its disk, or "" if `failure` has another cause."""
     advice = "See `dmesg` and repair that disk. Until then only the other node can be primary"
     return advice if _is_disk_error(failure) else ""
 
 
 def _is_disk_error(error: BaseException) -> bool:
+    """Return whether `error`, its cause, or an ended process's last line shows an I/O error or a read-only disk."""
     if isinstance(error, OSError):
         return error.errno in _DISK_ERRORS
     if error.__cause__ is not None:
@@ -91,7 +99,10 @@ def _is_disk_error(error: BaseException) -> bool:
 
 
 def path_findings(status: AgentStatus) -> Iterator[Finding]:
-    """Places where programs write past the mirror. They are problems even if the mirror is not meant to run."""
+    """Yield a finding for each way in which programs can write past the mirror in `status`.
+
+    These are problems even if the mirror is not meant to run.
+    """
     if folders := status.get("outside"):
         yield LINK_LEAVES_MIRROR(mirror=status["name"], folders=folders)
     if cause := status.get("cover_trouble"):
@@ -99,7 +110,7 @@ def path_findings(status: AgentStatus) -> Iterator[Finding]:
 
 
 def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding | None:
-    """The gravest thing that is wrong with a mirror, beside `path_findings`."""
+    """Return the gravest problem of the mirror in `status`, apart from `path_findings`; None if it has none."""
     mirror, why = status["name"], status["why"]
     if not status["wanted"]:
         return MIRROR_STOPPED(mirror=mirror) if status["role"] == "stopped" and not has_module else None
@@ -112,9 +123,13 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
     if status.get("image_full"):
         return MIRROR_IMAGE_FULL(mirror=mirror, directory=status["directory"])
     if status.get("trouble"):
-        found = _agents_finding(status)
-        said = status.get("findings")
-        return found.variant(code=said[0]["code"], runbook=said[0]["runbook"]) if said else found
+        finding = _agents_finding(status)
+        agent_findings = status.get("findings")
+        return (
+            finding.variant(code=agent_findings[0]["code"], runbook=agent_findings[0]["runbook"])
+            if agent_findings
+            else finding
+        )
     if status.get("is_module_stopped"):
         return NO_PRIMARY_MODULE_STOPPED(mirror=mirror)
     if status["in_sync"]:
@@ -128,7 +143,7 @@ def mirror_finding(status: AgentStatus, *, has_module: bool = False) -> Finding 
 
 
 def _agents_finding(status: AgentStatus) -> Finding:
-    """What the agent itself has found."""
+    """Return the finding for the trouble that the agent itself reports in `status`."""
     mirror, cause, is_primary = status["name"], status["trouble"], status["role"] == "primary"
     if is_primary and not status["serving"]:
         return MIRROR_TROUBLE_SUSPENDED(mirror=mirror, trouble=cause, why=status["why"])
@@ -141,23 +156,30 @@ def _agents_finding(status: AgentStatus) -> Finding:
 
 
 def _is_secondary_full(status: AgentStatus) -> bool:
+    """Return whether `status` is a primary's, and says that the standby's disk is full."""
     return bool(status["role"] == "primary" and status.get("peer", {}).get("full"))
 
 
 def awaits_peer(status: AgentStatus) -> bool:
-    """Whether this replica could be promoted, but the peer is primary or may be."""
+    """Return whether the replica in `status` could be promoted, but the peer is primary or may be."""
     return bool(status["role"] == "waiting" and status["consistent"] and status["peer"]["primary"] is not False)
 
 
 def is_serving(status: AgentStatus) -> bool:
-    """Whether programs can write on one of the two nodes. A primary without its peer needs the arbiter's consent."""
+    """Return whether programs can write to the mirror in `status` on one of its two nodes.
+
+    A primary without its peer needs the arbiter's consent.
+    """
     if status["role"] == "primary":
         return bool(status["gate"] == "alone" or status["peer"]["connected"])
     return status["role"] in ("secondary", "target")
 
 
 def stopped_status(folder: Path) -> dict[str, Any]:
-    """An error in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors."""
+    """Return the status of the mirror in `folder` while no agent runs.
+
+    An error in mirror.toml is not raised but goes into `why`, so that `status` still lists the other mirrors.
+    """
     status: dict[str, Any] = {**_UNKNOWN, "name": folder.name, "role": "stopped", "in_sync": False}
     with suppress(FarmError):
         config = load_or_recall(folder)

@@ -33,17 +33,22 @@ class OutsideData:
         self._searches: dict[tuple[str, ...], asyncio.Task[None]] = {}
 
     async def added_to(self, status: AgentStatus, modules: Container[str]) -> AgentStatus:
-        """A mirror's `status`, with the field `outside` if this node is primary and has such data."""
+        """Return a mirror's `status` with the field `outside`, if this node is primary and links lead out of the
+        mirror.
+
+        The mirrors of `modules` are returned unchanged.
+        """
         if status["role"] != "primary" or status["name"] in modules:
             return status
-        paths = tuple(each["path"] for each in status["directories"])
+        paths = tuple(directory["path"] for directory in status["directories"])
         if time.monotonic() >= self._due_s.get(paths, 0.0):
             self._due_s[paths] = math.inf
             self._searches[paths] = asyncio.create_task(self._search(paths))
             await asyncio.wait([self._searches[paths]], timeout=_WAIT_S)
-        return {**status, "outside": found} if (found := self._found.get(paths)) else status
+        return {**status, "outside": outside} if (outside := self._found.get(paths)) else status
 
     async def _search(self, paths: tuple[str, ...]) -> None:
+        """Search the directories `paths` for links that lead out of them, and cache the result."""
         try:
             with suppress(FarmError, OSError):  # Then the last search counts.
                 self._found[paths], _ = await datafolders.ask("outside", *paths)
@@ -53,6 +58,11 @@ class OutsideData:
 
 async def with_real_paths(config: MirrorConfig) -> MirrorConfig:
     """Make missing directories, and return `config` with their real paths: links may differ between the servers."""
-    places = await datafolders.ask("make", *(each.path for each in config.directories))
-    found = zip(config.directories, places, strict=True)
-    return replace(config, directories=tuple(replace(each, path=path, own_mount=own) for each, (path, own) in found))
+    places = await datafolders.ask("make", *(directory.path for directory in config.directories))
+    pairs = zip(config.directories, places, strict=True)
+    return replace(
+        config,
+        directories=tuple(
+            replace(directory, path=path, own_mount=is_own_mount) for directory, (path, is_own_mount) in pairs
+        ),
+    )
