@@ -36,9 +36,9 @@ from farmd.model.view import View
 from farmd.revisions.files import ClusterFiles
 
 
-def paragraphs(found: Iterable[Finding]) -> str:
+def paragraphs(findings: Iterable[Finding]) -> str:
     """Format `findings` for the end of a text: an empty line before each warning, and its remedy on a new line."""
-    return "".join("\n\n" + "\n".join(filter(None, (finding.text, finding.remedy))) for finding in found)
+    return "".join("\n\n" + "\n".join(filter(None, (finding.text, finding.remedy))) for finding in findings)
 
 
 def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:

@@ -187,9 +187,9 @@ class Registers(Controller):
         return is_new
 
 
-def _always_meet(one: Voters, other: Voters) -> bool:
+def _always_meet(voters: Voters, other: Voters) -> bool:
     """Return whether every majority of `voters` shares a voter with every majority of `other`."""
-    return len(one) // 2 + len(other) // 2 + 2 > len(one | other)
+    return len(voters) // 2 + len(other) // 2 + 2 > len(voters | other)
 
 
 def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
