@@ -73,7 +73,7 @@ def main() -> None:
 
 
 def _check() -> None:
-    wrong = [f"{key}: packaging/reference.toml and the code disagree" for key in reference.misdescribed()]
+    wrong = [f"{key}: this key needs a docstring, or this metric is gone" for key in reference.misdescribed()]
     for name, text in reference.pages().items():
         path = ROOT / "docs" / "reference" / name
         if not path.exists() or path.read_text() != text:

@@ -11,7 +11,9 @@ import tomllib
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import MISSING, dataclass, fields
+from functools import cache
 from importlib import import_module
+from itertools import pairwise
 from pathlib import Path
 from typing import Any, get_origin
 
@@ -22,6 +24,7 @@ from farmd.base.manual import title_of, topics
 from farmd.cli.command_line import build
 from farmd.cli.command_table import ALIASES
 from farmd.cli.errors import exit_code_table
+from farmd.config.durations import duration_text
 from farmd.config.farm import schema as farm_schema
 from farmd.config.farm.values import MAX_VOTERS
 from farmd.config.mirror import schema as mirror_schema
@@ -103,43 +106,62 @@ class Section:
 
 
 def sections(file: str) -> Iterator[Section]:
-    """All keys of a configuration file."""
-    shape, words = _SHAPES[file], _WORDS[file]
-    yield _section("", shape, words)
+    """Yield the top of a configuration file and each of its tables, with all their keys."""
+    shape = _SHAPES[file]
+    yield Section("", " ".join((shape.__doc__ or "").split()), _keys_of(file, shape))
     for name, table in farm_schema.tables_of(shape).items():
         is_array = get_origin(shape.model_fields[name].annotation) is list
-        yield _section(f"[[{name}]]" if is_array else f"[{name}]", table, words.get(name, {}))
+        header = f"[[{name}]]" if is_array else f"[{name}]"
+        yield Section(header, _help_texts(shape).get(name, ""), _keys_of(file, table))
 
 
 def misdescribed() -> list[str]:
-    """Keys that lack a description, and descriptions that lack a key."""
+    """Return the keys that lack a docstring, and the metrics that reference.toml describes but farmd lacks."""
     wrong = []
     for file, shape in _SHAPES.items():
         for name, table in {"": shape, **farm_schema.tables_of(shape)}.items():
-            words = _WORDS[file].get(name, {}) if name else _WORDS[file]
-            wrong += [f"{file} [{name}] {key}" for key in sorted({"_", *table.model_fields} ^ set(words))]
+            wrong += [f"{file} [{name}] {key}" for key in table.model_fields if key not in _help_texts(table)]
     return wrong + sorted(set(_WORDS["metrics"]) - set(CATALOGUE))
 
 
-def _section(header: str, shape: type[farm_schema.Table], words: dict[str, Any]) -> Section:
+@cache
+def _help_texts(table: type[farm_schema.Table]) -> dict[str, str]:
+    """Return the help of each key of `table`: its docstring, or the description of a generated key."""
+    texts = {name: field.description for name, field in table.model_fields.items() if field.description}
+    for base in reversed(table.__mro__[: table.__mro__.index(farm_schema.Table)]):
+        module = ast.parse(inspect.getsource(import_module(base.__module__)))
+        classes = {node.name: node.body for node in module.body if isinstance(node, ast.ClassDef)}
+        for statement, following in pairwise(classes.get(base.__name__, [])):
+            match statement, following:
+                case ast.AnnAssign(target=ast.Name(id=key)), ast.Expr(value=ast.Constant(value=str(text))):
+                    texts[key] = " ".join(text.split())
+    return texts
+
+
+def _keys_of(file: str, table: type[farm_schema.Table]) -> list[Key]:
+    """Return the keys of `table`. The file's own tables are left out, because they have sections."""
     keys = []
-    for name, field in shape.model_fields.items():
-        if header or name not in farm_schema.tables_of(shape):  # Only the file's own tables have sections.
-            said = words.get(name, "")
-            default, meaning = said if isinstance(said, list) else (_default(shape, name, field), said)
-            keys.append(Key(name, default, f"{meaning} {_range(field)}".strip()))
-    return Section(header, words.get("_", ""), keys)
+    for name, field in table.model_fields.items():
+        if table is _SHAPES[file] and name in farm_schema.tables_of(table):
+            continue
+        meaning, _, default = _help_texts(table).get(name, "").partition(" Default: ")
+        default = default.removesuffix(".") or _default(file, table, name)
+        keys.append(Key(name, default, f"{meaning} {_range(field)}".strip()))
+    return keys
 
 
-def _default(shape: type, name: str, field: FieldInfo) -> str:
-    if field.is_required():
+def _default(file: str, table: type[farm_schema.Table], name: str) -> str:
+    """Return the default of the key `name` as Markdown."""
+    if table.model_fields[name].is_required():
         return "required"
-    value = field.default
-    if shape in _DEFAULTS:
-        value = next(one.default for one in fields(_DEFAULTS[shape]) if one.name == name)
+    value = table.model_fields[name].default
+    if table in _DEFAULTS:
+        value = next(field.default for field in fields(_DEFAULTS[table]) if field.name == name)
     if value in (None, MISSING, "", [], (), {}):
         return "none"
-    return f"`{value:g}`" if isinstance(value, float) else f"`{json.dumps(value)}`"
+    if isinstance(value, float):
+        return f'`"{duration_text(value)}"`' if file == "module.toml" else f"`{value:g}`"
+    return f"`{json.dumps(value)}`"
 
 
 def _range(field: FieldInfo) -> str:

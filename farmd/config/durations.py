@@ -30,3 +30,11 @@ def seconds(text: str, unit: str = "s") -> float:
     if abs(steps - round(steps)) > 1e-6:
         raise ValueError(f'is "{text[:40]}", which is not a multiple of 1{unit}')
     return total
+
+
+def duration_text(duration_s: float) -> str:
+    """Return the duration in the largest unit that makes it a whole number, such as `90s`. The inverse of `seconds`."""
+    for unit, unit_s in UNITS.items():
+        if duration_s >= unit_s and abs(duration_s / unit_s - round(duration_s / unit_s)) < 1e-9:
+            return f"{round(duration_s / unit_s)}{unit}"
+    return "0s"

@@ -6,6 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
+from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.failover_rules import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
 from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.model.resources import ResourceState
@@ -13,7 +14,7 @@ from farmd.model.resources import ResourceState
 Resources = Mapping[str, ResourceState]
 """`class.id` -> state."""
 
-ANSWERS = (CheckKind.TCP, CheckKind.HTTP, CheckKind.DNS, CheckKind.SCRIPT, CheckKind.COMMAND)
+ANSWERS = tuple(kind for kind, syntax in CHECK_SYNTAX.items() if syntax.asks_application)
 """Kinds of checks that ask the application itself."""
 _CLASS_LABELS = {
     CheckKind.INTERFACE: "interface_failure",

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A mirror's agent outlives an upgrade, and may then import this version's files beside the old ones that it has loaded."""
+"""A mirror's agent outlives an upgrade, and may then import new files beside the old ones that it has loaded."""
 
 import subprocess
 import sys

@@ -3,6 +3,7 @@
 
 `farmd.config.farm.reader` imports this when it reads a file, so that commands which read none do not pay for pydantic.
 What entries mean to each other is checked in `farmd.config.farm.validation`.
+The docstrings of the keys are the reference: see `farmd.config.keys`.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ from farmd.config.farm.values import (
     Listen,
     Profile,
 )
+from farmd.config.keys import Key, read_attributes
 from farmd.config.mirror.exclusions import MAX_PATTERNS
 from farmd.config.module.values import Balance, host_port
 from farmd.config.shared_paths import MAX_SHARED, SharedPath
@@ -224,59 +226,111 @@ class FarmTable(Table):
     """`[farm]`: what all nodes share."""
 
     name: Name
+    """The cluster's name. The virtual MAC address is derived from it, so clusters on one network need different names.
+    It cannot change while the cluster serves."""
     key_file: FilePath = "farm.key"
+    """The file with the cluster's key; mode 0600."""
     profile: Annotated[Profile, choice(Profile, tuple(Profile))] = Profile.EXCLUSIVE
+    """What a node does without quorum. `"exclusive"`: it serves nobody. `"available"`, for two nodes without a
+    tiebreaker: it serves on while it reaches the `gateway`."""
     timing: Annotated[str, choice(str, tuple(TIMINGS))] = "default"
+    """`"default"`; `"fast"` for quicker failover on a quiet network; `"fastest"` for nodes that never pause; `"slow"`,
+    with a failover in about five seconds, for guests that pause now and then. See [Choose a
+    timing](../how-to/timing.md)."""
     heartbeat_ms: int | None = None
+    """Milliseconds between heartbeats, 5 to 1000, instead of a `timing`. Default: by `timing`, or a fifth of
+    `lease_ms`."""
     lease_ms: int | None = None
+    """Milliseconds until a silent node is given up, 50 to 5000 and 5 to 20 heartbeats, instead of a `timing`. Default:
+    by `timing`, or five heartbeats."""
     delivery: Annotated[Delivery, choice(Delivery, tuple(Delivery))] = Delivery.FLOOD
+    """The forwarding mode: `"flood"`, `"multicast"`, `"directed"` or `"external"`. A change to or from `"external"`
+    resets all connections."""
     bgp: bool = False
+    """Have FRR or BIRD on each node announce the VIPs. It needs `"directed"` or `"external"`; `farmctl node bgp` prints
+    their configuration."""
     virtual_mac: Annotated[bytes | None, PlainValidator(_mac)] = None
+    """The MAC address of the VIPs with `flood` and `multicast`. For `multicast` its first byte must be odd. Default:
+    derived from `name`."""
     gateway: Annotated[Address | None, PlainValidator(_address)] = None
+    """The address of a router. A node probes it to tell its own broken link from a dead peer."""
     third_vote: Annotated[str, PlainValidator(_store)] = ""
+    """The tiebreaker of two nodes: `https://HOST/BUCKET`, `etcd://HOST:2379` or `file:/DIRECTORY`. Set it with `farmctl
+    cluster tiebreaker`."""
     port: Port = MEMBERSHIP_PORT
+    """The UDP port of the heartbeats. A new port takes effect when all nodes answer on it."""
     voters: Annotated[list[Name], Field(min_length=1)] | None = None
+    """The nodes that count for quorum. Of more than seven nodes, the witnesses and the lowest numbers vote by default.
+    Default: all, up to 7."""
     balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
+    """For the rules of this file; each module has its own setting. `"load"`: a node that is clearly slower than its
+    peers, or fails its clients, gets less than its weight. `"fixed"`: only weights count. `farmctl init` writes
+    `"load"`. It has no effect with delivery `"external"`."""
     drop_without_rule: bool = True
+    """Drop packets for a VIP that no rule covers."""
     drain_deadline_s: Annotated[float, Field(gt=0, allow_inf_nan=False)] = 3600.0
+    """How many seconds a connection may stay on a drained node. Other moves have no deadline. A shorter value also
+    applies to drains under way."""
 
 
 class NodeTable(Table):
     """`[node]`: the only part that differs between the nodes of a farm."""
 
     name: Annotated[str | None, PlainValidator(_name)] = None
+    """Which `[[member]]` this node is. Default: the host's name."""
     interfaces: list[Annotated[str, PlainValidator(_interface)]] = []
+    """The interfaces that get the filter; a bridge or bond stands for its ports. With `directed`, list them in the same
+    order on every node. Default: the one with the node's first address."""
     attach_mode: Annotated[AttachMode, choice(AttachMode, tuple(AttachMode))] = AttachMode.AUTO
+    """`"auto"` takes the driver's XDP where that works and keeps its offloads, else tc ingress, else generic XDP;
+    `"native"`, `"tc"` and `"generic"` insist. Run `farmctl node leave` before you change it."""
     api_socket: FilePath = str(DEFAULT_SOCKET)
+    """The Unix socket of the local API."""
     engine_socket: FilePath = "/run/farmd/engine.sock"
+    """The Unix socket of the engine. Run `farmctl node leave` before you change it."""
     pin_dir: FilePath = "/sys/fs/bpf/farmd"
+    """Where the filter and its maps are pinned. Run `farmctl node leave` before you change it."""
     state_dir: FilePath = str(DEFAULT_STATE_DIR)
+    """Where the node keeps its state. With the package, leave it as it is."""
     routing_socket: FilePath | None = None
+    """With `bgp`: the routing daemon's control socket. A name that ends in `.vty` is FRR's. Default:
+    `/run/frr/bgpd.vty` or `/run/bird/bird.ctl`."""
 
 
 class MemberTable(Table):
     """`[[member]]`: one server of the farm."""
 
     name: Name
+    """The node's name."""
     number: Annotated[int, Field(ge=0, lt=MAX_NODES)]
+    """Its identity. Never give a number to another node, except by `farmctl node replace`. A change resets the node's
+    connections."""
     addresses: Annotated[list[OneAddress], Field(min_length=1, max_length=MAX_ADDRESSES)]
+    """Its address on the clients' network, then one for each further heartbeat network, in the same order for every
+    node."""
     role: Annotated[Role, choice(Role, tuple(Role))] = Role.NODE
+    """`"node"`, or `"witness"` for a node that only votes. A change resets the node's connections."""
     weight: Weight = 100
+    """Its share of new clients, relative to the others. With 0 it gets none."""
 
 
 class VipTable(Table):
     """`[[vip]]`: an address that all nodes share."""
 
     address: OneAddress
+    """An IPv4 or IPv6 address, without a prefix length."""
     on_host: bool | None = None
-    """Only with delivery external: whether packets reach the node with the VIP as their destination."""
+    """Only with `external`: put the VIP on this host, because packets arrive with it as their destination. Default:
+    `false`; `true` with `bgp`."""
 
 
 class GroupTable(Table):
     """`[[group]]`: rules that share one bucket map, with weights of its own where it differs."""
 
     name: Name
+    """The group's name."""
     weights: dict[str, Weight] = {}
+    """Weights for this group, such as `{ node1 = 50 }`. Default: the nodes' own."""
 
 
 def _network(value: object) -> str:
@@ -295,37 +349,52 @@ class LimitsTable(Table):
     """`client_limits` of a rule or module: what one client may use on each node."""
 
     connections: Annotated[int, Field(ge=0, le=100_000)] = 0
+    """Open connections. 0 means any number."""
     connections_per_second: Annotated[int, Field(ge=0, le=100_000)] = 0
+    """New connections a second, which may come at once. 0 means any number."""
     exempt: Annotated[list[NetworkText], Field(max_length=MAX_EXEMPT)] = []
+    """Up to 1,000 addresses or networks without limits, such as proxies. `status` does not call them greedy."""
     dry_run: bool = False
+    """Refuse nobody, and only count for `farmctl debug counters` and the metrics."""
 
     def value(self) -> ConnectionLimits:
-        """What it says."""
-        return ConnectionLimits(self.connections, self.connections_per_second, tuple(self.exempt), self.dry_run)
+        """Return the table as a frozen value."""
+        return ConnectionLimits(**read_attributes(self, ConnectionLimits))
 
 
 class RuleTable(Table):
     """`[[rule]]`: traffic that is shared out, and by what."""
 
     name: Name
+    """The rule's name, for `status`, metrics and health URLs."""
     vip: OneAddress
+    """One of the VIPs."""
     protocol: Annotated[Protocol, choice(Protocol, tuple(Protocol))]
+    """`"tcp"` or `"udp"`."""
     port: Annotated[range, PlainValidator(ports_value)]
+    """A port, a range such as `"8000-8099"`, or `"any"`. Clients move away only when nothing listens on any of them."""
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] = Affinity.CLIENT_IP
+    """What stays on one node: `"client-ip"`; `"client-network"` (a /24 or /64); `"client-ip-port"` (each connection);
+    or `"packet-id"` (each datagram, for UDP over IPv4)."""
     group: Name = "default"
+    """The group that it belongs to."""
     client_limits: LimitsTable | None = None
+    """[Limits for each client](../how-to/block-clients.md#limit-every-client), such as `{ connections = 20 }`, with the
+    keys of a module's."""
 
 
 class MetricsTable(Table):
     """`[metrics]`: where Prometheus may ask; nowhere without this table."""
 
     listen: Annotated[Listen, PlainValidator(_listen)] = Listen(IPv4Address("127.0.0.1"), METRICS_PORT)
+    """An address and a TCP port. Default: `"127.0.0.1:4805"`."""
 
 
 class HealthTable(Table):
     """`[health]`: where load balancers may ask; nowhere without this table, but for delivery external."""
 
     listen: Annotated[Listen, PlainValidator(_listen)] = Listen(IPv4Address(0), HEALTH_PORT)
+    """An address and a TCP port. Default: `"0.0.0.0:4806"`."""
 
 
 def _mail(value: object) -> str:
@@ -356,43 +425,74 @@ class NotifyTable(Table):
     """`[notify]`: who is notified of failovers."""
 
     mail: list[Annotated[str, PlainValidator(_mail)]] = []
+    """The recipients' addresses."""
     smtp: Annotated[tuple[str, int], PlainValidator(_server)] = ("localhost", 25)
+    """The mail server. farmd uses TLS on port 465, and wherever STARTTLS is offered. Default: `"localhost:25"`."""
     sender: Annotated[str, PlainValidator(_mail)] | None = None
+    """The sender's address. Default: `farmd@` and the host's name."""
     user: str = ""
+    """The login at the mail server. With a login, the server's certificate must be valid."""
     password_file: FilePath | None = None
+    """The file with that login's password, on each node; mode 0600."""
     webhooks: list[Annotated[str, PlainValidator(_webhook)]] = []
+    """URLs that receive `{"text": ..., "story": {...}}`."""
+
+
+def normal_path(path: str) -> str:
+    """Return `path` without doubled and trailing slashes."""
+    return str(PurePosixPath(path))
 
 
 class SharedTable(Table):
     """`[[shared]]`, also in module.toml: a directory that is the same on all nodes."""
 
-    path: FilePath
+    path: Annotated[FilePath, Key(read=normal_path)]
+    """The directory. It cannot overlap another shared path, a mirror or farmd's own files."""
     exclude: Annotated[list[str], Field(max_length=MAX_PATTERNS)] = []
-    validate_command: str = ""
-    reload_command: str = ""
+    """What stays on its node. `"*.log"` is a name at any depth, and `"/cache"` a path below the directory."""
+    validate_command: Annotated[str, Key("validate")] = ""
+    """A shell command that sees the new version at `path`. If it fails on any node, none switches."""
+    reload_command: Annotated[str, Key("reload")] = ""
+    """A shell command that runs after the switch. While it fails, the node gets no clients."""
     auto: bool = False
+    """Publish changes two seconds after the last one. Only the first version needs `farmctl sync`."""
     keep: Annotated[int, Field(ge=1, le=1000)] = 10
+    """How many earlier versions `farmctl rollback release` can go back to."""
     certbot: bool = False
+    """This is certbot's directory: `farmctl cluster certbot` uses it, and a rollback leaves it alone."""
 
     def value(self) -> SharedPath:
-        """What it says."""
-        path, commands = str(PurePosixPath(self.path)), (self.validate_command, self.reload_command)
-        return SharedPath(path, tuple(self.exclude), *commands, self.auto, self.keep, self.certbot)
+        """Return the table as a frozen value."""
+        return SharedPath(**read_attributes(self, SharedPath))
 
 
 class FarmFile(Table):
-    """All of `farm.toml`."""
+    """`/etc/farmd/farm.toml` is the same on all nodes, except for `[node]`. Change it with `farmctl apply`. Relative
+    paths start at the file's directory.
+    """
 
     farm: FarmTable
+    """What all nodes share."""
     node: NodeTable = NodeTable()
+    """This node's own settings. After an edit, run `farmctl node reload` on it."""
     member: Annotated[list[MemberTable], Field(min_length=1, max_length=MAX_NODES)]
+    """One table for each node. `farmctl join` and `farmctl node remove` write them."""
     vip: Annotated[list[VipTable], Field(max_length=MAX_VIPS)] = []
+    """One table for each virtual IP address. Removing one ends its connections."""
     group: list[GroupTable] = []
+    """Rules of one group share their weights, and their clients move together. The group `default` always exists."""
     rule: Annotated[list[RuleTable], Field(max_length=MAX_RULES)] = []
+    """Traffic that the nodes share. Removing a rule ends its connections. A module's rule for the same VIP and port
+    takes its place."""
     metrics: MetricsTable | None = None
+    """Serve metrics for Prometheus, without password or TLS. Without this table nothing listens."""
     health: HealthTable | None = None
+    """Serve health URLs for a load balancer. With `external` they are on even without this table."""
     notify: NotifyTable | None = None
+    """Who is told of failovers and restarts. `farmctl debug notify` sends a test message."""
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = []
+    """One table for each directory that `farmctl sync` keeps the same on all nodes. Adding or removing one needs all
+    nodes, like a change of the rules."""
 
 
 class ServerFile(Table):

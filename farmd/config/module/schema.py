@@ -1,18 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The shape of `module.toml` for pydantic: keys, types and ranges, each entry taken by itself."""
+"""Declares each key of `module.toml` with its type, default, help and checks. `farmd.config.keys` says how.
+
+Reading, writing and the reference are derived from these tables. `validation` checks what keys mean to each other.
+"""
 
 from __future__ import annotations
 
-import re
-from contextlib import suppress
-from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated, Any
 
-from pydantic import Field, PlainValidator
+from pydantic import Field, PlainValidator, create_model
 
-from farmd.base.errors import BadRequest
-from farmd.config import spellings
-from farmd.config.durations import seconds
 from farmd.config.farm.schema import (
     FilePath,
     LimitsTable,
@@ -23,13 +20,38 @@ from farmd.config.farm.schema import (
     Table,
     Weight,
     choice,
+    normal_path,
     ports_value,
-    refuse,
-    shown,
-    trimmed,
 )
-from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_DISK_TIMEOUT_S, MIN_IMAGE_BYTES, MIN_STANDBY_TIMEOUT_S, size
+from farmd.config.keys import Key, read_attributes
+from farmd.config.mirror.reader import MIN_DISK_TIMEOUT_S, MIN_STANDBY_TIMEOUT_S
 from farmd.config.mirror.schema import MAX_DIRECTORIES
+from farmd.config.module.check_kinds import CHECK_SYNTAX
+from farmd.config.module.value_types import (
+    TIME_OF_DAY,
+    AccessLogs,
+    AddressText,
+    AgentName,
+    AgentParameter,
+    BackupCommand,
+    BackupInterval,
+    CertificateEntry,
+    CommandLine,
+    CookieName,
+    Duration,
+    Failback,
+    ImageSize,
+    IpArguments,
+    OwnerId,
+    PathPrefix,
+    ProxyTarget,
+    SecretFile,
+    SiteName,
+    TimeOfDay,
+    Unit,
+    UserName,
+    timeout_from,
+)
 from farmd.config.module.values import (
     BACKUP_AT,
     BACKUP_EVERY_S,
@@ -46,6 +68,7 @@ from farmd.config.module.values import (
     CheckPhase,
     HookState,
     ModuleAction,
+    ModuleHook,
     ModuleMode,
     MoveConnections,
     ProxySettings,
@@ -56,389 +79,389 @@ from farmd.model.rules import MAX_VIPS, Affinity, Protocol
 MAX_CHECKS = 100
 MAX_SERVICES = 32
 MAX_ROUTES = 256
-MAX_ACCESS_LOGS = 16
 MAX_PROXY_LIST = 1000
 _ACTIONS = ("restart", "stopstart", "swap", "stop", "wait", "none")
 _AGENT_ACTIONS = tuple(action for action in _ACTIONS if action != "wait")
-_TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
-TAKEOVERS = ("auto", "manual")
-"""Whether the secondary of a mirror takes over by itself."""
+_FARM, _LIGHT, _MIRROR = (ModuleMode.FARM,), (ModuleMode.LIGHT,), (ModuleMode.MIRROR,)
+_AutoOrManual = Annotated[str, choice(str, ("auto", "manual"))]
 
 
-def _duration(value: object) -> float:
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        value = f"{value:g}s"
-    if not isinstance(value, str):
-        raise refuse(f"is {shown(value)}, not a duration", 'Write one such as "10s" or "500ms".')
-    try:
-        return seconds(value, "ms") if value[-1:] == "s" else seconds(value)
-    except ValueError as error:
-        raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".', spellings.duration(value)) from None
+def _true_if_auto(attribute: str) -> Key:
+    """Return the `Key` of a mirror's setting whose words "auto" and "manual" fill the bool `attribute`."""
+    return Key(attribute, lambda word: word == "auto", lambda is_auto: "auto" if is_auto else "manual", _MIRROR)
 
 
-def _timeout(least_s: int) -> PlainValidator:
-    def check(value: object) -> float:
-        if not least_s <= (timeout_s := _duration(value)) <= MAX_TIMEOUT_S:
-            raise refuse(f"is {shown(value)}", f'Write a duration from "{least_s}s" to "{MAX_TIMEOUT_S}s".')
-        return timeout_s
-
-    return PlainValidator(check)
-
-
-def _unit(value: object) -> str:
-    if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
-        hint = "See `systemctl list-units --type=service`."
-        raise refuse(f"is {shown(value)}, not the name of a systemd unit", hint, trimmed(value))
-    return value
-
-
-def _image(value: object) -> int:
-    with suppress(BadRequest):
-        if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
-            return size_bytes
-    means = found[1] + found[2] if (found := re.fullmatch(r"([0-9]+)\s+([A-Za-z]+)", str(value).strip())) else None
-    hint = 'Write one such as "20G".'
-    raise refuse(f"is {shown(value)}, not a size of {MIN_IMAGE_BYTES >> 20}M or more", hint, means)
-
-
-def _address_text(value: object) -> str:
-    """Whether it is an address at all is said with the other errors of a check."""
-    if not isinstance(value, str):
-        raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
-    if re.search(r"[/\s\[]", value) and (means := spellings.address(value)):
-        raise refuse(f"is {shown(value)}, not an IP address", f'Write "{means}".', means)
-    return value
-
-
-def _command(value: object) -> str:
-    if not isinstance(value, str) or not value.strip() or "\0" in value:
-        raise refuse(f"is {shown(value)}, not a command line", 'Write one such as "pidof haproxy".')
-    return value
-
-
-def _user(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@$-]*(:\w[\w.@-]*)?", value):
-        raise refuse(f"is {shown(value)}, not a user", 'Write "NAME" or "NAME:GROUP".', trimmed(value))
-    return value
-
-
-def _host(value: object) -> str:
-    with suppress(UnicodeError):
-        if isinstance(value, str) and re.fullmatch(r"[\w.-]{1,253}", name := value.encode("idna").decode()):
-            return name.lower().removesuffix(".")
-    hint = 'Write one such as "www.example.com". Scheme, port and path belong in "http".'
-    raise refuse(f"is {shown(value)}, not the name of a site", hint, trimmed(value))
-
-
-def _failback(value: object) -> bool | tuple[str, ...]:
-    if isinstance(value, list) and all(isinstance(one, str) for one in value):
-        return tuple(value) or False
-    if not isinstance(value, bool):
-        raise refuse(f"is {shown(value)}, not true, false or a list of nodes", "Write failback = true.")
-    return value
-
-
-def _agent(value: object) -> str:
-    word = r"\w[\w.+-]*"
-    if isinstance(value, str) and re.fullmatch(f"(bin/|(?!ocf:){word}:){word}", value, re.ASCII):
-        return value
-    # Pacemaker's tools write ocf:heartbeat:Dummy, ocf::heartbeat:Dummy, or only Dummy.
-    other = (
-        re.fullmatch(f"(?i:ocf::?)?(bin/|{word}:)?({word})", value.strip(), re.ASCII)
-        if isinstance(value, str)
-        else None
-    )
-    means = (other[1] or "heartbeat:") + other[2] if other else None
-    hint = 'Write one such as "heartbeat:symlink", or "bin/NAME" for a file of the module.'
-    raise refuse(f"is {shown(value)}, not the name of an OCF agent", hint, means)
-
-
-def _parameter(value: object) -> str:
-    if isinstance(value, int | float):
-        return shown(value)
-    if not isinstance(value, str) or "\0" in value:
-        raise refuse("is not a string, a number, true or false", "Write it in quotes, as the agent expects it.")
-    return value
-
-
-def _secret_file(value: object) -> str:
-    # The value is not repeated: it may be the secret itself.
-    if not isinstance(value, str) or not value.startswith("/") or "\0" in value or value != value.strip():
-        hint = 'Name the file that has the secret on each node, such as "/etc/shop/password".'
-        raise refuse("is not an absolute path", hint, trimmed(value))
-    return value
-
-
-def _access_logs(value: object) -> tuple[Path, ...]:
-    paths = value if isinstance(value, list) else [value]
-    verb = "has" if isinstance(value, list) else "is"
-    if len(paths) > MAX_ACCESS_LOGS:
-        raise refuse(f"has {len(paths)} files", f"Name the {MAX_ACCESS_LOGS} busiest at most.")
-    for path in paths:
-        if not isinstance(path, str) or not re.fullmatch(r"/.*[^/]", path.strip()) or not path.strip().isprintable():
-            hint = 'Write one such as "/var/log/nginx/access.log", or a list of them.'
-            raise refuse(f"{verb} {shown(path)}, not the absolute path of a file", hint)
-        if "*" in path:
-            raise refuse(f"{verb} {shown(path)}, a pattern", 'Name each file: ["/var/log/a.log", "/var/log/b.log"].')
-    return tuple(dict.fromkeys(Path(str(path).strip()) for path in paths))
-
-
-CommandLine = Annotated[str, PlainValidator(_command)]
-UserName = Annotated[str, PlainValidator(_user)]
-AddressText = Annotated[str, PlainValidator(_address_text)]
-Duration = Annotated[float, PlainValidator(_duration)]
-OwnerId = Annotated[int, Field(ge=1, lt=(1 << 32) - 1)]
-Unit = Annotated[str, PlainValidator(_unit)]
+def _write_certificates(sources: tuple[CertificateSource, ...]) -> list[object]:
+    """Return a proxy's `certificates` as TOML values: a path, or a table if the key is a file of its own."""
+    return [
+        {"certificate": source.path, "key": source.key_path} if source.key_path else source.path for source in sources
+    ]
 
 
 class ModuleVipTable(Table):
     """`[[vip]]`: an address that all nodes share, for this module."""
 
     address: OneAddress
+    """An IPv4 or IPv6 address."""
 
 
 class ModuleRuleTable(Table):
     """`[[rule]]`: traffic that is shared out, and by what."""
 
     port: Annotated[range, PlainValidator(ports_value)]
+    """A port, a range such as `"8000-8099"`, or `"any"`."""
     protocol: Annotated[Protocol, choice(Protocol, tuple(Protocol))] = Protocol.TCP
+    """`"tcp"` or `"udp"`."""
     affinity: Annotated[Affinity, choice(Affinity, tuple(Affinity))] = Affinity.CLIENT_IP
+    """What stays on one node, as in a [rule of farm.toml](farm-toml.md#rule)."""
     vip: OneAddress | None = None
-    """None: every VIP of the module."""
+    """Serve the port on only this one of the module's VIPs. Default: all."""
 
 
-class CheckTable(Table):
-    """`[[check]]`: one of the keys of `CHECK_KEYS` says what it looks at."""
+def _target_fields() -> dict[str, Any]:
+    """Return pydantic's definition of the key that names the target of each kind of check."""
+    types = {
+        "service": Unit,
+        "ping": AddressText,
+        "address": AddressText,
+        "script": FilePath,
+        "module": Name,
+        "command": CommandLine,
+    }
+    definitions = {}
+    for syntax in CHECK_SYNTAX.values():
+        target_type: Any = types.get(syntax.key, str)
+        definitions[syntax.key] = (target_type | None, Field(default=None, description=syntax.help))
+    return definitions
 
-    process: str | None = None
-    service: Unit | None = None
-    tcp: str | None = None
-    http: str | None = None
-    ping: AddressText | None = None
-    interface: str | None = None
-    address: AddressText | None = None
-    script: FilePath | None = None
-    module: Name | None = None
-    dns: str | None = None
-    command: CommandLine | None = None
+
+if TYPE_CHECKING:
+    _TargetKeys = Table
+else:
+    _TargetKeys = create_model("_TargetKeys", __base__=Table, **_target_fields())
+
+
+class CheckTable(_TargetKeys):
+    """`[[check]]`: the key of one kind in `CHECK_SYNTAX`, and the keys below. None stands for the kind's default."""
+
     name: Name | None = None
-    when: Annotated[CheckPhase | None, choice(CheckPhase, tuple(CheckPhase))] = None
+    """The check's name in failover rules and metrics. The default leaves out a URL's login and query, and a command's
+    variables. Default: from its target."""
+    when: Annotated[CheckPhase | None, choice(CheckPhase, tuple(CheckPhase)), Key("phase")] = None
+    """`"before"`: the application waits for this check. The action `wait` needs that; all others but `none` need
+    `"running"`. Default: `"before"` for `ping`, `interface` and `module`, and for a floating VIP without `services`;
+    else `"running"`."""
     action: Annotated[ModuleAction | None, choice(ModuleAction, _ACTIONS)] = None
+    """What follows a failure: `"restart"`, `"stopstart"`, `"swap"`, `"stop"`, `"wait"` or `"none"`. Default: by
+    kind."""
     interval: Duration | None = None
+    """The time between two probes. Default: `"5s"`."""
     timeout: Duration | None = None
+    """How long a probe may take. Default: `interval`, at most 5 s."""
     rise: Annotated[int, Field(ge=1, le=100)] = 1
+    """How many good probes make the check healthy again."""
     fall: Annotated[int | None, Field(ge=1, le=100)] = None
-    speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis", "tls"))] = ""
-    host: Annotated[str, PlainValidator(_host)] = ""
-    status: Annotated[int | None, Field(ge=100, le=599)] = None
-    text: str | None = None
-    slower_than: Duration | None = None
-    certificate: Duration | None = None
-    at_least: Annotated[int, Field(ge=0, le=10000)] = 1
-    at_most: Annotated[int | None, Field(ge=0, le=10000)] = None
-    arguments: str | None = None
-    user: UserName = ""
-    weight: Annotated[int, Field(ge=-MAX_PRIORITY, le=MAX_PRIORITY)] = 0
-    sets_weight: bool = False
-    elects: bool = False
+    """How many bad probes make it fail. Default: 3; 1 for `process`."""
+    speaks: Annotated[str, choice(str, ("postgresql", "mysql", "redis", "tls")), Key(checks=("tcp",))] = ""
+    """With `tcp`: `"postgresql"`, `"mysql"` or `"redis"`, to ask whether that database takes clients. `"tls"` for a
+    handshake."""
+    host: Annotated[SiteName, Key(checks=("http",))] = ""
+    """With `http`: the site's name, for the Host header and SNI. The check still connects to the URL's address. Without
+    `status`, it follows up to five redirects to the same scheme, name and port. Default: that of the URL."""
+    status: Annotated[int | None, Field(ge=100, le=599), Key(checks=("http",))] = None
+    """With `http`: the status that the answer must have. Default: 200 to 399."""
+    text: Annotated[str | None, Key(checks=("http", "dns"))] = None
+    """With `http`: text that the page must contain. With `dns`: an address that the answer must contain."""
+    slower_than: Annotated[Duration | None, Key("slow_s", checks=("http",))] = None
+    """With `http`: a slower answer is a failure."""
+    certificate: Annotated[Duration | None, Key(checks=("http",))] = None
+    """With `http`: warn if the certificate expires within this time, such as `"14d"`. The default action is then
+    `none`."""
+    at_least: Annotated[int, Field(ge=0, le=10000), Key(checks=("process",))] = 1
+    """With `process`: the fewest processes."""
+    at_most: Annotated[int | None, Field(ge=0, le=10000), Key(checks=("process",))] = None
+    """With `process`: the most processes."""
+    arguments: Annotated[str | None, Key(checks=("process", "script"))] = None
+    """With `process`: a regular expression for its arguments. With `script`: its arguments."""
+    user: Annotated[UserName, Key(checks=("command",))] = ""
+    """With `command`: `NAME` or `NAME:GROUP` to run it as. Default: root."""
+    weight: Annotated[int, Field(ge=-MAX_PRIORITY, le=MAX_PRIORITY), Key(modes=_LIGHT)] = 0
+    """Mode `light`: the check only shifts the node's priority: by a positive weight while it passes, by a negative one
+    while it fails."""
+    sets_weight: Annotated[bool, Key(checks=("script", "command"))] = False
+    """Mode `farm`, with `script` or `command`: a percentage in the last line of a passing run, such as `40%`, limits
+    the node's weight."""
+    elects: Annotated[bool, Key(modes=_LIGHT)] = False
+    """Mode `light`: the check passes only on the application's own leader, so a node where it fails counts as a
+    standby."""
     nodes: list[Name] = Field(default=[])
-
-
-def _ip_words(value: object) -> str:
-    words = value.split() if isinstance(value, str) else []
-    is_printable = all(word.isprintable() for word in words)
-    if not (is_printable and set(words) - {"-6"}) or words[0] in ("ip", "route", "rule", "add"):
-        step = 'Write only what follows `ip route add` or `ip rule add`, such as "10.0.0.0/8 via 192.0.2.1".'
-        raise refuse(f"is {shown(value)}", step)
-    return " ".join(words)
+    """The nodes on which it runs. Default: all."""
 
 
 class RouteTable(Table):
-    """One `[[route]]` or `[[routing_rule]]`."""
+    """`[[route]]`: a route that only the module's owner has."""
 
-    ip: Annotated[str, PlainValidator(_ip_words)]
+    ip: IpArguments
+    """What follows `ip route add`, such as `"10.0.0.0/8 via 192.0.2.1"`. For IPv6 without any address, begin with
+    `-6`."""
     nodes: list[Name] = Field(default=[])
+    """The nodes that it is for. Default: all."""
+
+
+class RoutingRuleTable(RouteTable):
+    """`[[routing_rule]]`: a rule of policy routing."""
+
+    ip: IpArguments
+    """What follows `ip rule add`, such as `"from 192.0.2.100 table 5"`. Without `priority` it gets 16384."""
 
 
 class HookTable(Table):
     """`[[hook]]`: a command line for changes of state."""
 
     command: CommandLine
+    """A line for `/bin/sh`. Without `on` it gets keepalived's arguments: `INSTANCE NAME STATE PRIORITY`."""
     on: list[Annotated[HookState, choice(HookState, tuple(HookState))]] = Field(default=[])
+    """Some of `"master"`, `"backup"`, `"fault"` and `"stop"`. Default: all."""
     user: UserName = ""
+    """`NAME` or `NAME:GROUP` to run it as. Default: root."""
     instance: str = ""
+    """The name in its arguments. Default: the module's name."""
     group: str = ""
+    """A name that makes the arguments those of a sync group: `GROUP NAME STATE 0`."""
     nodes: list[Name] = Field(default=[])
+    """The nodes on which it runs. Default: all."""
+
+    def value(self) -> ModuleHook:
+        """Return the table as a frozen value."""
+        return ModuleHook(**read_attributes(self, ModuleHook))
 
 
 class OcfTable(Table):
     """`[[ocf]]`: an OCF resource agent."""
 
-    agent: Annotated[str, PlainValidator(_agent)]
+    agent: AgentName
+    """`PROVIDER:TYPE`, such as `heartbeat:symlink`, or `bin/NAME` for a file of the module."""
     name: Name | None = None
-    parameters: dict[str, Annotated[str, PlainValidator(_parameter)]] = Field(default={})
-    secret_files: dict[str, Annotated[str, PlainValidator(_secret_file)]] = Field(default={})
+    """Its monitor is the check `ocf.NAME`. Default: its type."""
+    parameters: dict[str, AgentParameter] = Field(default={})
+    """What the agent gets as `OCF_RESKEY_` variables. No secrets."""
+    secret_files: dict[str, SecretFile] = Field(default={})
+    """By parameter, the file on each node that has its value."""
     routes_vip: bool = False
+    """Modes `light` and `mirror`: the agent has a provider route the VIP to the owner. farmd repairs that route, and
+    never restarts or moves the module for it."""
     start_timeout: Duration = 0.0
+    """How long `start` may take. Default: from its meta-data, or 20 s."""
     stop_timeout: Duration = 0.0
+    """How long `stop` may take. Default: from its meta-data, or 20 s."""
     monitor_timeout: Duration = 0.0
+    """How long `monitor` may take. Default: from its meta-data, or 20 s."""
     interval: Duration = 0.0
+    """The time between two monitors. A standby probes at six times that. Default: from its meta-data, or 10 s."""
     action: Annotated[ModuleAction, choice(ModuleAction, _AGENT_ACTIONS)] = ModuleAction.RESTART
+    """What follows a failed monitor: `"restart"`, `"stopstart"`, `"swap"`, `"stop"` or `"none"`."""
     fall: Annotated[int, Field(ge=1, le=100)] = 1
+    """How many bad monitors make a failure."""
 
 
 class ReleaseTable(Table):
     """`[[release]]`: what a deployment runs for the application in a folder."""
 
-    path: str
+    path: Annotated[str, Key(read=normal_path)]
+    """The folder. It lies in one of this module's shared paths."""
     user: UserName
-    prepare_command: str = ""
-    migrate_command: str = ""
+    """Who runs the commands."""
+    prepare_command: Annotated[str, Key("prepare")] = ""
+    """A shell command that runs on each node when it has got other files there, before anything loads them."""
+    migrate_command: Annotated[str, Key("migrate")] = ""
+    """A shell command that runs once for each new release, before any client gets it. No rollback undoes it."""
     timeout: Duration = RELEASE_TIMEOUT_S
+    """How long each command may take."""
 
     def value(self) -> ReleaseCommands:
-        """What it says."""
-        commands = (self.prepare_command, self.migrate_command)
-        return ReleaseCommands(str(Path(self.path)), self.user, *commands, self.timeout)
-
-
-def _backup_command(value: object) -> str:
-    if not isinstance(value, str) or not value.strip() or "\0" in value:
-        raise refuse(f"is {shown(value)}, not a command", """Write one such as 'restic backup "$@"'.""")
-    return value
-
-
-def _backup_interval(value: object) -> float:
-    if (every_s := _duration(value)) < 60:
-        raise refuse(f"is {shown(value)}, less than a minute", 'Write one such as "1h" or "24h".')
-    return every_s
-
-
-def _time_of_day(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(_TIME_OF_DAY, value, re.ASCII):
-        raise refuse(f"is {shown(value)}, not a time of day", 'Write one such as "03:30", with the quotes.')
-    return value
+        """Return the table as a frozen value."""
+        return ReleaseCommands(**read_attributes(self, ReleaseCommands))
 
 
 class BackupTable(Table):
     """`[backup]`: what the standby runs on a clone of its replica."""
 
-    command: Annotated[str, PlainValidator(_backup_command)]
-    every: Annotated[float, PlainValidator(_backup_interval)] = BACKUP_EVERY_S
-    at: Annotated[str, PlainValidator(_time_of_day)] = BACKUP_AT
+    command: BackupCommand
+    """Runs as root with `sh -e`, and with the module's `environment`. Its arguments, `"$@"`, are the `directories`."""
+    every: BackupInterval = BACKUP_EVERY_S
+    """The time between two backups; at least a minute."""
+    at: TimeOfDay = BACKUP_AT
+    """The time of day, on the standby, from which `every` counts."""
     timeout: Duration = BACKUP_TIMEOUT_S
+    """After this time the command is ended, and has failed."""
 
     def value(self) -> BackupSettings:
-        """What it says."""
-        return BackupSettings(self.command, self.every, self.at, self.timeout)
-
-
-def _proxy_target(value: object) -> tuple[str, int]:
-    found = re.fullmatch(r"([\w-]+):([0-9]{1,5})", value, re.ASCII) if isinstance(value, str) else None
-    if found is None or not 0 < int(found[2]) < 65536:
-        raise refuse(f"is {shown(value)}, not a module and a port", 'Write one such as "shop:8000".', trimmed(value))
-    return found[1], int(found[2])
-
-
-def _certificate_path(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(r"/.*[^/\s]/?", value) or not value.isprintable():
-        hint = 'Write one such as "/etc/ssl/shop.pem" or "/etc/letsencrypt/live/example.com".'
-        raise refuse(f"is {shown(value)}, not an absolute path", hint, trimmed(value))
-    return value
-
-
-def _certificate_source(value: object) -> CertificateSource:
-    if not isinstance(value, dict):
-        return CertificateSource(_certificate_path(value))
-    if value.keys() != {"certificate", "key"}:
-        hint = 'Write { certificate = "/etc/ssl/shop.crt", key = "/etc/ssl/private/shop.key" }, or one path.'
-        raise refuse('needs exactly the keys "certificate" and "key"', hint)
-    return CertificateSource(_certificate_path(value["certificate"]), _certificate_path(value["key"]))
-
-
-def _path_prefix(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(r"/[^?#*]{0,999}", value.strip()) or not value.isprintable():
-        hint = 'Write one such as "/reports/", without a query or "*". It covers all paths that begin so.'
-        raise refuse(f"is {shown(value)}, not the beginning of a path", hint)
-    return value.strip()
-
-
-def _cookie(value: object) -> str:
-    if not isinstance(value, str) or not re.fullmatch(r"[\w-]{0,64}", value, re.ASCII):
-        raise refuse(f"is {shown(value)}, not the name of a cookie", 'Write one such as "node".', trimmed(value))
-    return value
-
-
-CertificateEntry = Annotated[CertificateSource, PlainValidator(_certificate_source)]
-PathPrefix = Annotated[str, PlainValidator(_path_prefix)]
+        """Return the table as a frozen value."""
+        return BackupSettings(**read_attributes(self, BackupSettings))
 
 
 class ProxyTable(Table):
     """`[proxy]`: the module runs HAProxy before another one."""
 
-    to: Annotated[tuple[str, int], PlainValidator(_proxy_target)]
-    certificates: Annotated[list[CertificateEntry], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
+    to: ProxyTarget
+    """The module of the application and its port on each node, such as `"shop:8000"`. That port is not served at a
+    VIP."""
+    certificates: Annotated[
+        list[CertificateEntry], Field(max_length=MAX_PROXY_LIST), Key(write=_write_certificates)
+    ] = Field(default=[])
+    """Up to 1,000 absolute paths. Each is a folder of certbot, or a PEM file whose key is in it, in `FILE.key`, or in
+    the same name with the suffix `.key`. For a key elsewhere, write `{ certificate = "PATH", key = "PATH" }`. Default:
+    all of certbot."""
     trusted_proxies: Annotated[list[NetworkText], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
-    cookie: Annotated[str, PlainValidator(_cookie)] = ""
-    timeout: Annotated[float, _timeout(1)] = PROXY_TIMEOUT_S
+    """Up to 1,000 addresses or networks, such as a CDN's, whose `X-Forwarded-For` is believed. Blocks hold for their
+    clients, and `client_limits` spare them."""
+    cookie: CookieName = ""
+    """The name of a cookie that keeps each visitor on one node."""
+    timeout: Annotated[float, timeout_from(1)] = PROXY_TIMEOUT_S
+    """How long the application may stay silent before or within an answer, from 1 s to an hour."""
     no_retry: Annotated[list[PathPrefix], Field(max_length=MAX_PROXY_LIST)] = Field(default=[])
+    """Up to 1,000 beginnings of paths, such as `"/reports/"`. Like a POST, a request for one is never sent twice."""
     lines: str = ""
+    """HAProxy's own lines for the frontend. They may go on with sections of their own, such as `backend`."""
 
     def value(self) -> ProxySettings:
-        """What it says."""
-        lists = (tuple(self.certificates), tuple(self.trusted_proxies))
-        return ProxySettings(*self.to, *lists, self.cookie, self.timeout, self.lines, no_retry=tuple(self.no_retry))
+        """Return the table as a frozen value."""
+        return ProxySettings(**read_attributes(self, ProxySettings, module=self.to[0], port=self.to[1]))
 
 
 class ModuleFile(Table):
-    """All of `module.toml`."""
+    """`/etc/farmd/modules/NAME/module.toml` describes one module. Change it with `farmctl module edit NAME`. Durations
+    are written as `"500ms"`, `"10s"` or `"24h"`.
+    """
 
     mode: Annotated[ModuleMode, choice(ModuleMode, tuple(ModuleMode))] = ModuleMode.FARM
+    """`"farm"`: on all nodes. `"light"`: on one node at a time. `"mirror"`: on one node, with its data on a second."""
     services: Annotated[list[Unit], Field(max_length=MAX_SERVICES)] = Field(default=[])
+    """systemd units, started in this order, stopped in reverse, and checked. A unit belongs to one module."""
     boot: Annotated[BootPolicy, choice(BootPolicy, tuple(BootPolicy))] = BootPolicy.AUTO
+    """Whether the module starts with its node: `"on"`, `"off"`, or `"auto"` (if it ran before)."""
     boot_delay: Duration = 0.0
+    """How long the module waits after its node has booted."""
     when_all_fail: Annotated[AllFail, choice(AllFail, tuple(AllFail))] = AllFail.KEEP
+    """If the application is healthy nowhere: `"keep"` keeps the clients on all nodes where it still listens, and
+    restarts it on one at a time unless it still answers, `"refuse"` serves nobody."""
     slow_start: Duration = 0.0
-    balance: Annotated[Balance, choice(Balance, tuple(Balance))] = Balance.FIXED
-    access_log: Annotated[tuple[Path, ...], PlainValidator(_access_logs)] = ()
-    move_connections: Annotated[MoveConnections, choice(MoveConnections, tuple(MoveConnections))] = MoveConnections.HTTP
+    """The time over which a recovered node gets its share back, a quarter at a time."""
+    balance: Annotated[Balance, choice(Balance, tuple(Balance)), Key(modes=_FARM)] = Balance.FIXED
+    """Mode `farm`. `"load"`: a node that is clearly slower than its peers, or fails its clients, gets less than its
+    weight. `"fixed"`: only weights count. Templates and `farmctl module new` write `"load"`. It has no effect with
+    delivery `"external"`."""
+    access_log: Annotated[AccessLogs, Key("access_logs", modes=_FARM)] = ()
+    """With `balance = "load"`: the absolute path of an access log, or a list of up to 16, in which farmd looks for HTTP
+    errors. Formats: common, combined, vhost_combined and JSON lines. See [access logs](modules.md#access-logs)."""
+    move_connections: Annotated[MoveConnections, choice(MoveConnections, tuple(MoveConnections)), Key(modes=_FARM)] = (
+        MoveConnections.HTTP
+    )
+    """Mode `farm`. Which keep-alive connections leave a node that is drained, sheds clients or fails them: `"http"`,
+    `"all"` (also other protocols, by a reset when the node fails them), or `"none"`. See `farmctl help connections`."""
     max_loop: Annotated[int, Field(ge=0, le=1000)] = 3
+    """How often a failing application is restarted within `loop_interval`. If several restarts in a row were needed to
+    make it healthy, they count as one from then on. A failure beyond this number stops the module, unless no other node
+    can serve it. In mode `farm`, an application that merely answers badly is left running, and has clients only while
+    no node is healthy."""
     loop_interval: Duration = 86400.0
-    script_timeout: Duration = 300.0
+    """The time within which `max_loop` counts restarts."""
+    script_timeout: Annotated[Duration, Key("script_s")] = 300.0
+    """A script that runs longer is ended, with all that it started."""
     failover: str = ""
+    """Failover rules, in SafeKit's language."""
     default_rules: bool = True
+    """`false` removes the default failover rule of each check."""
     environment: dict[str, str] = Field(default={})
-    settings: dict[str, dict[str, str]] = Field(default={})
+    """A table of variables for the scripts."""
+    settings: Annotated[dict[str, dict[str, str]], Key("unit_settings")] = Field(default={})
+    """For each unit, a table of `[Service]` settings that apply while farmd runs it: `[settings.nginx]`, `Nice =
+    "5"`."""
     weights: dict[str, Weight] = Field(default={})
-    nodes: Annotated[list[Name], Field(max_length=2)] = Field(default=[])
-    directories: Annotated[list[str], Field(max_length=MAX_DIRECTORIES)] = Field(default=[])
-    exclude: list[str] = Field(default=[])
-    image: Annotated[int, PlainValidator(_image)] = 0
-    user_ids: dict[str, list[OwnerId]] = Field(default={})
-    group_ids: dict[str, list[OwnerId]] = Field(default={})
-    works_in: str = ""
-    local: Annotated[list[str], Field(max_length=200)] = Field(default=[])
-    mirror_port: Annotated[int, Field(ge=1, le=65535)] = MIRROR_PORT
-    takeover: Annotated[str, choice(str, TAKEOVERS)] = TAKEOVERS[0]
-    default_primary: str = ""
-    ack: Annotated[str, choice(str, MODULE_ACKS)] = MODULE_ACKS[0]
-    standby_timeout: Annotated[float, _timeout(MIN_STANDBY_TIMEOUT_S)] = 0.0
-    disk_timeout: Annotated[float, _timeout(MIN_DISK_TIMEOUT_S)] = 0.0
-    trial: Annotated[str, choice(str, ("auto", "manual"))] = "manual"
-    trial_at: Annotated[str, Field(pattern=f"^({_TIME_OF_DAY})?$")] = ""
-    floating: bool = False
-    priorities: dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]] = Field(default={})
-    failback: Annotated[bool | tuple[str, ...], PlainValidator(_failback)] = False
-    failback_delay: Duration = 0.0
+    """Weights for this module, such as `{ node1 = 50 }`. Default: the nodes' own."""
+    nodes: Annotated[list[Name], Field(max_length=2), Key(modes=_MIRROR)] = Field(default=[])
+    """Mode `mirror`: the two nodes. `farmctl module change` moves the standby."""
+    directories: Annotated[list[str], Field(max_length=MAX_DIRECTORIES), Key(modes=_MIRROR)] = Field(default=[])
+    """Mode `mirror`: the directories to replicate. The first cannot be changed; for the others run `farmctl module
+    change`."""
+    exclude: Annotated[list[str], Key(modes=_MIRROR)] = Field(default=[])
+    """Mode `mirror`: patterns of files that stay on their node. A change needs `farmctl module change`."""
+    image: Annotated[ImageSize, Key("image_bytes", write=str, modes=_MIRROR)] = 0
+    """Mode `mirror`: a size such as `"20G"`, to keep the first directory in an image. Not with `exclude`. It can only
+    grow. Default: none."""
+    user_ids: Annotated[dict[str, list[OwnerId]], Key(modes=_MIRROR)] = Field(default={})
+    """Mode `mirror`: owners of its files with their number on each node, such as `{ postgres = [105, 108] }`. `module
+    add` and `module change` write it."""
+    group_ids: Annotated[dict[str, list[OwnerId]], Key(modes=_MIRROR)] = Field(default={})
+    """Mode `mirror`: like `user_ids`, for groups."""
+    works_in: Annotated[str, Key(modes=_MIRROR)] = ""
+    """Mode `mirror`: the working directory that the first service must have. With another one it is using other data,
+    and farmd ends it."""
+    local: Annotated[list[str], Field(max_length=200), Key(modes=_MIRROR)] = Field(default=[])
+    """Mode `mirror`: files and directories outside `directories` that the other node does not need, such as
+    `"/srv/cache"` or `"*.tmp"`. farmd [reports](../how-to/own-service.md#what-the-standby-needs) all others that the
+    application writes, and settings that differ."""
+    mirror_port: Annotated[int, Field(ge=1, le=65535), Key("port", modes=_MIRROR)] = MIRROR_PORT
+    """Mode `mirror`: the TCP port for replication; each module needs its own, and `module add` picks one. Cannot be
+    changed."""
+    takeover: Annotated[_AutoOrManual, _true_if_auto("by_itself")] = "auto"
+    """Mode `mirror`: with `"manual"`, neither a failure nor a drain or a full disk moves the module; you promote or
+    switch over."""
+    default_primary: Annotated[str, Key(modes=_MIRROR)] = ""
+    """Mode `mirror`: the node that gets the module back, ten seconds after it is in sync again. farmd tries once after
+    each absence."""
+    ack: Annotated[str, choice(str, MODULE_ACKS), Key(modes=_MIRROR)] = MODULE_ACKS[0]
+    """Mode `mirror`: [what waits for the standby](../explain/replication.md#what-waits-for-the-standby). With
+    `"strict"` each write does; with `"barrier"` only `fsync` and `rename`. It can be changed while the module
+    serves."""
+    standby_timeout: Annotated[float, timeout_from(MIN_STANDBY_TIMEOUT_S), Key(modes=_MIRROR)] = 0.0
+    """Mode `mirror`: the primary runs degraded when the standby's disk or link has held up a write for this long; at
+    least 1 s. More than 5 s takes full effect when the mirror next starts. Default: `"2s"`."""
+    disk_timeout: Annotated[float, timeout_from(MIN_DISK_TIMEOUT_S), Key(modes=_MIRROR)] = 0.0
+    """Mode `mirror`: the module fails over when the primary's disk has hung for this long; at least 5 s. Set it above
+    the time that your storage takes to change paths: 120 s for Linux's iSCSI. Default: `"30s"`."""
+    trial: Annotated[_AutoOrManual, _true_if_auto("tries_standby")] = "manual"
+    """Mode `mirror`: with `"auto"` the [standby's drill](../how-to/test-failover.md) runs after each change, and daily.
+    Templates set it."""
+    trial_at: Annotated[str, Field(pattern=f"^({TIME_OF_DAY})?$"), Key(modes=_MIRROR)] = ""
+    """Mode `mirror`: the time of the standby's daily drill, such as `"03:30"` in the standby's local time."""
+    floating: Annotated[bool, Key(modes=_LIGHT)] = False
+    """Mode `light`: the VIPs belong to the owner with all ports and protocols, at its own MAC address. There are no
+    rules then."""
+    priorities: Annotated[dict[str, Annotated[int, Field(ge=0, le=MAX_PRIORITY)]], Key(modes=_LIGHT)] = Field(
+        default={}
+    )
+    """Mode `light`: the node with the highest, up to 254, is chosen: `{ node1 = 150 }`. With 0 the module is not on
+    that node. Default: 100 for each node."""
+    failback: Annotated[Failback, Key(modes=_LIGHT)] = False
+    """Mode `light`: `true` lets a node take the module from one of a lower priority. A list names the nodes that
+    may."""
+    failback_delay: Annotated[Duration, Key(modes=_LIGHT)] = 0.0
+    """Mode `light`: how long a node's priority must have been higher before the node takes the module."""
     client_limits: LimitsTable | None = None
+    """[What one client may use](../how-to/block-clients.md#limit-every-client) on each node, over all TCP ports of the
+    module. A client is an IPv4 address or an IPv6 /64."""
     proxy: ProxyTable | None = None
-    backup: BackupTable | None = None
+    """The module runs [HAProxy on every node](../how-to/proxy.md), at the ports of its rules. Ports 443 and 8443 speak
+    HTTPS. The application's keys [keep their meaning](../how-to/proxy.md#the-applications-keys)."""
+    backup: Annotated[BackupTable | None, Key(modes=_MIRROR)] = None
+    """Mode `mirror`: the standby [backs up](../how-to/backup-restore.md#the-data) a clone of its replica."""
     vip: Annotated[list[ModuleVipTable], Field(max_length=MAX_VIPS)] = Field(default=[])
+    """The module's VIPs. Modules may share one on different ports."""
     rule: Annotated[list[ModuleRuleTable], Field(max_length=200)] = Field(default=[])
+    """The module's ports."""
     check: Annotated[list[CheckTable], Field(max_length=MAX_CHECKS)] = Field(default=[])
-    hook: Annotated[list[HookTable], Field(max_length=1000)] = Field(default=[])
-    route: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES)] = Field(default=[])
-    routing_rule: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES)] = Field(default=[])
+    """Each check has exactly one of the keys from `process` to `command`. Every unit in `services` has a check
+    already."""
+    hook: Annotated[list[HookTable], Field(max_length=1000), Key("hooks", modes=_LIGHT)] = Field(default=[])
+    """Mode `light`: command lines that run on a node when the module changes its state there."""
+    route: Annotated[list[RouteTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])
+    """Mode `light`: routes that farmd keeps on the owner, and removes when the module leaves."""
+    routing_rule: Annotated[list[RoutingRuleTable], Field(max_length=MAX_ROUTES), Key(modes=_LIGHT)] = Field(default=[])
+    """Mode `light`: rules of policy routing that farmd keeps on the owner, and removes when the module leaves."""
     ocf: Annotated[list[OcfTable], Field(max_length=MAX_SERVICES)] = Field(default=[])
+    """OCF resource agents. They start in this order before the `services`, and stop in reverse after them."""
     shared: Annotated[list[SharedTable], Field(max_length=MAX_SHARED)] = Field(default=[])
+    """The module's shared paths, which must be absolute. In mode `mirror`, only its two nodes have them."""
     release: Annotated[list[ReleaseTable], Field(max_length=MAX_SHARED)] = Field(default=[])
+    """What a [deployment](../how-to/deploy.md#prepare-and-migrate) runs for the application in a folder."""

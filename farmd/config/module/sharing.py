@@ -50,18 +50,8 @@ def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
 
 def with_shared(text: str, shared: Iterable[SharedPath]) -> str:
     """Return the module.toml `text` with a table for each path, without what is the default."""
-    usual = _keys(SharedPath(""))
-    added = ({key: value for key, value in _keys(one).items() if value != usual[key]} for one in shared)
-    return edit(text, *(Append(("shared",), table) for table in added), file="module.toml")
+    from farmd.config.farm.schema import SharedTable  # Needs pydantic, which farmctl loads only if it must.
+    from farmd.config.keys import written_keys
 
-
-def _keys(one: SharedPath) -> dict[str, object]:
-    commands = {"validate_command": one.validate, "reload_command": one.reload}
-    return {
-        "path": one.path,
-        "exclude": one.exclude,
-        **commands,
-        "auto": one.auto,
-        "keep": one.keep,
-        "certbot": one.certbot,
-    }
+    additions = [Append(("shared",), written_keys(SharedTable, path)) for path in shared]
+    return edit(text, *additions, file="module.toml")

@@ -13,8 +13,10 @@ from dataclasses import dataclass, field, replace
 from enum import StrEnum
 from ipaddress import ip_address
 from pathlib import Path
-from urllib.parse import urlsplit
 
+from farmd.config.module.check_kinds import CHECK_SYNTAX
+from farmd.config.module.check_kinds import CheckKind as CheckKind
+from farmd.config.module.check_kinds import host_port as host_port
 from farmd.config.shared_paths import SharedPath
 from farmd.model.refusals import ConnectionLimits
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
@@ -78,39 +80,6 @@ class MoveConnections(StrEnum):
     HTTP = "http"
     ALL = "all"
     NONE = "none"
-
-
-class CheckKind(StrEnum):
-    """What a check looks at; also the class of its resource `class.id`."""
-
-    PROCESS = "proc"
-    SERVICE = "service"
-    TCP = "tcp"
-    HTTP = "http"
-    PING = "ping"
-    INTERFACE = "intf"
-    ADDRESS = "ip"
-    SCRIPT = "custom"
-    MODULE = "module"
-    DNS = "dns"
-    COMMAND = "command"
-    OCF = "ocf"
-
-
-CHECK_KEYS = {
-    "process": CheckKind.PROCESS,
-    "service": CheckKind.SERVICE,
-    "tcp": CheckKind.TCP,
-    "http": CheckKind.HTTP,
-    "ping": CheckKind.PING,
-    "interface": CheckKind.INTERFACE,
-    "address": CheckKind.ADDRESS,
-    "script": CheckKind.SCRIPT,
-    "module": CheckKind.MODULE,
-    "dns": CheckKind.DNS,
-    "command": CheckKind.COMMAND,
-}
-"""The key of a `[[check]]` that says what it looks at -> its kind."""
 
 
 class HookState(StrEnum):
@@ -217,12 +186,8 @@ class ModuleCheck:
 
     def endpoint(self) -> tuple[str, int]:
         """Return the host and port that it asks as a client does; "" and 0 if it looks at something else."""
-        if self.kind is CheckKind.HTTP:
-            url = urlsplit(self.target)
-            return url.hostname or "", url.port or (443 if url.scheme == "https" else 80)
-        if self.kind is CheckKind.DNS:
-            return host_port(self.target.partition("@")[2], 53)
-        return host_port(self.target) if self.kind is CheckKind.TCP else ("", 0)
+        syntax = CHECK_SYNTAX.get(self.kind)
+        return syntax.endpoint(self.target) if syntax and syntax.endpoint else ("", 0)
 
     def argument_words(self) -> list[str]:
         """custom: the script's arguments, split as a shell does. Raises ValueError."""
@@ -544,17 +509,6 @@ def agent_checks(agents: Iterable[OcfAgent]) -> tuple[ModuleCheck, ...]:
         for one in agents
         if not one.routes_vip
     )
-
-
-def host_port(text: str, default: int | None = None) -> tuple[str, int]:
-    """`192.0.2.1:80`, `[2001:db8::1]:80` or `name:80` in two parts. Raises ValueError with the end of a sentence."""
-    host, colon, port = text.rpartition(":")
-    if default is not None and (not colon or text.count(":") > 1) and not host.startswith("["):
-        return text.strip("[]"), default
-    bracketed = host.startswith("[") and host.endswith("]")
-    if not host or not port.isdigit() or not 1 <= int(port) <= 65535 or (":" in host and not bracketed):
-        raise ValueError(f'is "{text[:60]}", not an address and a port such as "192.0.2.1:80"')
-    return host.strip("[]"), int(port)
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,7 +25,7 @@ from farmd.config.mirror.reader import size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.config.module.reader import MODULE_FILE, parse_module
-from farmd.config.module.schema import MAX_ACCESS_LOGS
+from farmd.config.module.value_types import MAX_ACCESS_LOGS
 from farmd.config.module.values import MIRROR_PORT, Balance, ModuleConfig, ModuleMode
 from farmd.config.shared_paths import SharedPath, overlap
 from farmd.config.toml_text import inline, tables

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.config.module.reader import usual_check
+from farmd.config.module.building import usual_check
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleConfig, ModuleMode, PairConfig
 from farmd.modules.colocation import Colocation, FollowedSeen, followed_by
 
