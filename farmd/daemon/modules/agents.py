@@ -45,7 +45,7 @@ _PEER_EVERY_S, _PEER_S, _MOST_PEERS = 5.0, 1.0, 3
 
 
 class _Duty(Enum):
-    """What this node does with the agents."""
+    """This node's role towards a module's OCF agents."""
 
     NONE = auto()
     """It has no lease, or the module is starting or stopping here."""
@@ -75,16 +75,16 @@ class OcfAgents(Controller):
         self._group = next((group.index for group in config.groups if group.name == self._module.name), None)
         self._duty = _Duty.NONE
         self._is_elsewhere = False
-        """Another node has the module's clients."""
+        """Whether another node has the module's clients."""
         self._has_successor = False
-        """Another node has them, or could take them."""
+        """Whether another node has the module's clients, or could take them."""
         self._proofs = StateFile[dict[str, object]](config.state_dir / "modules" / self._module.name / _PROOFS, {})
         self._proven = self._proofs.read()
         """By agent, the settings with which it has routed the VIP to this node."""
         self._lease_ends_ns = 0
         self._work: asyncio.Task[None] | None = None
         self._seen: dict[str, CheckData] = {}
-        """By agent, what its last call in this duty has shown."""
+        """By agent name, the result of its last call in the present duty."""
         self._routed: set[str] = set()
         """The agents that this farmd has run as the owner, and not stopped since."""
         self._seen_elsewhere: set[str] = set()
@@ -98,32 +98,34 @@ class OcfAgents(Controller):
 
     @property
     def checks(self) -> list[CheckData]:
-        """For the module's status."""
+        """The latest result of each OCF agent, as checks for the module's status."""
         return list(self._seen.values())
 
     @property
     def findings(self) -> list[Finding]:
-        """What has been wrong for some seconds."""
+        """The problems with the agents that have lasted long enough to be reported."""
         return self._open_findings.shown
 
     @property
     def have_passed(self) -> bool:
         """Whether the last probe of each agent on this standby was good."""
-        passed = [one for one in self._seen.values() if one["state"] == ResourceState.UP]
+        passed = [check for check in self._seen.values() if check["state"] == ResourceState.UP]
         return self._duty is _Duty.STANDBY and len(passed) == len(self._module.agents)
 
     def unfit(self) -> str:
-        """Why this standby could not take the module over; "" if nothing is known against it."""
-        return next((one.values["cause"] for one in self.findings if one.values.get("standby") == self._me.name), "")
+        """Return why an agent shows that this standby could not take the module over, or "" if none does."""
+        return next(
+            (finding.values["cause"] for finding in self.findings if finding.values.get("standby") == self._me.name), ""
+        )
 
     def after_run(self) -> None:
-        """Cancel the call that is under way."""
+        """Cancel the agent call that is under way."""
         self._duty = _Duty.NONE
         if self._work is not None:
             self._work.cancel()
 
     async def step(self) -> StepResult:
-        """Follow the view, and say what the agents have found."""
+        """Restart the agents' task if this node's duty has changed, and return the problems that the agents show."""
         duty = await self._duty_now()
         if self._work is not None and self._work.done():
             work, self._work = self._work, None
@@ -135,7 +137,7 @@ class OcfAgents(Controller):
                 await asyncio.wait([self._work])
             self._duty, self._seen = duty, {}
             self._work = asyncio.create_task(self._do(duty), name=f"agents of {self._module.name}")
-        faults = [one["text"] for one in self._seen.values() if one["state"] != ResourceState.UP]
+        faults = [check["text"] for check in self._seen.values() if check["state"] != ResourceState.UP]
         about = {"module": self._module.name, "cause": "; ".join(faults)}
         if duty is _Duty.OWNER:
             return StepResult([ROUTE_UNCONFIRMED(me=self._me.name, **about)] * bool(faults) + await self._of_peers())
@@ -143,6 +145,10 @@ class OcfAgents(Controller):
         return StepResult([AGENT_UNFIT(standby=self._me.name, **about)] * bool(faults) + others)
 
     def _untried(self) -> list[Finding]:
+        """Return a finding for each routing agent that has never routed the VIP here with its present settings.
+
+        Agents whose probe already proves their rights are left out.
+        """
         return [
             ROUTE_UNTRIED(module=self._module.name, agent=agent.name, me=self._me.name)
             for agent in self._module.routing_agents
@@ -150,6 +156,9 @@ class OcfAgents(Controller):
         ]
 
     async def _duty_now(self) -> _Duty:
+        """Return this node's duty according to the engine's view, and record which other nodes have
+        or could take over.
+        """
         try:
             report = await self._engine.glance()
         except FarmError:
@@ -163,9 +172,11 @@ class OcfAgents(Controller):
             owners = {self._me.id} if machine.runs else set()
         else:
             owners = {node for node in view.members if view.weights[self._group][node]}
-            said = {name: report.unavailability(node, self._group) for node, name in self._names.items()}
-            self._unwell = [name for name in said if said[name] is Unavailability.NOT_WELL]
-            able = {node for node in view.members if said.get(self._names.get(node, "")) is Unavailability.NONE}
+            unavailability = {name: report.unavailability(node, self._group) for node, name in self._names.items()}
+            self._unwell = [name for name in unavailability if unavailability[name] is Unavailability.NOT_WELL]
+            able = {
+                node for node in view.members if unavailability.get(self._names.get(node, "")) is Unavailability.NONE
+            }
             self._has_successor = bool((able | owners) - {self._me.id})
         self._is_elsewhere = bool(owners - {self._me.id})
         if owners == {self._me.id} and machine.runs:
@@ -175,6 +186,7 @@ class OcfAgents(Controller):
         return _Duty.STANDBY if machine.wanted else _Duty.STOPPED
 
     async def _do(self, duty: _Duty) -> None:
+        """Run the agents as `duty` demands: route as the owner, probe as a standby, or release routes when stopped."""
         if duty is _Duty.OWNER:
             for agent in self._module.routing_agents:
                 self._note(agent, ResourceState.INIT, f"agent {agent.name} has not answered yet")
@@ -188,7 +200,7 @@ class OcfAgents(Controller):
     async def _repeat(
         self, agents: Sequence[OcfAgent], visit: Callable[[OcfAgent], Awaitable[None]], slower: int
     ) -> None:
-        """Visit the agents in order, and then each at its interval.
+        """Call `visit` for each of `agents` in order, and then forever at the agent's monitor interval times `slower`.
 
         The pauses begin short, and double: after a failure, and after a takeover, when late calls are most likely.
         """
@@ -209,7 +221,10 @@ class OcfAgents(Controller):
             due_s[i], pauses_s[i], was_good[i] = now_s() + pause_s, 2 * pause_s, is_good
 
     async def _route(self, agent: OcfAgent) -> None:
-        """A new owner loses no time with a monitor: a start changes nothing where all is right."""
+        """Make sure as the owner that `agent` routes the VIP here: start it at the first visit, and monitor it later.
+
+        A new owner loses no time with a monitor, because a start changes nothing where all is right.
+        """
         self._routed.add(agent.name)
         if self._seen[agent.name]["state"] != ResourceState.INIT:
             await self._compare(agent)
@@ -220,25 +235,33 @@ class OcfAgents(Controller):
             self._emit_about("module.routed", f"has its VIP routed here by agent {agent.name}")
 
     async def _compare(self, agent: OcfAgent) -> None:
-        seen = await self._calls.ask(agent, "monitor")
-        if not seen.is_stopped or self._seen[agent.name]["state"] == ResourceState.UP:  # Else a start has said more.
-            self._note_end(seen)
-        if seen.is_good:
+        """Monitor the route of `agent`, and start the agent again if the route is wrong and this node is still the
+        owner.
+        """
+        monitored = await self._calls.ask(agent, "monitor")
+        if (
+            not monitored.is_stopped or self._seen[agent.name]["state"] == ResourceState.UP
+        ):  # Else a start has said more.
+            self._note_end(monitored)
+        if monitored.is_good:
             self._repairs[agent.name] = 0
         # A server that wakes from a pause may not know yet that it has been replaced.
-        if seen.is_good or self._supervisor.is_paused or await self._duty_now() is not _Duty.OWNER:
+        if monitored.is_good or self._supervisor.is_paused or await self._duty_now() is not _Duty.OWNER:
             return
         self._note_end(end := await self._calls.ask(agent, "start"))
-        if not (end.is_good and seen.is_stopped):
+        if not (end.is_good and monitored.is_stopped):
             return
         self._repairs[agent.name] += 1
         if self._repairs[agent.name] < _MOST_REPAIRS:
-            self._emit_about("module.route_repaired", f"has its VIP routed back here: {seen.text}")
+            self._emit_about("module.route_repaired", f"has its VIP routed back here: {monitored.text}")
         else:
-            self._note(agent, ResourceState.DOWN, f"something undoes each repair: {seen.text}")
+            self._note(agent, ResourceState.DOWN, f"something undoes each repair: {monitored.text}")
 
     async def _probe(self, agent: OcfAgent) -> None:
-        """A standby's monitor must say "not running". That shows that the agent and its tools work."""
+        """Monitor `agent` on a standby, and stop its resource if that runs here although it must not.
+
+        The expected answer is "not running", which shows that the agent and its tools work.
+        """
         if self._is_elsewhere:  # Otherwise the module may come back at once, and needs its route.
             await self._let_go(agent)
         end = await self._calls.ask(agent, "monitor", is_probe=True)
@@ -255,11 +278,17 @@ class OcfAgents(Controller):
         self._note(agent, ResourceState.UP if is_fit else ResourceState.DOWN, text)
 
     def _is_forbidden(self) -> bool:
+        """Return whether the module must not run on this node, because it is an idle standby whose checks are not
+        paused.
+        """
         supervisor = self._supervisor
         return supervisor.standing[0] is ModuleState.SECOND and not (supervisor.machine.runs or supervisor.is_paused)
 
     async def _let_go(self, agent: OcfAgent) -> None:
-        """Once only: a stop that is repeated could take the route from the next owner."""
+        """Stop the routing `agent` after the next owner has taken the route, if this node had routed the VIP.
+
+        The stop runs only once: a repeated stop could take the route from the next owner.
+        """
         if agent.name in self._routed:
             await self._await_move(agent)
             self._routed.remove(agent.name)
@@ -268,7 +297,7 @@ class OcfAgents(Controller):
                 self._emit_about("module.script_failed", end.text)
 
     async def _await_move(self, agent: OcfAgent) -> None:
-        """Wait until the next owner has taken the route, at most as long as its start may take.
+        """Wait until the next owner has taken the route of `agent`, at most as long as the agent's start may take.
 
         Otherwise: 1. A stop sees that the route is here. 2. The next owner takes it. 3. The stop removes it there.
         """
@@ -281,34 +310,46 @@ class OcfAgents(Controller):
                     pause_s = min(2 * pause_s, meta.monitor_every_s(agent))
 
     async def _of_peers(self) -> list[Finding]:
-        """What the probes of other nodes have found: of a mirror's other node, or of some that are not well."""
+        """Return a finding for each peer whose agents fail their probes. The peers are asked every `_PEER_EVERY_S`.
+
+        The peers are a mirror's other node, or else a few of the nodes on which the module is unhealthy.
+        """
         if time.monotonic() >= self._peer_due_s:
             self._peer_due_s = time.monotonic() + _PEER_EVERY_S
             peers = self._module.pair.nodes if self._module.pair else self._unwell
             asked = [peer for peer in peers if peer != self._me.name][:_MOST_PEERS]
             causes = zip(asked, await asyncio.gather(*map(self._ask, asked)), strict=True)
             name = self._module.name
-            self._peer_findings = [PEER_AGENT_UNFIT(module=name, standby=one, cause=why) for one, why in causes if why]
+            self._peer_findings = [
+                PEER_AGENT_UNFIT(module=name, standby=peer, cause=cause) for peer, cause in causes if cause
+            ]
         return self._peer_findings
 
     async def _ask(self, peer: str) -> str:
+        """Return why the agents on the node `peer` fail their probes; "" if they pass, or `peer` does not answer."""
         with suppress(FarmError):  # Other findings say that it is away.
-            said = await self._nodes.call(peer, "GET", f"{module_path(self._module.name)}/agents", within_s=_PEER_S)
-            return str(said.data["missing"])
+            answer = await self._nodes.call(peer, "GET", f"{module_path(self._module.name)}/agents", within_s=_PEER_S)
+            return str(answer.data["missing"])
         return ""
 
     def _note_end(self, end: AgentEnd) -> None:
+        """Record the result `end` of an agent's call. A start that moved the route here is saved as
+        proof that it can.
+        """
         if end.action == "start" and end.is_good and end.agent.name in self._seen_elsewhere:
             self._proven[end.agent.name] = _settings_of(end.agent)
             self._proofs.try_write(self._proven)
         self._note(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
 
     def _note(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
+        """Record the `state` of `agent` for the module's status, with the explanation `text`."""
         self._seen[agent.name] = CheckData(resource=f"ocf.{agent.name}", state=state, text=text)
 
     def _emit_about(self, kind: str, text: str) -> None:
+        """Emit an event of `kind` whose text is the module's name followed by `text`."""
         self._emit(kind, f"{self._module.name} {text}", {"module": self._module.name})
 
 
 def _settings_of(agent: OcfAgent) -> list[object]:
+    """Return the settings of `agent` in a JSON form, to tell whether they have changed since it routed the VIP."""
     return [agent.agent, dict(agent.parameters), dict(agent.secret_files)]

@@ -59,8 +59,8 @@ class AllNodes(Placement, Controller):
         self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
         self._rules = [rule for rule in with_listeners(config.rules) if rule.group == self._group]
         for port in supervisor.config.proxied_ports:
-            own = config.me.addresses[0]
-            self._rules.append(Rule(NO_RULE, "", own, Protocol.TCP, port, Affinity.CLIENT_IP, self._group))
+            own_address = config.me.addresses[0]
+            self._rules.append(Rule(NO_RULE, "", own_address, Protocol.TCP, port, Affinity.CLIENT_IP, self._group))
         self._proxies = proxies
         self._spreads = supervisor.config.when_all_fail is AllFail.KEEP and len(config.nodes) > 1
         self._turns = RestartTurns(config.me.id)
@@ -75,25 +75,27 @@ class AllNodes(Placement, Controller):
 
     @property
     def is_usable(self) -> bool:
-        """See `Placement`."""
+        """Whether the application can serve as a last resort although checks fail: it listens, and lacks no part."""
         return self._spreads and self._listens and not self._supervisor.checks.lacks_a_part()
 
     @property
     def is_dead(self) -> bool:
-        """See `Placement`."""
+        """Whether the application does not even listen, so that it is no last resort either."""
         return self._spreads and not self._listens
 
     @property
     def serves_unwell(self) -> bool:
-        """See `Placement`."""
+        """Whether this node keeps its share of clients although the module's checks fail, because all nodes fail."""
         return self._has_share and self._eligibility.is_last_resort(self._group)
 
     async def before_start(self) -> None:
-        """See `Placement`."""
+        """Prepare this node's proxy for the start of the application."""
         await self._proxies.before_start(self._supervisor.config.name)
 
     def note_health(self) -> None:
-        """Say whether failing checks leave this node a last resort, before the engine hears that they fail."""
+        """Report whether this node stays a last resort despite failing checks, before the engine
+        hears that they fail.
+        """
         supervisor = self._supervisor
         runs = supervisor.machine.serves
         is_healthy = supervisor.checks.verdict()[0]
@@ -106,7 +108,10 @@ class AllNodes(Placement, Controller):
             self.wake()
 
     async def step(self) -> StepResult:
-        """Compare this node with the others. While it is healthy, only news wakes it."""
+        """Compare the module's health here with the other nodes', to decide on restarts and on this node's weight.
+
+        While the module is healthy, only news wakes this controller.
+        """
         supervisor = self._supervisor
         if self._is_unwell():
             began = supervisor.since
@@ -115,16 +120,16 @@ class AllNodes(Placement, Controller):
                 self._listens = listens
         await self._spare_slow_pages()
         report = await self._engine.report()
-        now = Snapshot(self._config, report)
+        snapshot = Snapshot(self._config, report)
         is_current = report.has_lease and self._engine.goes_by_our_config(report)
         if not is_current:
             self._take_turn(frozenset(), frozenset(), is_well_elsewhere=False)
         elif report.started and (view := report.view):
-            self._recheck(now)
-            serving = frozenset(member.id for member in now.serving(self._group))
+            self._recheck(snapshot)
+            serving = frozenset(member.id for member in snapshot.serving(self._group))
             out = view.unavailable[self._group] if view.unavailable else frozenset()
-            self._take_turn(serving, out, is_well_elsewhere=now.others_serve(self._group))
-            self._limit_weight(now)
+            self._take_turn(serving, out, is_well_elsewhere=snapshot.others_serve(self._group))
+            self._limit_weight(snapshot)
         if self._is_unwell() or supervisor.awaits_turn:
             supervisor.reconsider(has_turn=self._turn is Turn.RESTART)
         if self._turn is Turn.RESTART:
@@ -133,6 +138,9 @@ class AllNodes(Placement, Controller):
         return StepResult(again_s=_POLL_S if is_waiting or not is_current else None)
 
     def _is_unwell(self) -> bool:
+        """Return whether the application runs here but fails its checks, in a module that serves on when all nodes
+        fail.
+        """
         return self._spreads and self._supervisor.machine.serves and not self._supervisor.serving
 
     async def _spare_slow_pages(self) -> None:
@@ -152,10 +160,13 @@ class AllNodes(Placement, Controller):
                 self._spared_until_s = loop.time() + _RECOVERY_S
 
     def _recheck(self, now: Snapshot) -> None:
-        """Check at once when a peer fails or recovers. Else the last to fail or first to recover has everybody."""
+        """Run the checks at once when the module fails or recovers on a peer.
+
+        Otherwise the last node to fail, or the first to recover, would get all clients.
+        """
         peers = now.report.heard - {self._config.me.id}
         unwell = frozenset(
-            one for one in peers if now.report.unavailability(one, self._group) is Unavailability.NOT_WELL
+            peer for peer in peers if now.report.unavailability(peer, self._group) is Unavailability.NOT_WELL
         )
         if self._spreads and unwell - self._unwell:
             self._supervisor.checks.recheck(passing=True)
@@ -164,6 +175,10 @@ class AllNodes(Placement, Controller):
         self._unwell = unwell
 
     def _take_turn(self, serving: frozenset[NodeId], out: frozenset[NodeId], *, is_well_elsewhere: bool) -> None:
+        """Decide whether this node may restart the application now, so that the nodes restart one at a time.
+
+        `serving` are the nodes that have clients, and `out` those that the view marks unavailable.
+        """
         now_s = asyncio.get_running_loop().time()
         self._has_share = self._config.me.id in serving
         self._turns.see(now_s, serving, out)
@@ -174,12 +189,13 @@ class AllNodes(Placement, Controller):
         self._turn = self._turns.decide(now_s, is_due=is_due, hangs=supervisor.checks.times_out())
 
     def _limit_weight(self, now: Snapshot) -> None:
+        """Limit this node's weight to the lowest percentage that a check asks for."""
         percent, check = self._supervisor.checks.lowest_percentage()
         limit = WeightLimit(percent or int(self._is_needed(now)), f"check {check} asks for {percent} %")
         self._weights.limit(self._group, "check", limit)
 
     def _is_needed(self, now: Snapshot) -> bool:
-        """Return whether 0 % has to count as 1 %.
+        """Return whether a check's limit of 0 % must count as 1 %, because no other node would serve.
 
         A node goes to 1 % first, and on to 0 only beside a node that has more. So the last one to get there stays.
         """

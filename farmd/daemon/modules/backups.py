@@ -54,7 +54,10 @@ class ModuleBackups:
         peer: str,
         emit: EmitWithCause,
     ) -> None:
-        """`folder` is that of the module's mirror. `hold_mark` lies elsewhere: a new mirror has no folder yet."""
+        """Load or create the backup record in `folder`, the folder of the module's mirror.
+
+        The marker file `hold_mark` lies elsewhere, because a new mirror has no folder yet.
+        """
         self._module = module
         self._settings = settings
         self._nodes = nodes
@@ -73,12 +76,12 @@ class ModuleBackups:
         self._file = StateFile.of_type(BackupRecord, folder / RECORD_FILE, first)
         self._record = self._file.read()
         self._shared: BackupRecord | None = None
-        """What the peer is known to have."""
+        """The record that the peer is known to have."""
         self._file.try_write(self._record)
 
     @property
     def data(self) -> BackupData:
-        """What `status` shows."""
+        """The time, age and outcome of the module's last backup, for the status."""
         record, now_s = self._record, time.time()
         return BackupData(
             at=utc_of_s(record.good_s) if record.good_s else "",
@@ -91,11 +94,11 @@ class ModuleBackups:
 
     @property
     def has_result(self) -> bool:
-        """Whether the command of the running trial has ended."""
+        """Whether the backup command of the running standby drill has ended and left its result."""
         return self._result.exists()
 
     def due_job(self, *, at_once: bool) -> BackupJob | None:
-        """Return the backup that is due. `at_once`: even during the pause after a failure."""
+        """Return the backup that is due, or None. With `at_once`, ignore the pause after a failure."""
         record, settings, now_s = self._record, self._settings, time.time()
         if record.is_held or self._restoring.exists():
             return None
@@ -105,14 +108,14 @@ class ModuleBackups:
         return None
 
     async def allow(self) -> None:
-        """End the hold on both nodes, as a person has confirmed the mirror's data."""
+        """Release the held backups on both nodes, because an administrator has confirmed the mirror's data."""
         if self._record.is_held:
             self._keep(self._record.allowed(time.time()))
             self._emit("module.backups_allowed", "is backed up from now on: its data were confirmed", "", None)
             await self.share()
 
     def conclude(self, error: FarmError | None) -> float:
-        """Keep the result of a trial's backup, and return how many seconds its command took.
+        """Record the result of a standby drill's backup, and return how many seconds its command took.
 
         `error` has ended the trial, perhaps before the command could run.
         """
@@ -135,7 +138,7 @@ class ModuleBackups:
         return outcome.seconds
 
     async def share(self) -> None:
-        """Give both nodes the newer of their records, unless they are known to be equal."""
+        """Exchange backup records with the peer so that both have the newer one, unless they are known to be equal."""
         if self._shared != self._record:
             with suppress(FarmError, LookupError, TypeError, ValueError):
                 path, body = f"{module_path(self._module)}/backup-record", to_json(self._record)
@@ -146,7 +149,7 @@ class ModuleBackups:
                     self.hear(from_json(BackupRecord, answer.data))
 
     def hear(self, theirs: BackupRecord) -> Mapping[str, Any]:
-        """Take the peer's record if it is newer. Returns this node's record."""
+        """Adopt the peer's backup record `theirs` if it is newer, and return this node's record as JSON."""
         self._shared = theirs
         if theirs.is_newer_than(self._record):
             self._keep(theirs)
@@ -154,6 +157,7 @@ class ModuleBackups:
         return record
 
     def _keep(self, record: BackupRecord) -> None:
+        """Make `record` this node's backup record and save it. Remove the hold's marker unless it is held."""
         self._record = record
         self._file.try_write(record)
         if not record.is_held:

@@ -16,7 +16,9 @@ _DISABLED = "disabled"
 
 
 async def disable_once(services: Sequence[str], folder: Path) -> list[str]:
-    """Disable what starts `services`, before the mirror in `folder` first starts. Returns those units.
+    """Disable the units that start `services` at boot, and return them. Done once, before the mirror first starts.
+
+    `folder` is the mirror's folder.
 
     Debian's postgresql.service starts all clusters. So the other clusters are enabled by themselves.
     Raises FarmError or OSError.
@@ -24,7 +26,9 @@ async def disable_once(services: Sequence[str], folder: Path) -> list[str]:
     if not systemd.present() or (folder / _DISABLED).exists() or (folder / "record").exists():
         return []
     starters = {unit: starter for unit in services if (starter := await systemd.starter_at_boot(unit))}
-    siblings = {one for unit, starter in starters.items() for one in await systemd.siblings_at_boot(starter, unit)}
+    siblings = {
+        sibling for unit, starter in starters.items() for sibling in await systemd.siblings_at_boot(starter, unit)
+    }
     if others := sorted(siblings.difference(unit.removesuffix(".service") for unit in services)):
         await systemd.set_enabled(others, is_enabled=True)
     if units := sorted(set(starters.values())):
@@ -34,7 +38,7 @@ async def disable_once(services: Sequence[str], folder: Path) -> list[str]:
 
 
 def disabled_units(folder: Path) -> list[str]:
-    """What `disable_once` has disabled for the mirror in `folder`."""
+    """Return the units that `disable_once` has disabled for the mirror in `folder`."""
     with suppress(OSError):
         return (folder / _DISABLED).read_text().split()
     return []

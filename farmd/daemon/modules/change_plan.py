@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farmctl module change` would write into a module.toml, and what a person should know before that."""
+"""Plans `farmctl module change`: the new module.toml, and what an administrator should know beforehand."""
 
 from __future__ import annotations
 
@@ -31,14 +31,17 @@ from farmd.model.module_options import MirrorOptions
 async def plan_change(
     module: ModuleConfig, here: PrimaryStandby, wanted: MirrorOptions, config: FarmConfig, nodes: ClusterNodes
 ) -> MirrorChangePlan:
-    """Plan the change on the module's primary. The text is "" if module.toml stays as it is. Raises FarmError."""
+    """Plan the change `wanted` of a mirror module, on its primary. Raises FarmError.
+
+    The plan's text is "" if module.toml stays as it is.
+    """
     old, me = module.pair, config.me.name
     assert old is not None
     if not here.is_primary:
         raise CHANGE_ON_STANDBY.error(module=module.name, me=me)
     if module.source != MODULE_FILE and wanted != MirrorOptions():
-        step = f"Change the package with `farmctl module edit {module.name}`, then run this command without options"
-        raise BAD_MIRROR_CHANGE.error(option=f"module {module.name}", cause="it is a SafeKit package", remedy=step)
+        remedy = f"Change the package with `farmctl module edit {module.name}`, then run this command without options"
+        raise BAD_MIRROR_CHANGE.error(option=f"module {module.name}", cause="it is a SafeKit package", remedy=remedy)
     standby = wanted.other or here.peer
     new = changed(old, wanted, here.peer)
     check_contents(module.name, old, new)
@@ -49,22 +52,26 @@ async def plan_change(
         if why := await datafolders.ask("holds", await here.backing_directory(), str(new.image_bytes)):
             raise IMAGE_TOO_LARGE.error(image=wanted.image, directory=old.directories[0], cause=why)
         data["notes"].append(f"the image grows to {in_bytes(new.image_bytes)}. {standby} needs that much room, too")
-    lacking = [one for one in new.directories if one not in old.directories or one in here.change.not_yet_mirrored]
+    lacking = [
+        directory
+        for directory in new.directories
+        if directory not in old.directories or directory in here.change.not_yet_mirrored
+    ]
     if standby != here.peer:
         refuse_unfit_standby(config, standby)
         await refuse_closed_ports(config, standby, new.port)
         lacking = list(new.directories)
         data["notes"].append(f"{here.peer} stops being the standby, and keeps its files as they are then")
-        data["notes"] += [str(one)] if (one := undecided(config, module.name, new.nodes)) else []
+        data["notes"] += [str(warning)] if (warning := undecided(config, module.name, new.nodes)) else []
     if lacking:
-        there = await examine_other(nodes, standby, lacking, config.path, is_new=False)
-        data["notes"].append(there.note)
-        data["loses"] = there.loses
+        standby_data = await examine_other(nodes, standby, lacking, config.path, is_new=False)
+        data["notes"].append(standby_data.note)
+        data["loses"] = standby_data.loses
     if module.source == MODULE_FILE:
         if here.is_serving:  # Only then do the files surely have this server's numbers.
-            found = await owner_ids(nodes, standby, new.directories, module.services)
-            new = replace(new, user_ids=found.users, group_ids=found.groups) if found.is_known else new
-            data["notes"] += found.notes if (new.user_ids, new.group_ids) != (old.user_ids, old.group_ids) else []
+            ids = await owner_ids(nodes, standby, new.directories, module.services)
+            new = replace(new, user_ids=ids.users, group_ids=ids.groups) if ids.is_known else new
+            data["notes"] += ids.notes if (new.user_ids, new.group_ids) != (old.user_ids, old.group_ids) else []
         data["text"] = await asyncio.to_thread(_text, module.file, old, new, wanted.image)
     has_layout = ({*new.directories}, new.exclude) == ({*old.directories}, old.exclude)
     data["restarts"] = not has_layout or here.change.data()["is_due"]
@@ -76,33 +83,42 @@ async def plan_change(
 
 
 def changed(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
-    """`old` after the change. What is so already is no error: a command may be repeated. Raises BadRequest."""
+    """Return the mirror settings `old` with the options `wanted` applied. Raises BadRequest.
+
+    `standby` is the present standby. Asking for what is so already is no error, because a command may be repeated.
+    """
     add, drop = _paths("--add-directory", wanted.add), _paths("--drop-directory", wanted.drop)
-    kept = [one for one in old.directories if posixpath.normpath(one) not in drop]
-    known = set(map(posixpath.normpath, old.directories))
-    for option, given, there in (("--drop-directory", drop, known), ("--drop-exclude", wanted.include, old.exclude)):
-        if unknown := [one for one in given if one not in there]:
-            cause, has = f"the module does not have {listed(unknown)}", listed(sorted(there)) or "none"
+    remaining = [directory for directory in old.directories if posixpath.normpath(directory) not in drop]
+    present = set(map(posixpath.normpath, old.directories))
+    for option, given, existing in (
+        ("--drop-directory", drop, present),
+        ("--drop-exclude", wanted.include, old.exclude),
+    ):
+        if unknown := [entry for entry in given if entry not in existing]:
+            cause, has = f"the module does not have {listed(unknown)}", listed(sorted(existing)) or "none"
             raise BAD_MIRROR_CHANGE.error(option=option, cause=cause, remedy=f"It has {has}")
     other = wanted.other or standby
     return replace(
         old,
-        directories=(*kept, *(one for one in add if one not in known)),
-        exclude=tuple(dict.fromkeys(one for one in (*old.exclude, *wanted.exclude) if one not in wanted.include)),
+        directories=(*remaining, *(directory for directory in add if directory not in present)),
+        exclude=tuple(
+            dict.fromkeys(pattern for pattern in (*old.exclude, *wanted.exclude) if pattern not in wanted.include)
+        ),
         image_bytes=size(wanted.image) if wanted.image else old.image_bytes,
-        nodes=tuple(other if one == standby else one for one in old.nodes),
+        nodes=tuple(other if node == standby else node for node in old.nodes),
         default_primary=other if old.default_primary == standby else old.default_primary,
     )
 
 
 def _paths(option: str, given: Sequence[str]) -> list[str]:
-    for path in (one for one in given if not one.startswith("/")):
+    """Return the paths `given` to `option`, normalized and without duplicates. Raises BadRequest for a relative one."""
+    for path in (candidate for candidate in given if not candidate.startswith("/")):
         raise BAD_MIRROR_CHANGE.error(option=option, cause=f"{path} is not a full path", remedy="Begin it with /")
     return list(dict.fromkeys(map(posixpath.normpath, given)))
 
 
 def _text(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
-    """The module.toml for `new`, with all that people have written into it; "" if nothing changes."""
+    """Return the module.toml `file` edited from `old` to `new`, keeping its comments; "" if nothing changes."""
     keys = ("nodes", "directories", "exclude", "default_primary", "user_ids", "group_ids")
     values = {key: getattr(new, key) for key in keys if getattr(new, key) != getattr(old, key)}
     values |= {"image": image} if new.image_bytes != old.image_bytes else {}

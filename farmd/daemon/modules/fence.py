@@ -19,13 +19,16 @@ class ApplicationGroups:
     """Finds the control groups of one module's application."""
 
     def __init__(self, supervisor: ModuleSupervisor, *, is_own: bool) -> None:
-        """`is_own`: leave out the units that a check only watches."""
+        """Prepare the search. With `is_own`, leave out the units that a check only watches."""
         self._supervisor, self._is_own = supervisor, is_own
         self._folders: dict[str, Path] = {}
         self._asked: tuple[str, bool | None] | None = None
 
     async def folders(self) -> list[Path]:
-        """Those of its scripts, and of its units that have run. Raises KernelError where there is no cgroup v2."""
+        """Return the control groups of the module's scripts, and of its units that have run.
+
+        Raises KernelError on a host without cgroup v2.
+        """
         supervisor = self._supervisor
         if self._asked != (start := (supervisor.since, supervisor.serving)):  # Once for each start: systemd is slow.
             self._asked = start
@@ -40,7 +43,7 @@ class ApplicationGroups:
 
 
 class ApplicationFence(Controller):
-    """Runs on every node whose kernel has the fence."""
+    """Keeps the kernel's fence informed of the applications' control groups. Runs on every node that has the fence."""
 
     name = "fence"
     every_s = 1.0
@@ -53,25 +56,34 @@ class ApplicationFence(Controller):
     def __init__(
         self, config: FarmConfig, supervisors: Iterable[ModuleSupervisor], write: Callable[[LocalPrograms], None]
     ) -> None:
-        """`write` writes into the kernel."""
+        """Select the modules with one owner from `supervisors`. `write` passes their control groups to the kernel."""
         super().__init__()
         self._supervisors = [supervisor for supervisor in supervisors if supervisor.config.has_one_owner]
         groups = {group.name: group.index for group in config.groups}
-        self._by_group = {groups[one.config.name]: one for one in self._supervisors if one.config.name in groups}
+        self._by_group = {
+            groups[supervisor.config.name]: supervisor
+            for supervisor in self._supervisors
+            if supervisor.config.name in groups
+        }
         self._write = write
         self._written: LocalPrograms | None = None
-        self._groups = [ApplicationGroups(one, is_own=one.config.pair is None) for one in self._supervisors]
+        self._groups = [
+            ApplicationGroups(supervisor, is_own=supervisor.config.pair is None) for supervisor in self._supervisors
+        ]
 
     async def step(self) -> StepResult:
-        """Tell the kernel's fence if `programs` has changed."""
-        if (now := await self.programs()) != self._written:
+        """Write the applications' control groups to the kernel's fence if they have changed."""
+        if (current := await self.programs()) != self._written:
             self._written = None  # A write that fails may be half done.
-            self._write(now)
-            self._written = now
+            self._write(current)
+            self._written = current
         return StepResult(again_s=None if self._supervisors else UNTIL_WOKEN)
 
     async def programs(self) -> LocalPrograms:
-        """What the kernel has to know now."""
+        """Return the control groups of the applications, of farmd and of the checks, and which groups may be starting.
+
+        Empty on a host without control groups.
+        """
         with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
             folders = [folder for groups in self._groups for folder in await groups.folders()]
             return LocalPrograms(
@@ -84,7 +96,7 @@ class ApplicationFence(Controller):
 
 
 def _may_start(supervisor: ModuleSupervisor) -> bool:
-    """Whether the application is starting here, or may start at any moment. It gets its buckets only once healthy.
+    """Return whether the application is starting here, or may start at any moment. It gets buckets only once healthy.
 
     False for an application that still runs after this node has ceased to be primary.
     """
@@ -93,7 +105,7 @@ def _may_start(supervisor: ModuleSupervisor) -> bool:
 
 
 def _id_of(folder: Path) -> int:
-    """The kernel's id of a control group; 0 if it does not exist."""
+    """Return the kernel's id of the control group `folder`, or 0 if it does not exist."""
     try:
         return folder.stat().st_ino
     except OSError:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the standby has all that a running application depends on: its *footprint*.
+"""Checks whether the standby has all that a running application depends on, its *footprint*.
 
 The primary checks that the module's own processes answer at its ports, that the files which they write are mirrored or
 declared local, also in containers, and that the standby has the same settings and packages.
@@ -77,7 +77,10 @@ class FootprintMonitor(Controller):
         has_standby: Callable[[], bool],
         emit: EmitWithCause,
     ) -> None:
-        """`names` are those of this node and of the other one. `has_standby`: that one could take over now."""
+        """Set up the checks. `names` are this node's and the other node's name.
+
+        `has_standby` returns whether the other node could take over now.
+        """
         super().__init__(lambda kind, text, data=None: emit(kind, f"would not fail over whole: {text}", text, data))
         self.name = f"footprint of {supervisor.config.name}"
         self._supervisor, self._config, self._nodes = supervisor, supervisor.config, nodes
@@ -88,7 +91,7 @@ class FootprintMonitor(Controller):
         self._in_containers: list[Finding] = []
         self._there: list[Finding] = []
         self._seen: object = None
-        """What was cheap to see at the last full check. A change calls for another one."""
+        """The start time, standby state and listeners at the last full check. A change calls for another check."""
         self._due_s = 0.0
         self._polling = asyncio.Lock()
 
@@ -97,29 +100,34 @@ class FootprintMonitor(Controller):
         self._written.stop()
 
     async def poll(self) -> float:
-        """`errors` polls too."""
+        """Run one step under a lock, because `errors` runs steps too."""
         async with self._polling:
             return await super().poll()
 
     async def errors(self, within_s: float = _ASK_S) -> list[Finding]:
-        """Check everything now. If that takes long the last check counts: a disk that hangs is a reason to move."""
+        """Check the whole footprint now, and return the findings that are errors.
+
+        After `within_s` the previous check counts instead: a disk that hangs is a reason to move.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s), self._polling:
                 self._due_s = 0.0
                 await super().poll()
-        return [one for one in self.findings if one.kind.severity is Severity.ERROR]
+        return [finding for finding in self.findings if finding.kind.severity is Severity.ERROR]
 
     async def step(self) -> StepResult:
-        """Check everything if something has changed, or if that is due."""
+        """Check the footprint if the application, its listeners or its written files have changed,
+        or a check is due.
+        """
         if not self._supervisor.machine.serves:
             self._written.stop()
             self._seen, self._here, self._in_containers, self._there = None, [], [], []
             return StepResult()
         ports = _listening(self._config)
-        seen = (self._supervisor.since, self._has_standby(), ports)
-        is_due = seen != self._seen or time.monotonic() >= self._due_s
+        situation = (self._supervisor.since, self._has_standby(), ports)
+        is_due = situation != self._seen or time.monotonic() >= self._due_s
         if is_due:
-            self._seen, self._due_s = seen, time.monotonic() + _REPAIRED_S
+            self._seen, self._due_s = situation, time.monotonic() + _REPAIRED_S
         if is_due or self._written.has_news:
             self._written.has_news = False
             self._here = await self._check_here(ports)
@@ -134,39 +142,45 @@ class FootprintMonitor(Controller):
 
     @property
     def findings(self) -> list[Finding]:
-        """What the last checks have found, the gravest first."""
+        """The findings of the last checks, errors first."""
         findings = [*self._here, *self._in_containers, *self._there]
         return sorted(findings, key=lambda finding: finding.kind.severity is not Severity.ERROR)
 
     async def standby_installation(self) -> InstallationData | None:
-        """What the other node has; None if it does not say."""
+        """Return the module's settings and packages on the other node, or None if that node does not answer."""
         with suppress(FarmError):
             path = f"{module_path(self._config.name)}/installation"
             return cast(InstallationData, (await self._nodes.call(self._peer, "GET", path, within_s=_ASK_S)).data)
         return None
 
     async def _check_here(self, ports: dict[int, str]) -> list[Finding]:
+        """Return findings for files written outside the mirror, and for other programs at the module's `ports`.
+
+        `ports` maps the id of each listening control group to its port.
+        """
         config, about = self._config, {"module": self._config.name, "standby": self._peer}
         groups = [(await systemd.show(unit)).cgroup for unit in config.units]
         groups.append(f"/{self._supervisor.scripts.group.path.relative_to(cgroups.mount())}")
         scope = scope_of(config, [group for group in groups if group])
         self._written.watch(scope, self._supervisor.since)
         files = await self._written.current(scope)
-        found = [unmirrored(files, scope.mirrored, await _linked(scope.mirrored), **about)] if files else []
+        findings = [unmirrored(files, scope.mirrored, await _linked(scope.mirrored), **about)] if files else []
         # A module of scripts may start any unit, so nobody knows which processes are its own.
         if config.services and config.strict_scripts:
             groups_of_others = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
-            found += [
+            findings += [
                 FOREIGN_LISTENER(port=ports[number], program=name, **about) for number, name in groups_of_others.items()
             ]
-        return found
+        return findings
 
     async def _check_containers(self) -> list[Finding]:
+        """Return findings for the data that the module's containers keep outside the mirror."""
         owner = containers.ContainerOwner.of_module(self._config)
         survey = await containers.ask(owner)
         return container_findings(survey, module=self._config.name, standby=self._peer, directory=owner.mirrored[0])
 
     async def _differences(self) -> list[Finding]:
+        """Return findings for the settings and packages that differ on the standby; none if it cannot be compared."""
         if not self._has_standby():
             return []
         ours, theirs = await asyncio.gather(installation(self._config), self.standby_installation())
@@ -180,7 +194,7 @@ class WrittenFiles:
 
     def __init__(self, file: Path, emit: EmitWithCause) -> None:
         self.has_news = False
-        """A file was written in a folder that `current` has not reported."""
+        """Whether a file was written in a folder that `current` has not reported yet."""
         self._reported: set[str] = set()
         self._file = StateFile.of_type(list[WrittenFile], file, [])
         self._saved = self._file.read()
@@ -193,22 +207,28 @@ class WrittenFiles:
         self._has_complained = False
 
     def watch(self, scope: WriteScope, since: str) -> None:
-        """Watch the application that was started at `since`. Each start may have mounts of its own."""
+        """Start watching the writes of the application that was started at `since`, unless that watch runs already.
+
+        Each start needs a new watch, because it may have mounts of its own.
+        """
         if self._watching is None or self._watching.done() or self._watched != (scope, since):
             self.stop()
             self._watched, self._watching = (scope, since), asyncio.create_task(self._watch(scope), name="writes")
 
     def stop(self) -> None:
-        """End the watch. What it has found stays."""
+        """Stop watching for writes. The files found so far are kept."""
         if self._watching is not None:
             self._watching.cancel()
             self._watching = None
 
     async def current(self, scope: WriteScope) -> list[str]:
-        """Forget the files that are gone, mirrored or local by now, add those that are open, and return all."""
+        """Return the paths of the files that the module writes outside its mirror, and save the list.
+
+        Files that are gone, mirrored or declared local by now are forgotten, and open files are added.
+        """
         known = self._all()
         files = await writes.ask_open_files(scope, known)
-        meanwhile = [one for one in self._all() if one not in known]
+        meanwhile = [file for file in self._all() if file not in known]
         self._by_folder.clear()
         self._reported = {os.path.dirname(path) for path, _ in files}
         self.has_news = any(os.path.dirname(path) not in self._reported for path, _ in meanwhile)
@@ -220,9 +240,13 @@ class WrittenFiles:
         return [path for path, _ in files]
 
     def _all(self) -> list[WrittenFile]:
-        return [one for files in self._by_folder.values() for one in files.items()]
+        """Return the path and inode of each recorded file."""
+        return [entry for files in self._by_folder.values() for entry in files.items()]
 
     def _note(self, path: str, inode: int) -> None:
+        """Record that the file `path` was written, dropping other entries to keep the numbers of files and folders
+        small.
+        """
         folder = os.path.dirname(path)
         files = self._by_folder[folder] = self._by_folder.pop(folder, {})
         files[path] = inode
@@ -232,6 +256,7 @@ class WrittenFiles:
             del self._by_folder[list(self._by_folder)[_MOST_FOLDERS // 2]]
 
     async def _watch(self, scope: WriteScope) -> None:
+        """Run the fanotify helper for `scope` as root, and record each written file that it reports."""
         argv, pipe = writes.as_root(writes.__name__, "watch", json.dumps(asdict(scope))), asyncio.subprocess.PIPE
         with suppress(OSError):  # The next check tries again.
             process = await asyncio.create_subprocess_exec(*argv, stdin=pipe, stdout=pipe, stderr=pipe)
@@ -252,17 +277,17 @@ class WrittenFiles:
 
 
 def scope_of(config: ModuleConfig, groups: Sequence[str] = ()) -> WriteScope:
-    """Which files of the module need no other care."""
+    """Return the scope of a watch for the module `config`: its control `groups`, and its mirrored and local paths."""
     assert config.pair is not None
-    of_templates = [one for unit in config.units for entry in catalogue.entries_for(unit) for one in entry.local]
+    of_templates = [path for unit in config.units for entry in catalogue.entries_for(unit) for path in entry.local]
     local = [*config.pair.local, *of_templates, *writes.ALWAYS_LOCAL]
     return WriteScope(list(groups), list(config.pair.directories), local)
 
 
 async def installation(config: ModuleConfig) -> InstallationData:
-    """The module's settings and packages on this node, whether it runs or not. Raises FarmError."""
+    """Return the digests of a module's settings and its package versions on this node. Raises FarmError."""
     scope = scope_of(config)
-    patterns = [one for unit in config.services for one in await _settings_places(unit, scope.mirrored)]
+    patterns = [pattern for unit in config.services for pattern in await _settings_places(unit, scope.mirrored)]
     settings = await writes.ask(settings_files.__name__, json.dumps(asdict(scope)), *patterns) if patterns else {}
     return InstallationData(
         settings=settings,
@@ -272,45 +297,61 @@ async def installation(config: ModuleConfig) -> InstallationData:
 
 
 async def _settings_places(unit: str, mirrored: Sequence[str]) -> list[str]:
-    """What the unit names below /etc, and what its template lists; without such a list, its own folder there."""
+    """Return the paths of the settings of `unit`: those it names below /etc, and those its template lists.
+
+    Without such a list, the unit's own folder in /etc counts, unless it is `mirrored`.
+    """
     named = await systemd.properties(unit, "FragmentPath", "DropInPaths", "EnvironmentFiles", "ExecStart")
-    listed = [one for entry in catalogue.entries_for(unit) for one in entry.settings_files]
+    listed = [path for entry in catalogue.entries_for(unit) for path in entry.settings_files]
     folder = settings_files.own_folder(unit)
-    is_own = folder and not listed and not any(overlap(folder, one) for one in mirrored)
+    is_own = folder and not listed and not any(overlap(folder, directory) for directory in mirrored)
     return [*settings_files.named_in(named), *listed, *([folder] if is_own else [])]
 
 
 def compared(ours: InstallationData, theirs: InstallationData, module: str, me: str, peer: str) -> list[Finding]:
-    """How the standby differs. A package that only one node has may be another major version that nothing uses."""
-    here, there = ours["settings"], theirs["settings"]
+    """Return findings for the settings and package versions that differ between this node and the standby.
+
+    A package that only one node has is ignored: it may be another major version that nothing uses.
+    """
+    our_settings, their_settings = ours["settings"], theirs["settings"]
     if "package_settings" in ours and "package_settings" in theirs:
-        here = here | ours["package_settings"]
-        there = there | theirs["package_settings"]
-    found = []
-    if files := sorted(path for path in here.keys() | there.keys() if here.get(path) != there.get(path)):
-        found.append(STANDBY_SETTINGS_DIFFER(module=module, files=files[:_MOST_SHOWN], primary=me, standby=peer))
-    if packages := sorted(name for name, one in ours["packages"].items() if theirs["packages"].get(name, one) != one):
-        found.append(STANDBY_VERSION_DIFFERS(module=module, packages=packages, standby=peer))
-    return found
+        our_settings = our_settings | ours["package_settings"]
+        their_settings = their_settings | theirs["package_settings"]
+    findings = []
+    if files := sorted(
+        path
+        for path in our_settings.keys() | their_settings.keys()
+        if our_settings.get(path) != their_settings.get(path)
+    ):
+        findings.append(STANDBY_SETTINGS_DIFFER(module=module, files=files[:_MOST_SHOWN], primary=me, standby=peer))
+    if packages := sorted(
+        name for name, version in ours["packages"].items() if theirs["packages"].get(name, version) != version
+    ):
+        findings.append(STANDBY_VERSION_DIFFERS(module=module, packages=packages, standby=peer))
+    return findings
 
 
 async def _linked(mirrored: Sequence[str]) -> list[str]:
-    """The folders outside to which links in the mirror lead, such as tablespaces."""
+    """Return the folders outside the `mirrored` directories to which links in them lead, such as tablespaces."""
     with suppress(FarmError):
         return cast(list[str], (await datafolders.ask("outside", *mirrored))[0])
     return []
 
 
 def unmirrored(files: Sequence[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str) -> Finding:
-    """The finding for `files`. It names a file itself if its folder is everybody's, or holds a mirrored one.
+    """Return the finding that `files` are written outside the mirror, with the folders to add to it.
+
+    A file is named itself if its folder is shared by many programs, or holds a mirrored directory.
 
     A `linked` folder is named whole, also if only one folder in it was written so far.
     """
     places: dict[str, str] = {}
-    for file in sorted(files, key=lambda one: (one.count("/"), one)):
+    for file in sorted(files, key=lambda path: (path.count("/"), path)):
         if not any(map(PurePath(file).is_relative_to, places)):
             folder = next(filter(PurePath(file).is_relative_to, linked), os.path.dirname(file))
-            is_shared = folder in datafolders.SHARED or any(PurePath(one).is_relative_to(folder) for one in mirrored)
+            is_shared = folder in datafolders.SHARED or any(
+                PurePath(directory).is_relative_to(folder) for directory in mirrored
+            )
             places[file if is_shared else folder] = file
     shown = list(places.items())[:_MOST_SHOWN]
     is_data = any(PurePath(file).is_relative_to(folder) for file in files for folder in linked)
@@ -334,24 +375,27 @@ def container_findings(survey: containers.ContainerSurvey, **about: str) -> list
 
 
 def _listening(config: ModuleConfig) -> dict[int, str]:
-    """For each control group that listens at one of the module's ports, by its id: that port.
+    """Return "PORT/PROTOCOL" for each control group that listens at one of the module's ports, by the group's id.
 
     Ranges are left out, as other programs get their ephemeral ports from them.
     """
     rules = [rule for rule in config.rules if len(rule.ports) == 1]
     return {
-        one.cgroup: f"{one.port}/{one.protocol}"
-        for one in listeners(*{rule.protocol for rule in rules})
-        if any(one.takes(rule.protocol, rule.vip, rule.ports) for rule in rules)
+        listener.cgroup: f"{listener.port}/{listener.protocol}"
+        for listener in listeners(*{rule.protocol for rule in rules})
+        if any(listener.takes(rule.protocol, rule.vip, rule.ports) for rule in rules)
     }
 
 
 def foreign_groups(ids: Iterable[int], own: Sequence[str]) -> dict[int, str]:
-    """The names of those control groups that are not at or below `own`, and do not listen for another program."""
-    unknown = {one for one in ids if one > _ROOT_GROUP_ID} - cgroups.paths_by_id(own).keys()
+    """Return, by id, the names of those control groups in `ids` that belong to another program.
+
+    Left out are the groups at or below `own`, and those that listen on a service's behalf (`_PROXIES`).
+    """
+    unknown = {cgroup_id for cgroup_id in ids if cgroup_id > _ROOT_GROUP_ID} - cgroups.paths_by_id(own).keys()
     paths = cgroups.paths_by_id(["/"]) if unknown else {}
     return {
-        one: PurePath(paths.get(one, "")).name or "another program"
-        for one in unknown
-        if not any(fnmatch(paths.get(one, ""), proxy) for proxy in _PROXIES)
+        cgroup_id: PurePath(paths.get(cgroup_id, "")).name or "another program"
+        for cgroup_id in unknown
+        if not any(fnmatch(paths.get(cgroup_id, ""), proxy) for proxy in _PROXIES)
     }

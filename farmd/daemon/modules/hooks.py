@@ -20,7 +20,9 @@ _MOST_WAITING = 16
 
 
 def hook_command(hook: ModuleHook, module: str, state: HookState, priority: int) -> str:
-    """What `hook` runs for `state`; "" if nothing. The arguments are those of keepalived's `notify`."""
+    """Return the command that `hook` runs for `state`, or "" if none. It gets the arguments of
+    keepalived's `notify`.
+    """
     if hook.on:
         return hook.command if state in hook.on else ""
     kind, name, priority = ("GROUP", hook.group, 0) if hook.group else ("INSTANCE", hook.instance or module, priority)
@@ -41,7 +43,7 @@ class ModuleHooks(Controller):
         self._waiting: deque[tuple[HookState, int]] = deque(maxlen=_MOST_WAITING)
 
     def enter(self, state: HookState, priority: int) -> None:
-        """The module is in `state` now. As in keepalived, it leaves FAULT by way of BACKUP."""
+        """Queue the hooks for the module's new `state`. As in keepalived, FAULT is left by way of BACKUP."""
         is_news = state != self._state and (self._state or state is not HookState.STOP)
         if not (self._config.hooks and is_news):
             return
@@ -57,7 +59,7 @@ class ModuleHooks(Controller):
         return bool(self._state)
 
     async def step(self) -> StepResult:
-        """Run what is waiting. Hooks for certain states come before those for all."""
+        """Run the hooks of the queued state changes. Hooks for certain states run before those for all states."""
         while self._waiting:
             state, priority = self._waiting.popleft()
             for hook in sorted(self._config.hooks, key=lambda hook: not hook.on):
@@ -67,6 +69,7 @@ class ModuleHooks(Controller):
         return StepResult()
 
     async def _run(self, name: str, command: str, user: str) -> None:
+        """Run a hook's `command` as `user`, and emit an event if it fails. `name` names the hook in messages."""
         with suppress(FarmError, OSError):  # If this hook hangs, all in its group is killed.
             self._scripts.group.release_daemons()
         try:

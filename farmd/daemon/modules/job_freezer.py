@@ -20,7 +20,10 @@ class JobFreezer:
         self._folders: Sequence[Path] = ()
 
     def follow(self, folders: Sequence[Path]) -> None:
-        """The job runs in these control groups. They get the present state: an earlier farmd may have frozen them."""
+        """Set the job's control groups to `folders`, and give them the present frozen state.
+
+        An earlier farmd may have left them frozen.
+        """
         if folders != self._folders:
             self._folders = folders
             self._write("cgroup.freeze", self.is_frozen)
@@ -37,11 +40,12 @@ class JobFreezer:
         self.set_frozen(False)
 
     def kill_commands(self) -> str:
-        """`kill` as lines of a shell script."""
+        """Return the lines of a shell script that kill the job and thaw its control groups, as `kill` does."""
         folders = (shlex.quote(str(folder)) for folder in self._folders)
         return "".join(f"echo 1 >{folder}/cgroup.kill; echo 0 >{folder}/cgroup.freeze\n" for folder in folders)
 
     def _write(self, name: str, value: bool) -> None:
+        """Write `value` as 0 or 1 to the file `name` in each of the job's control groups."""
         for folder in self._folders:
             with suppress(OSError):
                 (folder / name).write_text(str(int(value)))

@@ -50,26 +50,31 @@ _AGAIN_S = 20.0
 
 
 def layout_of(status: Mapping[str, Any]) -> dict[str, list[str]]:
-    """The exclusions by directory. Paths may differ between the nodes, but names do not, and the first one stays."""
-    found = enumerate(status["directories"])
-    return {each["name"] if number else "": list(each["exclude"]) for number, each in found}
+    """Return a mirror's layout from its `status`: the exclusions by directory name, with "" for the first directory.
+
+    Paths may differ between the nodes, but names do not, and the first directory always stays.
+    """
+    numbered = enumerate(status["directories"])
+    return {directory["name"] if number else "": list(directory["exclude"]) for number, directory in numbered}
 
 
 def with_layout(now: MirrorConfig, wanted: MirrorConfig) -> MirrorConfig:
-    """`wanted`, in which each directory that the mirror has `now` keeps what was found about it at its creation."""
+    """Return `wanted`, with the real path and mount setting of each directory that the mirror `now` has already."""
     first, *others = wanted.directories
-    known = {first.name: now.directories[0]} | {each.name: each for each in now.directories[1:]}
+    existing = {first.name: now.directories[0]} | {directory.name: directory for directory in now.directories[1:]}
     return replace(
         wanted,
         directories=tuple(
-            replace(each, path=old.path, own_mount=old.own_mount) if (old := known.get(each.name)) else each
-            for each in (first, *others)
+            replace(directory, path=old.path, own_mount=old.own_mount)
+            if (old := existing.get(directory.name))
+            else directory
+            for directory in (first, *others)
         ),
     )
 
 
 class MirrorChange:
-    """One module on one of its two nodes. `PrimaryStandby` calls `tend` at each of its steps."""
+    """Applies changes of module.toml to a module's mirror on this node. `PrimaryStandby` calls `tend` at each step."""
 
     def __init__(
         self,
@@ -94,20 +99,20 @@ class MirrorChange:
 
     @property
     def holds_application(self) -> bool:
-        """Whether the application has to be stopped for a change."""
+        """Whether the application must be stopped now for a change of the mirror's layout."""
         return self._is_commanded and self._checkpoint.is_over()
 
     @property
     def not_yet_mirrored(self) -> list[str]:
         """The directories of module.toml that the mirror on this node lacks."""
-        return [each.path for each in self._wanted.directories[1:] if each.name not in self._in_force]
+        return [directory.path for directory in self._wanted.directories[1:] if directory.name not in self._in_force]
 
     def data(self) -> MirrorChangeData:
-        """For `farmctl module change`."""
+        """Return the wanted layout and the progress of the change, for `farmctl module change`."""
         is_growing = bool(self._wanted.image_bytes and self._is_primary and not self._is_grown)
         return MirrorChangeData(
             peer=self._peer,
-            directories=[each.path for each in self._wanted.directories],
+            directories=[directory.path for directory in self._wanted.directories],
             exclude=self._layout[""],
             image_bytes=self._wanted.image_bytes,
             is_due=self._in_force != self._layout,
@@ -116,7 +121,7 @@ class MirrorChange:
         )
 
     def findings(self) -> Iterator[Finding]:
-        """What of module.toml is not in force here."""
+        """Yield a finding for each mirror setting of module.toml that is not in force on this node."""
         if self._growth_failure and self._is_primary:
             size = in_bytes(self._wanted.image_bytes)
             yield IMAGE_NOT_GROWN(module=self._name, size=size, cause=self._growth_failure)
@@ -129,7 +134,7 @@ class MirrorChange:
             yield STANDBY_KEEPS_LAYOUT(module=self._name, cause=self._failure)
 
     async def begin(self) -> None:
-        """A person wants the change made now. Raises Refused before the application stops."""
+        """Begin the mirror's change at an administrator's command. Raises Refused before the application stops."""
         status = await self._mirrors.status(self._name)
         if status["role"] != "primary":
             raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
@@ -141,7 +146,10 @@ class MirrorChange:
         self._wake()
 
     async def tend(self, status: AgentStatus) -> bool:
-        """Do what is due. Returns whether that may have stopped the agent, so that `status` is outdated."""
+        """Grow the image or restart the agent with the new layout, if that is due.
+
+        Returns whether the agent may have been stopped, so that `status` is outdated.
+        """
         if status["role"] in ("silent", "starting") or not status.get("directories"):
             return False
         self._note(status)
@@ -163,6 +171,7 @@ class MirrorChange:
         return False
 
     def _note(self, status: AgentStatus) -> None:
+        """Record the role and the layout from the agent's `status`."""
         if self._is_primary != (status["role"] == "primary"):
             self._is_primary, self._is_grown = not self._is_primary, False
         self._in_force = layout_of(status)
@@ -173,6 +182,7 @@ class MirrorChange:
             await self._copy_parents()
 
     async def _copy_parents(self) -> None:
+        """Create the missing folders above the mirrored directories as the peer has them; log it if that fails."""
         try:
             await copy_parents(self._nodes, self._peer, [str(path) for path in self._wanted.paths])
         except FarmError as error:  # The peer is away, or of release f4aa1ade.
@@ -180,17 +190,20 @@ class MirrorChange:
             self._emit("module.unfit", f"{text}, whose owners farmd could not copy: {error.cause}")
 
     def _end_command(self) -> None:
+        """Mark the commanded change as finished, so that the application may run again."""
         self._is_commanded = False
         self._checkpoint.forget()
 
     async def _has_primary_changed(self, status: AgentStatus) -> bool:
-        """Whether this node is no primary, and the other one is, with the layout that module.toml names."""
+        """Return whether this node is not the primary, and the primary has the layout that module.toml names."""
         if status["role"] not in ("waiting", "target") or not status["peer"].get("primary"):
             return False
         with suppress(FarmError):
             if time.monotonic() >= self._next_try_s and not self._supervisor.machine.runs:
-                said = (await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{self._name}", within_s=_ASK_S)).data
-                return said["role"] == "primary" and layout_of(said) == self._layout
+                peer_status = (
+                    await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{self._name}", within_s=_ASK_S)
+                ).data
+                return peer_status["role"] == "primary" and layout_of(peer_status) == self._layout
         return False
 
     async def _restart(self, *, as_primary: bool) -> None:
@@ -202,8 +215,10 @@ class MirrorChange:
             new = with_layout(load(folder), await with_real_paths(self._wanted))
             (folder / NEXT_REFUSED).unlink(missing_ok=True)
             # The application has ended: another process with open files there must not keep the module from serving.
-            how = VerbOptions(alone=True, force=True, lossless=True) if as_primary else VerbOptions(for_removal=True)
-            is_alone = (await self._mirrors.stop(self._name, how)).get("alone")
+            options = (
+                VerbOptions(alone=True, force=True, lossless=True) if as_primary else VerbOptions(for_removal=True)
+            )
+            is_alone = (await self._mirrors.stop(self._name, options)).get("alone")
             if as_primary and not is_alone:
                 raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
             await asyncio.to_thread(replace_file, folder / NEXT, as_text(new).encode())
@@ -221,11 +236,15 @@ class MirrorChange:
             self._emit("module.change_failed", f"cannot change its mirror: {self._failure}", self._failure)
 
     def _grow_if_due(self, status: AgentStatus) -> None:
-        """Try it after each promotion: the last primary may have died halfway."""
+        """Start growing the mirror's image in the background, unless that is running or has failed recently.
+
+        It is tried after each promotion, because the last primary may have died halfway.
+        """
         if (self._growing is None or self._growing.done()) and time.monotonic() >= self._next_try_s:
             self._growing = asyncio.create_task(self._grow(status["image_bytes"]), name=f"image of {self._name}")
 
     async def _grow(self, had_bytes: int) -> None:
+        """Have the agent grow the image from `had_bytes` to the wanted size, and record a failure."""
         size_bytes = self._wanted.image_bytes
         try:
             await self._mirrors.command(self._name, "grow", VerbOptions(image_bytes=size_bytes))

@@ -76,12 +76,14 @@ class SingleInstance(Controller, Placement):
         self._before: frozenset[NodeId] = frozenset()
         """The nodes that had the module's clients last."""
         self._group = next(group.index for group in config.groups if group.name == supervisor.config.name)
-        self._others = {unit for one in config.modules if one.name != supervisor.config.name for unit in one.services}
+        self._others = {
+            unit for other in config.modules if other.name != supervisor.config.name for unit in other.services
+        }
         """Units that other modules run."""
         self._names = {member.id: member.name for member in config.nodes}
         module = supervisor.config
         self._owner = SingleOwner({node.id: module.priority_of(node.name) for node in config.nodes})
-        self._preference = Preference(module, config.me.name, sum(module.is_on(one.name) for one in config.nodes))
+        self._preference = Preference(module, config.me.name, sum(module.is_on(node.name) for node in config.nodes))
         self._hooks = ModuleHooks(supervisor, config.run_dir, emit)
         starts = map(supervisor.scripts.has, ("start_both", "start_prim", "start_sec"))
         self._has_job = bool(module.services or module.application_agents) or any(starts) or not module.floating
@@ -101,14 +103,14 @@ class SingleInstance(Controller, Placement):
         self._groups, self._freezer = ApplicationGroups(supervisor, is_own=True), JobFreezer()
         self._is_killed = False
         self._lease_ends_ns: int | None = None
-        """As the engine said last; None before its first report."""
+        """When the lease ends, as the engine reported last; None before its first report."""
         self._waits_until_s = time.monotonic() + _BEGINS_S
         supervisor.machine.allowed = False
         supervisor.subscribe(self.wake)
 
     @property
     def wait_reason(self) -> WaitReason:
-        """What keeps the module from running here."""
+        """The reason why the module does not run on this node."""
         return WaitReason(self._owner.why or (self.colocation.waits_for if self.colocation else ""))
 
     def follow(self, name: str, followed: PrimaryStandby | None) -> None:
@@ -122,7 +124,7 @@ class SingleInstance(Controller, Placement):
         return follows and self.can_move and node in map(self._names.get, self._seen.able)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Return the module's state on this node, as people know it."""
+        """Return the module's state and readiness on this node as users see them, given the supervisor's."""
         return self._owner.standing(state, readiness)
 
     @property
@@ -140,7 +142,9 @@ class SingleInstance(Controller, Placement):
             self._announcer.stop()
 
     async def step(self) -> StepResult:
-        """Follow the view."""
+        """Start, stop or freeze the job according to the engine's view. After a change, steps come
+        faster for a while.
+        """
         before = self._seen
         await self._step(await self._report())
         self._freezer.follow(await self._groups.folders())
@@ -149,7 +153,9 @@ class SingleInstance(Controller, Placement):
         return StepResult(again_s=_HURRIED_S if time.monotonic() < self._hurries_until_s else None)
 
     async def _report(self) -> EngineReport:
-        """The engine's report. Freezes the job if there is no lease, or if a silent engine's lease may have ended."""
+        """Return the engine's report. Freeze the job if there is no lease, or if a silent engine's lease may have
+        ended.
+        """
         timer = None
         if self._lease_ends_ns is not None:
             left_s = max((self._lease_ends_ns - boot_ns()) / 1e9, _ANSWER_S)
@@ -163,12 +169,15 @@ class SingleInstance(Controller, Placement):
         return report
 
     def _freeze(self) -> None:
-        """A job that was killed is not frozen again: its stop scripts must run."""
+        """Freeze the running job if the lease has ended. A killed job is not frozen again: its stop
+        scripts must run.
+        """
         machine = self._supervisor.machine
         if machine.runs and not self._is_killed and (self._lease_ends_ns or 0) <= boot_ns():
             self._freezer.set_frozen(True)
 
     async def _step(self, report: EngineReport) -> None:
+        """Decide from `report` whether the job may run here, and update this node's weight, health flag and hooks."""
         self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
         if not self._supervisor.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
@@ -182,8 +191,12 @@ class SingleInstance(Controller, Placement):
         allowed = self._colocate(is_chosen=self._owner.poll(time.monotonic(), seen, self._names))
         if allowed and not seen.allowed and self._before - {seen.me}:
             owners = [self._names[node] for node in sorted(self._before)]
-            who = listed(owners)
-            cause = f"{who} is gone" if report.view and not self._before & report.view.members else f"{who} gave it up"
+            owner_names = listed(owners)
+            cause = (
+                f"{owner_names} is gone"
+                if report.view and not self._before & report.view.members
+                else f"{owner_names} gave it up"
+            )
             self._emit_about(ModuleEventType.TAKES_OVER, f"takes over: {cause}", cause, {FORMER_OWNERS: owners})
         self._before = seen.owners or self._before
         self._allow(allowed, has_lease=seen.has_lease)
@@ -231,7 +244,7 @@ class SingleInstance(Controller, Placement):
         return bool(self.colocation and self._followed is None and self._seen.able - {self._seen.me})
 
     def _condition(self) -> Condition:
-        """Return whether this node could run the module, wherever it runs now."""
+        """Return the condition that says whether this node could run the module, wherever it runs now."""
         machine = self._supervisor.machine
         if self.cut_off and self._is_cut_off():
             return unmet(self.cut_off)
@@ -249,15 +262,19 @@ class SingleInstance(Controller, Placement):
         return bool(self.cut_off and self._seen.able - {self._seen.me})
 
     def _waits(self, cause: str, *, is_planned: bool = False) -> Condition:
+        """Return an unmet condition that says that the module waits on this node because of `cause`."""
         return unmet(MODULE_WAITS(module=self._supervisor.config.name, cause=cause), is_planned=is_planned)
 
     async def _tell(self, report: EngineReport, condition: Condition) -> None:
-        """Tell the engine before the weight is given up, or the others would choose this node again."""
+        """Report the module's `condition` to the engine, and wait until the engine has it.
+
+        That must happen before the weight is given up, or the other nodes would choose this node again.
+        """
         self._eligibility.report(self._group, MODULE, condition)
         await self._eligibility.flush(report, self._group)
 
     def _yields_to_fitter(self) -> bool:
-        """An unfit standby is not chosen while another node has the module, or may take it.
+        """Return whether this node makes way because its agents fail their probes and another node may run the module.
 
         It does not stay out for good: if a provider's API is down, all are unfit, and the VIP may be routed here.
         """
@@ -266,7 +283,10 @@ class SingleInstance(Controller, Placement):
         return bool(self._agents and self._agents.unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
-        """A frozen job goes on only if it is still this node's. An owner that only gives it up stops it in order."""
+        """Tell the supervisor whether the job is `allowed` here, and thaw or kill a frozen job.
+
+        A frozen job goes on only if it is still this node's. An owner that merely gives it up stops it in order.
+        """
         is_mine = has_lease and (allowed or self._seen.owners == {self._seen.me})
         kills = self._freezer.is_frozen and not allowed and not is_mine
         if kills:
@@ -277,10 +297,14 @@ class SingleInstance(Controller, Placement):
         self._supervisor.allow(allowed, at_once=kills)
 
     def _is_owner(self) -> bool:
+        """Return whether this node has a lease and is the module's only owner."""
         return self._seen.has_lease and self._seen.owners == {self._seen.me}
 
     def _may_announce(self) -> bool:
-        """An owner falls silent before it gives up its weight: it may learn too late that another has announced."""
+        """Return whether this node may announce the module's floating VIPs: it is the owner, and does not give up.
+
+        An owner falls silent before it gives up its weight, as it may learn too late that another node has announced.
+        """
         return self._is_owner() and not self._gives_up
 
     def _announce(self, report: EngineReport) -> None:
@@ -294,6 +318,7 @@ class SingleInstance(Controller, Placement):
         self._announcer.configure(self._places)  # It announces a new MAC address.
 
     async def _fail_back(self, report: EngineReport) -> None:
+        """Ask the module's owner to step down if this node has a higher priority and has been steady long enough."""
         seen, machine = self._seen, self._supervisor.machine
         is_recovering = report.unavailability(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
@@ -305,7 +330,10 @@ class SingleInstance(Controller, Placement):
             await self._engine.request(SetWeight(owner, STEP_DOWN, self._group))
 
     def _hook_state(self, report: EngineReport) -> HookState | None:
-        """None while the module is between two states, or its checks have not answered."""
+        """Return the keepalived-style state for the module's hooks.
+
+        Returns None while the module is between two states, or its checks have not answered.
+        """
         supervisor, seen = self._supervisor, self._seen
         machine = supervisor.machine
         if not machine.wanted:
@@ -321,7 +349,7 @@ class SingleInstance(Controller, Placement):
         return HookState.MASTER if supervisor.serving and self._is_owner() else None
 
     def _leave_will(self, text: str) -> None:
-        """Write down how to end the job without farmd; an empty `text` removes the file.
+        """Write the shell script `text` that ends the job without farmd. An empty `text` removes the file.
 
         1. farmd is stopped, and the job goes on. 2. After 90 s the engine leaves the farm, and another node starts the
         job. The package's `end-light-modules` then ends the job here, as this file says.
@@ -334,20 +362,21 @@ class SingleInstance(Controller, Placement):
                 self._will.write_text(text)
 
     def _observe(self, report: EngineReport, *, allowed: bool) -> OwnerSeen:
+        """Return which nodes own the module, could run it or are drained, according to `report`."""
         me, view = self._config.me.id, report.view
         if view is None or not self._engine.goes_by_our_config(report) or me not in view.members:
             return OwnerSeen(me, allowed, has_lease=False)
-        well = {
+        healthy = {
             node for node in view.members if report.unavailability(node, self._group) is not Unavailability.NOT_WELL
         }
-        well -= {node for node, priority in self._owner.priorities.items() if not priority}
+        healthy -= {node for node, priority in self._owner.priorities.items() if not priority}
         return OwnerSeen(
             me,
             allowed,
             has_lease=report.started and report.has_lease,
             owners=frozenset(node for node in view.members if view.weights[self._group][node]),
-            able=frozenset(well - view.drained or well),  # If all are drained, one of them runs the module.
-            drained=frozenset(well & view.drained),
+            able=frozenset(healthy - view.drained or healthy),  # If all are drained, one of them runs the module.
+            drained=frozenset(healthy & view.drained),
             owner_weight=max(view.weights[self._group][node] for node in view.members),
             is_orphaned=self._has_job
             and any(view.weights[self._group][node] for node in self._names.keys() - view.members),

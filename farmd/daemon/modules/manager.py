@@ -92,7 +92,7 @@ _PAIR_COMMANDS = {
 
 
 class ModuleManager(Controller):
-    """This node's modules."""
+    """Creates and runs the supervisor and placement of each module on this node, and carries out commands for them."""
 
     name = "modules"
     every_s = first_s = 60.0
@@ -109,7 +109,9 @@ class ModuleManager(Controller):
         keys: Path,
         proxies: NodeProxies,
     ) -> None:
-        """`keys` is the folder with the keys of the farm's mirrors."""
+        """Create the supervisors of this node's modules. `keys` is the folder with the keys of the
+        cluster's mirrors.
+        """
         super().__init__()
         self._daemon, self._decisions = daemon, DecisionLog(daemon.events)
         self._config, self._engine, self._nodes = config, engine, nodes
@@ -160,19 +162,25 @@ class ModuleManager(Controller):
         self._others = {name: nodes for name, nodes in pairs.items() if name not in self.supervisors}
         self._former: RemovedMirrors | None = None
         if self.mirrors is not None:
-            known, moved = self._pairs.keys(), [one for one in config.modules if one.name in self._others]
+            known, moved = self._pairs.keys(), [module for module in config.modules if module.name in self._others]
             self._former = RemovedMirrors(self.mirrors, keys, known, config.path, folder, self.emit_about, moved)
         for group in config.groups:
             if any(module.name == group.name for module in config.modules):
                 cause = "has not been checked yet" if group.name in self.supervisors else "is for other nodes"
                 eligibility.report(group.index, MODULE, unknown(f"module {group.name} {cause}"))
         self._far = [
-            RemoteResources(config, one, engine, nodes) for one in self.supervisors.values() if remote_names(one.config)
+            RemoteResources(config, supervisor, engine, nodes)
+            for supervisor in self.supervisors.values()
+            if remote_names(supervisor.config)
         ]
         self._local_routes = LocalRoutes(config, config.single, engine, filter_, daemon.emit)
         for name in config.single - self._early:
             self._local_routes.watch(name, self.supervisors.get(name))
-        placements = [one.placement for one in self.supervisors.values() if isinstance(one.placement, Controller)]
+        placements = [
+            supervisor.placement
+            for supervisor in self.supervisors.values()
+            if isinstance(supervisor.placement, Controller)
+        ]
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
     def _place(
@@ -183,7 +191,7 @@ class ModuleManager(Controller):
         keys: Path,
         supervisor: ModuleSupervisor,
     ) -> Placement:
-        """Make a module's placement, and what runs beside that."""
+        """Create the placement that decides where the module of `supervisor` runs, with its OCF agents and drills."""
         config = self._config
         name = supervisor.config.name
         emit = self._emitter(name)
@@ -206,6 +214,7 @@ class ModuleManager(Controller):
         return Placement()
 
     def _link_followers(self) -> None:
+        """Connect each module that must run with another module to that module's placement."""
         for supervisor in self.supervisors.values():
             placement = supervisor.placement
             name = followed_by(supervisor.config, self._config.modules)
@@ -215,12 +224,15 @@ class ModuleManager(Controller):
                     self.supervisors[name].subscribe(placement.wake)
 
     def serving_shared_files(self) -> list[str]:
-        """Return the modules that run on all nodes, and those with shared paths of their own."""
-        configs = (one.config for name, one in self.supervisors.items() if name not in self._early)
-        return [one.name for one in configs if one.shared or not (one.has_one_owner or one.proxy)]
+        """Return the names of the modules that run on all nodes, and of those with shared paths of their own."""
+        configs = (supervisor.config for name, supervisor in self.supervisors.items() if name not in self._early)
+        return [module.name for module in configs if module.shared or not (module.has_one_owner or module.proxy)]
 
     def note_cut_off(self, causes: Mapping[str, Finding]) -> None:
-        """Take the modules whose clients cannot reach this node, but can reach another that is able to run them."""
+        """Tell each module's placement whether its clients cannot reach this node, but can reach another able node.
+
+        `causes` has the finding for each such module. Modules whose checks are paused are exempt.
+        """
         for name, supervisor in self.supervisors.items():
             placement = supervisor.placement
             cause = None if supervisor.is_paused else causes.get(name)
@@ -229,26 +241,28 @@ class ModuleManager(Controller):
                 placement.wake()
 
     def movable(self) -> frozenset[str]:
-        """Modules that run here, and go to their other node when this one is drained."""
-        return frozenset(name for name, one in self.supervisors.items() if one.placement.can_move)
+        """Return the names of the modules that run here, and would move to another node if this node were drained."""
+        return frozenset(name for name, supervisor in self.supervisors.items() if supervisor.placement.can_move)
 
     async def refuse_data_loss(self) -> None:
-        """Raises Refused if a drain of this node would move a module away from some of its data."""
+        """Raise Refused if a drain of this node would move a module away from some of its data."""
         for pair in (pair for pair in self._pairs.values() if pair.can_move):
             # New faults are seen at once, but a repair is not.
-            if any(found.kind.severity is Severity.ERROR for found in pair.footprint.findings):
+            if any(finding.kind.severity is Severity.ERROR for finding in pair.footprint.findings):
                 await pair.footprint.errors(_DRAIN_CHECK_S)
-            for found in pair.findings():
-                if found.kind.severity is Severity.ERROR and any(kind.matches(found) for kind in LOSES_DATA):
-                    raise DRAIN_WOULD_LOSE_DATA.error(node=self._me, cause=found.text, remedy=found.remedy)
+            for finding in pair.findings():
+                if finding.kind.severity is Severity.ERROR and any(kind.matches(finding) for kind in LOSES_DATA):
+                    raise DRAIN_WOULD_LOSE_DATA.error(node=self._me, cause=finding.text, remedy=finding.remedy)
 
     def belong_elsewhere(self) -> bool:
-        """Whether this server is alone, is primary of no module, and must leave some module to its silent peer."""
+        """Return whether this node is alone, is primary of no module, and must leave some module to its silent peer."""
         pairs = self._pairs.values()
         return any(pair.is_for_peer for pair in pairs) and not any(pair.is_primary for pair in pairs)
 
     async def run(self) -> None:
-        """Keep all modules until cancelled; the applications go on."""
+        """Clean up after removed modules, then supervise all modules until cancelled. The applications go on
+        afterwards.
+        """
         former = self._former.names() if self._former is not None else []
         for folder in self._folder.glob("*/"):
             if folder.name not in self.supervisors:
@@ -275,8 +289,8 @@ class ModuleManager(Controller):
                         tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"peers of {name}")
                 for name, agents in self._agents.items():
                     tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
-                for far in self._far:
-                    tasks.create_task(far.run(), name="what rules ask about other nodes")
+                for remote in self._far:
+                    tasks.create_task(remote.run(), name="what rules ask about other nodes")
                 for name, pair in self._pairs.items():
                     services = self.supervisors[name].config.services
                     tasks.create_task(keep_warm(services, pair.is_standby), name=f"programs of {name}")
@@ -293,6 +307,7 @@ class ModuleManager(Controller):
         return StepResult(again_s=None if self.supervisors else UNTIL_WOKEN)
 
     async def _begin(self, supervisor: ModuleSupervisor) -> None:
+        """Begin to manage the module of `supervisor`, and run its mirror's placement; unless it is not in force yet."""
         name = supervisor.config.name
         if name in self._early:
             return  # farmd restarts when the configuration comes into force, and begins the module then.
@@ -301,7 +316,10 @@ class ModuleManager(Controller):
             await self._insist(supervisor, self._pairs[name].run)
 
     async def _insist(self, supervisor: ModuleSupervisor, action: Callable[[], Awaitable[None]]) -> None:
-        """Repeat `action` until it succeeds. An error may pass, and must not stop the other modules."""
+        """Repeat `action` for the module of `supervisor` until it succeeds, and log each new error.
+
+        An error may pass, and must not stop the other modules.
+        """
         logged = ""
         while True:
             try:
@@ -323,17 +341,20 @@ class ModuleManager(Controller):
                 supervisor.wait_reason = ""  # `action` may never return, so clear this before the next attempt.
 
     def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
-        """A module's state on this node."""
+        """Return the state and readiness of the module `name` on this node; stopped if it is for other nodes."""
         supervisor = self.supervisors.get(name)
         return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.standing
 
     def _for_check(self, name: str) -> OtherModule:
+        """Return the state of the module `name`, for another module's check that depends on it."""
         if (supervisor := self.supervisors.get(name)) is None:
             return OtherModule("not a module of this node")
         return OtherModule(supervisor.state, is_ready=supervisor.standing[1] is Readiness.READY)
 
     async def _roles_known(self) -> None:
-        """Just after farmd's start, wait until the mirrors have answered. Else a serving primary shows as waiting."""
+        """Just after farmd's start, wait until the mirrors have answered. Otherwise a serving
+        primary shows as waiting.
+        """
         for name in self._pairs.keys() - self._early:
             supervisor, pair = self.supervisors[name], self._pairs[name]
             while time.monotonic() < self._waits_until_s:
@@ -342,23 +363,23 @@ class ModuleManager(Controller):
                 await asyncio.sleep(_FIRST_POLL_S)
 
     async def show(self) -> ControllerStatus:
-        """All modules on this node, and what is wrong with them."""
+        """Return the status of all modules on this node, and their problems."""
         await self._roles_known()
         modules = list(map(self._data, self.supervisors.values()))
         # Before `_completed`: a missing lease is not reported here.
-        unwell = {name for name, one in self.supervisors.items() if one.placement.serves_unwell}
+        unwell = {name for name, supervisor in self.supervisors.items() if supervisor.placement.serves_unwell}
         findings = [
-            one
-            for each in modules
-            for one in module_findings(
-                each,
-                is_in_force=each["name"] not in self._early,
-                serves_unwell=each["name"] in unwell,
-                weighted=[one.resource for one in self.supervisors[each["name"]].config.checks if one.weight],
+            finding
+            for data in modules
+            for finding in module_findings(
+                data,
+                is_in_force=data["name"] not in self._early,
+                serves_unwell=data["name"] in unwell,
+                weighted=[check.resource for check in self.supervisors[data["name"]].config.checks if check.weight],
             )
         ]
-        findings += [one for pair in self._pairs.values() for one in pair.findings()]
-        findings += [one for agents in self._agents.values() for one in agents.findings]
+        findings += [finding for pair in self._pairs.values() for finding in pair.findings()]
+        findings += [finding for agents in self._agents.values() for finding in agents.findings]
         for name, supervisor in self.supervisors.items():
             if (colocation := supervisor.placement.colocation) and colocation.finding:
                 findings.append(colocation.finding)
@@ -370,56 +391,60 @@ class ModuleManager(Controller):
         return ControllerStatus(await self._completed(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
-        """All modules on this node."""
+        """Return the status of all modules on this node."""
         await self._roles_known()
         return ModuleList(modules=await self._completed(list(map(self._data, self.supervisors.values()))))
 
     async def module(self, name: str) -> ModuleData:
-        """One module."""
+        """Return the status of the module `name`, with details of its mirror and followers. Raises FarmError."""
         await self._roles_known()
         data = self._data(self.supervisor(name))
         await self._completed([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
             moving = self._pairs[name].moving_together()
-            data["moves_with"] = [one for one in moving if one != name]
+            data["moves_with"] = [other for other in moving if other != name]
             data["single_followers"] = [
-                one.config.name
-                for one in self.supervisors.values()
-                if isinstance(one.placement, SingleInstance) and one.placement.would_follow(moving, data["peer"])
+                supervisor.config.name
+                for supervisor in self.supervisors.values()
+                if isinstance(supervisor.placement, SingleInstance)
+                and supervisor.placement.would_follow(moving, data["peer"])
             ]
             data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
         return data
 
     def agents_unfit(self, name: str) -> str:
-        """Why the module's agents would fail on this standby; "" if nothing is known against them."""
+        """Return why the OCF agents of the module `name` would fail on this standby, or "" if nothing is known."""
         return self._agents[name].unfit() if self.supervisor(name).config.name in self._agents else ""
 
     async def _completed(self, modules: list[ModuleData]) -> list[ModuleData]:
-        """Add what has findings of its own: routes, a standby's probes, a missing lease, and another primary."""
-        for one in modules:
-            one["checks"] += self._agents[one["name"]].checks if one["name"] in self._agents else []
-            one["serving"] &= one["name"] not in self.shares.yielded
+        """Add the OCF agents' checks to the statuses `modules` in place, and return them.
+
+        `serving` becomes False without a lease, or if another node is primary. All these have findings of their own.
+        """
+        for data in modules:
+            data["checks"] += self._agents[data["name"]].checks if data["name"] in self._agents else []
+            data["serving"] &= data["name"] not in self.shares.yielded
         with suppress(FarmError):  # If the engine does not answer, the lease is unknown.
             report = await self._engine.glance()
-            for one in modules if not report.has_lease else ():
-                one["serving"] = False
+            for data in modules if not report.has_lease else ():
+                data["serving"] = False
         return modules
 
     async def clients(self, name: str) -> ModuleClients:
-        """The clients that have a connection to the module on this node, or that this node would wake."""
+        """Return the clients that are connected to the module `name` on this node, or that this node would wake."""
         pair = self._pairs.get(self.supervisor(name).config.name)
         return await clients_here(self._config, name, None if pair is None else pair.clients)
 
     async def command(self, name: str, verb: str, cause: str, accept: str = "", *, force: bool = False) -> Operation:
-        """Carry out any command for a module. A stop or restart with a `cause` counts as a failure of the module."""
+        """Carry out the command `verb` for the module `name`. A stop or restart with a `cause` counts as a failure."""
         supervisor = self.supervisor(name)
         if verb in _PAIR_COMMANDS:
             return await self._command_pair(name, verb, cause, accept, force=force)
         if verb in _SWITCHES:
             self.emit_about(name, f"module.{verb}", _SWITCHES[verb])
-            what, _, policy = verb.partition("-")
-            supervisor.set_at_boot(BootPolicy(policy)) if policy else supervisor.pause(what == "pause")
+            switch, _, policy = verb.partition("-")
+            supervisor.set_at_boot(BootPolicy(policy)) if policy else supervisor.pause(switch == "pause")
             return Operation(accepted=True, text=f"{name} {_SWITCHES[verb]}")
         if verb not in _COMMANDS:
             raise NO_SUCH_MODULE_COMMAND.error(verb=verb, known=(*_COMMANDS, *_SWITCHES, *_PAIR_COMMANDS))
@@ -433,17 +458,20 @@ class ModuleManager(Controller):
         return Operation(accepted=True, text=f"{name} {_COMMANDS[verb]}")
 
     def pair(self, name: str) -> PrimaryStandby:
-        """A module of mode mirror. Raises Refused."""
+        """Return the placement of the mirror module `name`. Raises Refused if there is no such mirror module here."""
         if name not in self._pairs:
             raise NOT_A_MIRROR_MODULE.error(module=name)
         return self._pairs[name]
 
     def trial(self, name: str) -> StandbyTrial:
-        """The standby drills of a module of mode mirror. Raises Refused."""
+        """Return the controller of the standby drills of the mirror module `name`. Raises Refused if there is none."""
         self.pair(name)
         return self._trials[name]
 
     async def _command_pair(self, name: str, verb: str, cause: str, accept: str, *, force: bool) -> Operation:
+        """Carry out a switchover (`swap`), promotion (`prim`) or standby drill (`trial`) of the
+        mirror module `name`.
+        """
         pair, supervisor = self.pair(name), self.supervisor(name)
         if verb == "prim" and supervisor.has_begun and not supervisor.machine.wanted:
             raise MODULE_IS_STOPPED.error(module=name, me=self._me)
@@ -460,16 +488,17 @@ class ModuleManager(Controller):
         return Operation(accepted=True, text=f"{name} {_PAIR_COMMANDS[verb]}")
 
     async def plan_change(self, name: str, wanted: MirrorOptions) -> MirrorChangePlan:
-        """What changing the mirror of the module `name` would write."""
+        """Return the plan for changing the mirror of the module `name` as `wanted`, with the new module.toml."""
         await self._roles_known()
         return await plan_change(self.supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
 
     async def change_state(self, name: str) -> MirrorChangeData:
-        """How far the module's mirror here is with what its module.toml names."""
+        """Return how far the mirror of the module `name` on this node has followed its module.toml."""
         await self._roles_known()
         return self.pair(self.supervisor(name).config.name).change.data()
 
     def _data(self, supervisor: ModuleSupervisor) -> ModuleData:
+        """Return the status of the module of `supervisor`, with its last drill and backup."""
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
         if supervisor.config.name in self._early:
             data["waits_for"] = NOT_IN_FORCE
@@ -486,7 +515,7 @@ class ModuleManager(Controller):
         return data
 
     def supervisor(self, name: str) -> ModuleSupervisor:
-        """That of a module of this node. Raises FarmError."""
+        """Return the supervisor of the module `name`. Raises FarmError if the module is unknown or for other nodes."""
         supervisor = self.supervisors.get(name)
         if supervisor is None and (nodes := self._others.get(name)):
             raise MODULE_IS_ELSEWHERE.error(module=name, nodes=nodes, me=self._me)
@@ -496,12 +525,16 @@ class ModuleManager(Controller):
         return supervisor
 
     def _emitter(self, name: str) -> EmitWithCause:
+        """Return a function that emits events about the module `name`."""
+
         def emit(kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
+            """Emit an event about the module, with its `cause` and `more` data."""
             self.emit_about(name, kind, text, **({"cause": cause} if cause else {}), **(more or {}))
 
         return emit
 
     def _noter(self, name: str) -> Callable[[str, str], None]:
+        """Return a function that writes notes about the module `name` into the event log."""
         return lambda kind, text: self._daemon.events.note(kind, f"{name}: {text}", {"module": name})
 
     def emit_about(self, name: str, kind: str, text: str, **more: object) -> None:

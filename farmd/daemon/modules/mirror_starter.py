@@ -39,18 +39,18 @@ class MirrorStarter:
         emit: EmitWithCause,
     ) -> None:
         self.wait_reason = MIRROR_STARTS
-        """What the module waits for while its mirror does not run."""
+        """The reason that the module shows for waiting while its mirror does not run."""
         self._mirror, self._mirrors, self._supervisor = mirror, mirrors, supervisor
         self._checkpoint, self._emit_about = checkpoint, emit
         self._change = change
         self._due_s = 0.0
 
     def explains(self) -> bool:
-        """Whether the module's status says now why the mirror does not start."""
+        """Return whether the module's status now says why the mirror does not start."""
         return self.wait_reason is not MIRROR_STARTS and self._supervisor.waits_for == self.wait_reason
 
     async def start(self) -> None:
-        """Make an attempt, if one is due."""
+        """Try to create and start the mirror, at most every `_START_AGAIN_S`. A failure goes into `wait_reason`."""
         if time.monotonic() < self._due_s:
             return
         self._due_s = time.monotonic() + _START_AGAIN_S
@@ -74,6 +74,7 @@ class MirrorStarter:
             self.wait_reason = MIRROR_STARTS
 
     async def _disable_services(self) -> None:
+        """Keep systemd from starting the module's services at boot, and log the result."""
         try:
             if units := await disable_once(self._supervisor.config.services, self._mirrors.folder(self._mirror.name)):
                 self._emit_about("module.disabled", f"has disabled {listed(units)}: only farmd starts the application")
@@ -81,13 +82,13 @@ class MirrorStarter:
             self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
 
     def _reason(self, error: FarmError | OSError) -> str:
-        """What is wrong, and what helps."""
+        """Return the text that says why the mirror failed to start with `error`, and what helps."""
         if isinstance(error, OSError):
-            cause, step = reason_and_file(error), ""
+            cause, remedy = reason_and_file(error), ""
         elif START_FAILED.matches(error):
-            cause, step = error.values["said"], error.next_step
+            cause, remedy = error.values["said"], error.next_step
         elif error.subject == f"mirror {self._mirror.name}":
-            cause, step = error.cause, error.next_step
+            cause, remedy = error.cause, error.next_step
         else:
-            cause, step = f"{error.subject}: {error.cause}", error.next_step
-        return ". ".join(filter(None, (cause, disk_advice(error) or step)))
+            cause, remedy = f"{error.subject}: {error.cause}", error.next_step
+        return ". ".join(filter(None, (cause, disk_advice(error) or remedy)))

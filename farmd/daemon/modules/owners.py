@@ -36,7 +36,7 @@ Ids = dict[str, tuple[int, ...]]
 
 @dataclass(frozen=True, slots=True)
 class OwnerIds:
-    """Only names whose numbers differ, each with both numbers."""
+    """The users and groups whose numeric ids differ between the two nodes, each with both ids."""
 
     users: Ids = field(default_factory=dict)
     groups: Ids = field(default_factory=dict)
@@ -52,7 +52,7 @@ class ParentsData(TypedDict):
 
 
 async def parents_here(directories: Sequence[str]) -> ParentsData:
-    """The owners and modes of the folders above `directories`. Raises FarmError."""
+    """Return the owners and modes of the folders above `directories` on this node. Raises FarmError."""
     return ParentsData(parents=await datafolders.ask("parents", *directories))
 
 
@@ -64,17 +64,18 @@ async def copy_parents(nodes: ClusterNodes, peer: str, directories: Sequence[str
     if await asyncio.to_thread(all, map(os.path.isdir, map(os.path.dirname, directories))):
         return
     # farmd's sandbox hides some folders.
-    here = (await parents_here(directories))["parents"]
-    if lacking := [one for one in directories if os.path.dirname(one) not in here]:
+    existing = (await parents_here(directories))["parents"]
+    if lacking := [directory for directory in directories if os.path.dirname(directory) not in existing]:
         body = to_json(DirectoriesBody("\n".join(lacking)))
-        there = await nodes.call(peer, "POST", "/v1/directory-parents", body, within_s=_PARENTS_S)
-        await datafolders.ask("like", json.dumps(there.data["parents"]), *lacking)
+        answer = await nodes.call(peer, "POST", "/v1/directory-parents", body, within_s=_PARENTS_S)
+        await datafolders.ask("like", json.dumps(answer.data["parents"]), *lacking)
 
 
 async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
-    """The numbers of those of these names that this server knows."""
+    """Return the numeric ids of those of the `users` and `groups` that exist on this server."""
 
     def look_up() -> OwnerIdsData:  # The names may come from the network.
+        """Resolve the names to ids. Blocks, because the names may come from the network."""
         return OwnerIdsData(
             users={name: number for name in users if (number := user_id(name))},
             groups={name: number for name in groups if (number := group_id(name))},
@@ -84,7 +85,7 @@ async def ids_here(users: Sequence[str], groups: Sequence[str]) -> OwnerIdsData:
 
 
 async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str], units: Sequence[str]) -> OwnerIds:
-    """Compare the owners of `directories`, and the users of `units`, with the names on `standby`. Raises FarmError."""
+    """Return the owners of `directories` and the users of `units` whose ids differ on `standby`. Raises FarmError."""
     runners = [(await systemd.show(unit)).user for unit in units] if systemd.present() else []
     # In a container's volume, a number may be that of one of this server's accounts by chance.
     packaged = [unit for unit in units if systemd.present() and (await package_files.of_unit(unit)).packages]
@@ -94,30 +95,35 @@ async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str
         return OwnerIds()
     try:
         body = to_json(OwnerNamesBody("\n".join(users), "\n".join(groups)))
-        there = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
+        standby_ids = (await nodes.call(standby, "POST", "/v1/owner-ids", body, within_s=_ASK_S)).data
     except FarmError:  # It is away. As standby it reports a number that differs.
         names = listed(sorted({*users, *groups}))
         note = f"farmd could not find out which ids {standby} has for {names}. If they differ, `farmctl status` says so"
         return OwnerIds(notes=[note], is_known=False)
-    return compared((users, groups), (there["users"], there["groups"]), standby)
+    return compared((users, groups), (standby_ids["users"], standby_ids["groups"]), standby)
 
 
 def compared(here: Sequence[Mapping[str, int]], there: Sequence[Mapping[str, int]], standby: str) -> OwnerIds:
-    """`here` and `there` are the users, then the groups."""
-    found: list[Ids] = []
+    """Return the users and groups whose ids differ between this node and `standby`, with notes for the plan.
+
+    `here` and `there` each hold two mappings from name to id: the users, then the groups.
+    """
+    differing: list[Ids] = []
     notes = []
-    for kind, mine, theirs in zip(("user", "group"), here, there, strict=True):
-        both = {name: tuple(sorted({number, theirs.get(name, number)})) for name, number in mine.items()}
-        uses = Counter(number for numbers in both.values() for number in numbers)
-        unclear = [name for name, numbers in both.items() if numbers[1:] and any(uses[one] > 1 for one in numbers)]
-        found.append({name: numbers for name, numbers in both.items() if numbers[1:] and name not in unclear})
-        if lacking := [name for name in mine if name not in theirs]:
+    for kind, local_ids, standby_ids in zip(("user", "group"), here, there, strict=True):
+        id_pairs = {name: tuple(sorted({number, standby_ids.get(name, number)})) for name, number in local_ids.items()}
+        uses = Counter(number for numbers in id_pairs.values() for number in numbers)
+        unclear = [
+            name for name, numbers in id_pairs.items() if numbers[1:] and any(uses[number] > 1 for number in numbers)
+        ]
+        differing.append({name: numbers for name, numbers in id_pairs.items() if numbers[1:] and name not in unclear})
+        if lacking := [name for name in local_ids if name not in standby_ids]:
             notes.append(f"{standby} has no {kind} {listed(lacking)}: install the application there")
         if unclear:
             notes.append(
                 f"the {kind} {listed(unclear)} has a number on one node that another owner of these files has on the "
                 "other. farmd cannot tell their files apart: see `farmctl help switchover-refused`"
             )
-    if names := sorted({*found[0], *found[1]}):
+    if names := sorted({*differing[0], *differing[1]}):
         notes.append(f"{listed(names)} has other ids on {standby}, so farmd changes the files' owners at each failover")
-    return OwnerIds(found[0], found[1], notes)
+    return OwnerIds(differing[0], differing[1], notes)

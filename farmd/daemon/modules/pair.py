@@ -122,14 +122,17 @@ class PrimaryStandby(Controller, Placement):
         emit: EmitWithCause,
         filter_: Filter | None,
     ) -> None:
-        """`filter_` has noted which clients had connections to the other node."""
+        """Create the takeover machine and the helpers of one mirror module.
+
+        `filter_` records which clients have connections to the other node.
+        """
         super().__init__()
         self._config, self._mirror, self._nodes, self._filter = config, mirror, nodes, filter_
         self._supervisor, self._engine, self._mirrors, self._emit_about = supervisor, engine, mirrors, emit
         self._eligibility = eligibility
         pair = supervisor.config.pair
         assert pair is not None
-        self._peer = next(each for each in config.nodes if each.name in pair.nodes and each.id != config.me.id)
+        self._peer = next(node for node in config.nodes if node.name in pair.nodes and node.id != config.me.id)
         self._machine = TakeoverMachine(
             self._peer.name,
             manual=None
@@ -146,7 +149,7 @@ class PrimaryStandby(Controller, Placement):
         self.update = ApplicationUpdate(supervisor, mirrors.folder(mirror.name), emit)
         self._checkpoint = ApplicationCheckpoint(supervisor.config.services, self.wake)
         self._shall_leave = False
-        """A person wants the other node to be primary, and the application has not written everything yet."""
+        """Whether a switchover was requested, and waits until the application has written its data to the disk."""
         self._group = next((group.index for group in config.groups if group.name == supervisor.config.name), None)
         self._strays = StraySweep(supervisor)
         self.change = MirrorChange(mirror, mirrors, supervisor, nodes, self._peer.name, emit, self.wake)
@@ -171,9 +174,9 @@ class PrimaryStandby(Controller, Placement):
         self._has_said_packing = False
         self._is_restoring = False
         self.peer_has_clients = False
-        """At the last poll, the view gave the module's clients to the other node."""
+        """Whether the view gave the module's clients to the other node at the last poll."""
         self._peer_is_first = False
-        """This replica is new, and the other node has said that its files become the initial data."""
+        """Whether this replica is new, and the other node has said that its files become the initial data."""
         self._seen = PairSeen(
             ReplicaSeen(ReplicaRole.AWAY), in_view=False, peer_in_view=False, wanted=False, runs=False
         )
@@ -182,7 +185,7 @@ class PrimaryStandby(Controller, Placement):
 
     @property
     def wait_reason(self) -> WaitReason:
-        """What keeps the module from running here."""
+        """The reason why the module does not run on this node."""
         if self.colocation and self.colocation.waits_for:
             return WaitReason(self.colocation.waits_for)
         return self._machine.wait_reason
@@ -195,7 +198,7 @@ class PrimaryStandby(Controller, Placement):
             followed._followers.append(self)
 
     def as_followed(self) -> FollowedSeen:
-        """Return where this module is, for those that follow it."""
+        """Return where this module runs, for the modules that follow it."""
         return FollowedSeen(self._supervisor.machine.runs, self.is_serving, self.peer if self.is_standby() else "")
 
     def _moves_with(self) -> PrimaryStandby | None:
@@ -207,7 +210,7 @@ class PrimaryStandby(Controller, Placement):
         return followed if followed.is_primary and self.is_primary and self._seen.wanted else None
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Return the module's state on this node, as people know it."""
+        """Return the module's state and readiness on this node as users see them, given the supervisor's."""
         return self._machine.standing(state, readiness)
 
     def is_updated(self) -> bool:
@@ -219,12 +222,12 @@ class PrimaryStandby(Controller, Placement):
         return self._mirror.arbiter == "operator" and await self.readiness.has_rival()
 
     def _is_stopped(self) -> bool:
-        """On both servers."""
+        """Return whether the module is stopped on both nodes."""
         return not self._seen.wanted and self._peer_said is Unavailability.NOT_WELL
 
     @property
     def peer(self) -> str:
-        """The other node."""
+        """The name of the module's other node."""
         return self._peer.name
 
     @property
@@ -241,7 +244,7 @@ class PrimaryStandby(Controller, Placement):
         return self.is_primary and can_hand_over(self._seen) and pair is not None and pair.by_itself
 
     def findings(self) -> Iterator[Finding]:
-        """What would keep the other node from taking the module over, even if everything is fine here."""
+        """Yield the problems that would keep the other node from taking the module over, even if all is fine here."""
         yield from self.change.findings()
         if self.readiness.finding is not None:
             yield self.readiness.finding
@@ -256,20 +259,20 @@ class PrimaryStandby(Controller, Placement):
 
     @property
     def is_primary(self) -> bool:
-        """This node's replica is the one that programs use."""
+        """Whether this node's replica is the primary, which programs use."""
         return self._seen.replica.role is ReplicaRole.PRIMARY
 
     @property
     def is_for_peer(self) -> bool:
-        """See `TakeoverMachine.is_for_peer`."""
+        """Whether this node must leave the module to its silent peer. See `TakeoverMachine.is_for_peer`."""
         return self._machine.is_for_peer(self._seen)
 
     def is_standby(self) -> bool:
-        """The other node is primary."""
+        """Return whether this node is the standby, and the other node the primary."""
         return self._machine.state is PairState.SECOND
 
     def doubts(self, state: ModuleState) -> bool:
-        """Whether `state` says PRIM only because the application runs.
+        """Return whether the supervisor's `state` says PRIM only because the application runs.
 
         A starting farmd adopts a running application before it has asked the mirror. And an application that has
         lost its files needs some time to end. The other node may be primary during both.
@@ -282,12 +285,15 @@ class PrimaryStandby(Controller, Placement):
         return bool(self._supervisor.serving)
 
     async def backing_directory(self) -> str:
-        """Where the files of the first directory lie, below its mounts."""
+        """Return the path at which the files of the mirror's first directory really lie, below its mounts."""
         folder = self._mirrors.folder(self._mirror.name)
         return await asyncio.to_thread(lambda: str(backing(folder, load(folder).directories[0])))
 
     async def before_start(self) -> None:
-        """Raises FarmError, which fails the application's start."""
+        """Prepare the application's start: give its files this node's owner ids, and end old NAT connections.
+
+        Raises FarmError, which fails the start.
+        """
         pair = self._supervisor.config.pair
         if pair is not None and (pair.user_ids or pair.group_ids):
             mirrored = (await asyncio.to_thread(load, self._mirrors.folder(self._mirror.name))).paths
@@ -304,26 +310,30 @@ class PrimaryStandby(Controller, Placement):
         with suppress(FarmError, OSError):  # The starter reports what is wrong.
             await self._mirrors.update(self._mirror)
         name = self._supervisor.config.name
-        beside = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
-        beside.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
+        helper_tasks = [asyncio.create_task(self.readiness.run(), name=f"readiness of {name}")]
+        helper_tasks.append(asyncio.create_task(self.footprint.run(), name=f"footprint of {name}"))
         if self._filter is not None:
-            beside.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
+            helper_tasks.append(asyncio.create_task(self.clients.run(), name=f"clients of {name}"))
         try:
             await super().run()
         finally:
-            for task in beside:
+            for task in helper_tasks:
                 task.cancel()
 
     async def step(self) -> StepResult:
-        """After a command to the mirror, the next step follows at once."""
+        """Run the takeover machine once. After a command to the mirror, the next step follows at once."""
         return StepResult(again_s=0 if await self._step() else _SOON_S if self._expects_clients() else None)
 
     def _expects_clients(self) -> bool:
+        """Return whether this node serves as the primary, but its filter does not accept the module's clients yet."""
         lacks_them = self._group is not None and self.clients.are_here is False
         return self.is_primary and self._seen.in_view and bool(self._supervisor.serving) and lacks_them
 
     async def was_held(self, within_s: float) -> bool:
-        """See `WasHeld`. This asks anew: a freeze may have begun since the last step."""
+        """Return whether the mirror has held writes back within the last `within_s` seconds. See `WasHeld`.
+
+        The agent is asked anew, because a freeze may have begun since the last step.
+        """
         with suppress(FarmError):
             held_s_ago = (await self._mirrors.status(self._mirror.name)).get("held_s_ago")
             return held_s_ago is not None and held_s_ago <= within_s
@@ -338,7 +348,7 @@ class PrimaryStandby(Controller, Placement):
         if is_planned and (followed := self._moves_with()):
             await followed.swap()
             return
-        await asyncio.gather(*(one._check_swap() for one in (self._with_followers() if is_planned else [self])))
+        await asyncio.gather(*(pair._check_swap() for pair in (self._with_followers() if is_planned else [self])))
         self._shall_leave = True
         self.wake()
 
@@ -346,15 +356,19 @@ class PrimaryStandby(Controller, Placement):
         """Return the mirror modules that a switchover of this one would move, in the order of their start."""
         if followed := self._moves_with():
             return followed.moving_together()
-        return [one._supervisor.config.name for one in self._with_followers()]
+        return [pair._supervisor.config.name for pair in self._with_followers()]
 
     def _with_followers(self) -> Iterator[PrimaryStandby]:
+        """Yield this module and, recursively, the modules that would follow its switchover."""
         yield self
         for follower in self._followers:
             if follower._moves_with():
                 yield from follower._with_followers()
 
     async def _check_swap(self) -> None:
+        """Raise Refused unless this node is the primary, and the standby is in sync and able to
+        take the module over.
+        """
         replica = self._replica_of(await self._mirrors.status(self._mirror.name))
         module, peer = self._supervisor.config.name, self._peer.name
         if replica.role is not ReplicaRole.PRIMARY:
@@ -371,18 +385,22 @@ class PrimaryStandby(Controller, Placement):
             await self.readiness.refuse_unfit_peer(
                 await firewall_problem(self._config, self._supervisor.config, self._peer)
             )
-            for found in await self.footprint.errors():
-                raise STANDBY_LACKS_FILES.error(action=f"switchover of {module}", cause=found.text, remedy=found.remedy)
+            for finding in await self.footprint.errors():
+                raise STANDBY_LACKS_FILES.error(
+                    action=f"switchover of {module}", cause=finding.text, remedy=finding.remedy
+                )
 
     def hand_over(self) -> bool:
-        """A failover rule wants the other node to be primary. Returns whether the handover has begun."""
-        if can := self.can_move and not self._moves_with():  # A follower would come straight back.
+        """Hand the module over to the other node because a failover rule says so. Return whether that has begun."""
+        if can_begin := self.can_move and not self._moves_with():  # A follower would come straight back.
             self._machine.hand_over()
             self.wake()
-        return can
+        return can_begin
 
     async def promote(self, accept: str, *, force: bool = False) -> None:
-        """A person wants this node to be primary, and accepts a loss. Raises FarmError with what would be lost.
+        """Make this node the primary at an administrator's command, with the loss that `accept` names.
+
+        Raises FarmError that says what would be lost.
 
         With `force`, an empty replica may replace the peer's files.
         """
@@ -397,7 +415,7 @@ class PrimaryStandby(Controller, Placement):
         self.wake()
 
     async def _step(self) -> bool:
-        """Ask the machine once, and carry out its commands. Returns whether one of them was a `DirectMirror`."""
+        """Poll the takeover machine once and carry out its commands. Return whether one of them went to the mirror."""
         commands = self._machine.poll(time.monotonic(), self._after_checkpoint(await self._observe()))
         self._supervisor.note_others(can=can_hand_over(self._seen))
         for command in commands:
@@ -424,12 +442,18 @@ class PrimaryStandby(Controller, Placement):
         return any(isinstance(command, DirectMirror) for command in commands)
 
     def _takeover_data(self) -> dict[str, object]:
-        """For its story, with the time since a primary was seen: one without farmd ends without an event."""
+        """Return the data of a takeover's event: the former owner, and the time since a primary was last seen.
+
+        The story needs that time, because a primary without farmd ends without an event.
+        """
         gap = {} if self._led_s is None else {UNSERVED_MS: round(1000 * (time.monotonic() - self._led_s))}
         return {FORMER_OWNERS: [self._peer.name], **gap}
 
     def _after_checkpoint(self, seen: PairSeen) -> PairSeen:
-        """Hide a drain or swap from the machine until the application has written its memory to disk."""
+        """Return `seen` with a drain hidden until the application has written its memory to the disk.
+
+        A requested switchover waits for that too, and is then passed to the takeover machine.
+        """
         if not (self._shall_leave or seen.drained):
             self._checkpoint.forget()
         elif seen.runs and can_hand_over(seen) and not self._checkpoint.is_over():
@@ -444,8 +468,10 @@ class PrimaryStandby(Controller, Placement):
         return seen
 
     async def _ask_for_handover(self) -> None:
-        """Ask farmd on the other node to end the application and hand over. After two requests without an answer, ask
-        that node's agent to hand over by force: the application loses its files, as when its server is cut off.
+        """Ask farmd on the other node to end the application and hand the module over.
+
+        After two requests without an answer, ask that node's agent to hand over by force: the application loses its
+        files, as when its server is cut off.
         """
         self._unanswered_requests += 1
         try:
@@ -463,6 +489,7 @@ class PrimaryStandby(Controller, Placement):
                     await self._mirrors.command(self._mirror.name, "ask")
 
     async def _direct(self, verb: MirrorVerb) -> None:
+        """Send `verb` to the mirror's agent, and tell the takeover machine whether it was refused."""
         refusal = None
         data: dict[str, object] = {"verb": verb.name.lower()}
         try:
@@ -476,6 +503,11 @@ class PrimaryStandby(Controller, Placement):
                 self._emit_about(news.kind, news.text, "", data)
 
     async def _observe(self) -> PairSeen:
+        """Collect the takeover machine's facts from the engine, the supervisor and the mirror, and return them.
+
+        On the way it wakes waiting clients, starts the mirror if needed, and retries a failed application on a lone
+        node.
+        """
         in_view, peer_in_view, peer_wanted, drained = False, False, True, frozenset[NodeId]()
         has_clients = peer_has_clients = False
         await self.update.follow()
@@ -519,7 +551,10 @@ class PrimaryStandby(Controller, Placement):
         return self.colocation.followed if self.colocation.goes_to == self.peer else ""
 
     async def _exchange_wanted(self, report: EngineReport) -> bool:
-        """Say in heartbeats whether the module should run here. Returns the same for the peer; True if unknown."""
+        """Announce in heartbeats whether this node would run the module, and return whether the peer would.
+
+        Returns True if that is unknown.
+        """
         group = self._group
         if group is None or not self._engine.goes_by_our_config(report):
             return True
@@ -530,7 +565,10 @@ class PrimaryStandby(Controller, Placement):
         return self._peer_said < Unavailability.NOT_WELL
 
     def _condition(self) -> Condition:
-        """Return whether this node would run the module. A standby would, and so would a primary that restarts it."""
+        """Return the condition that says whether this node would run the module.
+
+        A standby would, and so would a primary that restarts it.
+        """
         name = self._supervisor.config.name
         if self.update.manager_pid and not self.is_primary:
             return unmet(APPLICATION_UPDATING(module=name, pid=self.update.manager_pid), is_planned=True)
@@ -539,6 +577,7 @@ class PrimaryStandby(Controller, Placement):
         return MET if self._supervisor.machine.wanted else unmet(STANDBY_STOPPED(module=name), is_planned=True)
 
     def _replica_of(self, status: AgentStatus) -> ReplicaSeen:
+        """Convert the agent's `status` to the replica's state as the takeover machine sees it."""
         is_consistent = not (status.get("split") or status.get("half_synced"))
         return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
 
@@ -568,24 +607,26 @@ class PrimaryStandby(Controller, Placement):
             )
         self._peer_is_first = is_new and seen.role is ReplicaRole.IDLE and seen.connected and await self._ask_if_first()
         if self._peer_is_first:  # The advice to choose the initial data would be wrong: somebody has chosen.
-            step = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
+            advice = f"Wait for that; `farmctl --node {self._peer.name} status` says how it goes"
             return replace(
-                seen, wait_reason=WaitReason(f"the files of {self._peer.name} become the initial data", step)
+                seen, wait_reason=WaitReason(f"the files of {self._peer.name} become the initial data", advice)
             )
         return seen
 
     async def _ask_if_first(self) -> bool:
-        """Whether the other node is about to make its files the initial data. If it is silent, its last answer
-        holds."""
+        """Return whether the other node is about to make its files the initial data.
+
+        If it does not answer, its last answer holds.
+        """
         with suppress(FarmError):
-            said = await self._nodes.call(
+            answer = await self._nodes.call(
                 self._peer.name, "GET", module_path(self._supervisor.config.name), within_s=_ASK_S
             )
-            return bool(said.data.get("first_on") == self._peer.name)
+            return bool(answer.data.get("first_on") == self._peer.name)
         return self._peer_is_first
 
     async def _promote_first(self, *, is_image: bool) -> WaitReason:
-        """Make this server's files the initial data, as `module add` has asked. Returns what the module waits for."""
+        """Make this node's files the initial data, as `module add` has asked. Return what the module waits for."""
         if is_image and not self._has_said_packing:  # The promotion takes long, so first let the status say why.
             self._has_said_packing = True
             self.wake()

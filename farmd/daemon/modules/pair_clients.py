@@ -69,7 +69,7 @@ class PairClients(Controller):
         """Whether this node has the module's clients. None: this farmd has not looked yet."""
 
     async def run(self) -> None:
-        """Keep the clients in mind until cancelled, and then save them."""
+        """Load the saved clients, track the clients until cancelled, and then save them."""
         self._known = self._file.read()
         self._file.try_remove()
         self._known |= self._open_here()  # A new module restarts its application, which may have clients already.
@@ -91,27 +91,30 @@ class PairClients(Controller):
         return StepResult()
 
     def _save(self) -> None:
-        here = _here(self._config, self._book)
-        if clients := frozenset(here) if here and self.are_here else self._take().union(here):
+        """Save for the next farmd the clients that are connected here, or else also those that this node remembers."""
+        connected = _here(self._config, self._book)
+        if clients := frozenset(connected) if connected and self.are_here else self._take().union(connected):
             self._file.try_write(clients)
 
     async def ask(self) -> None:
-        """Ask the peer once. Raises FarmError."""
-        said = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
-        theirs, self._shall_ask = frozenset(map(_parse, said.data["clients"])), False
+        """Fetch the peer's clients: wake them if this node has the module, or else remember them. Raises FarmError."""
+        answer = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
+        peer_clients, self._shall_ask = frozenset(map(_parse, answer.data["clients"])), False
         if self.are_here:
-            self._waking |= dict.fromkeys(theirs - self._open_here(), 0)
+            self._waking |= dict.fromkeys(peer_clients - self._open_here(), 0)
         else:
-            self._of_peer = theirs
+            self._of_peer = peer_clients
 
     def remembered(self) -> frozenset[ClientConnection]:
-        """The clients that this node would wake if it took over."""
+        """Return the clients that this node would wake if it took over."""
         if self.are_here or self._filter is None:
             return frozenset()
         return self._known.union(self._of_peer, self._filter.take_connections(self._book, keep=True))
 
     async def follow(self, *, are_here: bool, has_lease: bool, has_peer: bool) -> int:
-        """Note who has the clients now. When they come to this node, return the result of `wake_all`; else 0.
+        """Record whether the module's clients `are_here` now, and wake them when they come to this node.
+
+        Returns the result of `wake_all` then, and otherwise 0.
 
         A node that loses them with its lease keeps them in mind, because the filter notes only those of the peer.
         Otherwise: 1. The application ends, and the fence drops its resets. 2. This node serves again, and wakes nobody.
@@ -130,7 +133,7 @@ class PairClients(Controller):
         return 0
 
     async def before_start(self) -> None:
-        """The application is about to start: end the connections that NAT has passed on to its last run.
+        """End the connections that NAT has passed on to the application's last run, before it starts again.
 
         Otherwise: 1. A container ends, and its network vanishes before a client has got the FIN. 2. For five days NAT
         leads that client's packets to the dead container, and changes the port of the ACK that should wake the client.
@@ -141,13 +144,14 @@ class PairClients(Controller):
             self._waking |= dict.fromkeys(waiting, 0)  # `follow` may not see a quick restart.
 
     def _forget_nat(self) -> set[ClientConnection]:
-        found = conntrack.all_passed_on(self._config.vips)
-        for one in (ours := _of_book(found, self._book)):
-            conntrack.forget(one)
-        return {one for one in ours if found[one]}
+        """Delete the module's NAT entries from conntrack, and return those of their clients that may still wait."""
+        passed_on = conntrack.all_passed_on(self._config.vips)
+        for connection in (ours := _of_book(passed_on, self._book)):
+            conntrack.forget(connection)
+        return {connection for connection in ours if passed_on[connection]}
 
     async def discard_replies(self) -> None:
-        """The application is being killed. Behind a load balancer, reset its connections.
+        """Reset the connections of an application that is being killed, if the cluster is behind a load balancer.
 
         Otherwise: 1. The fence holds back a reply of the old primary. 2. The application ends, and with it the control
         group by which the fence knows its packets. 3. TCP sends the reply, although the other node has newer data.
@@ -157,55 +161,65 @@ class PairClients(Controller):
                 await asyncio.to_thread(_end_connections, self._config, self._module)
 
     async def wake_all(self) -> int:
-        """This node has taken over: wake the clients. Returns how many have no socket here: only they are reset."""
-        found = await asyncio.to_thread(self._take)
-        await asyncio.to_thread(wake_each, found)
-        self._waking |= dict.fromkeys(lost := found - self._open_here(), 0)
+        """Wake the remembered clients after a takeover. Return how many have no socket here: only those are reset."""
+        clients = await asyncio.to_thread(self._take)
+        await asyncio.to_thread(wake_each, clients)
+        self._waking |= dict.fromkeys(lost := clients - self._open_here(), 0)
         return len(lost)
 
     async def _wake_again(self) -> None:
-        """One round. A client is forgotten after its last round, but not before the peer is back."""
+        """Run one round of waking: probe the clients that are due again.
+
+        A client is forgotten after its last round, but not before the peer is back.
+        """
         ages = self._waking.items()
-        self._waking = {one: age + 1 for one, age in ages if age < _WAKE_ROUNDS[-1] or not self._has_peer}
-        if self.are_here and (due := [one for one, age in self._waking.items() if age in _WAKE_ROUNDS]):
+        self._waking = {client: age + 1 for client, age in ages if age < _WAKE_ROUNDS[-1] or not self._has_peer}
+        if self.are_here and (due := [client for client, age in self._waking.items() if age in _WAKE_ROUNDS]):
             await asyncio.to_thread(wake_each, due)
 
     def _open_here(self) -> set[ClientConnection]:
+        """Return the module's established connections on this node; empty if the kernel cannot be asked."""
         with suppress(FarmError, OSError):
             return set(_here(self._config, self._book, only_established=True))
         return set()
 
     def _take(self) -> frozenset[ClientConnection]:
+        """Return the remembered clients and those that the filter has recorded, and forget them all."""
         known, self._known, self._of_peer = self._known | self._of_peer, frozenset(), frozenset()
         return known.union(() if self._filter is None else self._filter.take_connections(self._book))
 
 
 async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:
-    """The module's connections on this node, and those that `pair` remembers. Raises KernelError."""
-    found = await asyncio.to_thread(_here, config, rule_book(config, module))
+    """Return the connections of `module` on this node, and those that `pair` remembers. Raises KernelError."""
+    connected = await asyncio.to_thread(_here, config, rule_book(config, module))
     remembered = () if pair is None else await asyncio.to_thread(pair.remembered)
-    return ModuleClients(clients=[*map(_text, (*found, *remembered))])
+    return ModuleClients(clients=[*map(_text, (*connected, *remembered))])
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:
-    """The rules of this module only: other modules may have the same VIP."""
+    """Return a rule book with the rules of `module` only: other modules may have the same VIP."""
     return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
 
 
 def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
-    """The connections that have a socket here, or that NAT passes on. Raises KernelError."""
+    """Return the connections to the rules in `book` that have a socket here, or that NAT passes on.
+
+    Raises KernelError.
+    """
     ports = [rule.ports for rule in config.rules if book.find(rule.vip, Protocol.TCP, rule.port) == rule]
     if not ports:
         return []
-    span = range(min(each.start for each in ports), max(each.stop for each in ports))  # Other ports may have very many.
-    found = [
-        ClientConnection(one.client, one.cport, one.vip, one.vport)
-        for one in sockets.connections(config.vips, span)
-        if one.state is sockets.SocketState.ESTABLISHED or not (only_established or one.lingering)
+    span = range(
+        min(port_range.start for port_range in ports), max(port_range.stop for port_range in ports)
+    )  # Other ports may have very many.
+    connections = [
+        ClientConnection(connection.client, connection.cport, connection.vip, connection.vport)
+        for connection in sockets.connections(config.vips, span)
+        if connection.state is sockets.SocketState.ESTABLISHED or not (only_established or connection.lingering)
     ]
     with suppress(FarmError):
-        found += conntrack.passed_on(config.vips)
-    return _of_book(found, book)
+        connections += conntrack.passed_on(config.vips)
+    return _of_book(connections, book)
 
 
 def _end_connections(config: FarmConfig, module: str) -> None:
@@ -215,26 +229,37 @@ def _end_connections(config: FarmConfig, module: str) -> None:
     """
     rules = [rule for rule in tcp_rules(config) if config.groups[rule.group].name == module]
     book = RuleBook(rules)
-    found = sockets.connections({rule.vip for rule in rules})
-    sockets.end(one for one in found if not one.lingering and book.find(one.vip, Protocol.TCP, one.vport))
+    connections = sockets.connections({rule.vip for rule in rules})
+    sockets.end(
+        connection
+        for connection in connections
+        if not connection.lingering and book.find(connection.vip, Protocol.TCP, connection.vport)
+    )
 
 
 def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
-    return [one for one in found if book.find(one.vip, Protocol.TCP, one.vip_port) is not None]
+    """Return those of `connections` whose VIP and port match a TCP rule in `book`."""
+    return [
+        connection for connection in found if book.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
+    ]
 
 
 def _decode(text: str) -> frozenset[ClientConnection]:
+    """Parse the state file's `text`, which has one connection a line."""
     return frozenset(map(_parse, text.splitlines()))
 
 
 def _encode(clients: frozenset[ClientConnection]) -> str:
+    """Serialize `clients` for the state file, one connection a line."""
     return "\n".join(map(_text, clients))
 
 
 def _text(one: ClientConnection) -> str:
+    """Format `connection` as "CLIENT PORT VIP PORT". The inverse of `_parse`."""
     return f"{one.client} {one.client_port} {one.vip} {one.vip_port}"
 
 
 def _parse(text: str) -> ClientConnection:
+    """Parse a connection from "CLIENT PORT VIP PORT". Raises ValueError if `text` is malformed."""
     client, client_port, vip, vip_port = text.split()
     return ClientConnection(ip_address(client), int(client_port), ip_address(vip), int(vip_port))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What adding a ready module would write, and what a person should know before adding it.
+"""Plans the addition of a module from a template: its module.toml, and what an administrator should know first.
 
 Two errors are looked for before a running database is touched. A command that was typed on the wrong one of two
 servers would replace the data that count. And a firewall would keep the new mirror from starting, with the database
@@ -68,7 +68,7 @@ _FRESH_BYTES = 64e6
 
 @dataclass(frozen=True, slots=True)
 class OtherData:
-    """What the other server has now in the directories that will be replicated."""
+    """A description of the data that the other node has now in the directories that will be replicated."""
 
     note: str
     loses: str = ""
@@ -76,20 +76,23 @@ class OtherData:
 
 
 async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: ClusterNodes) -> PlanData:
-    """Plan the module on this server. Raises as `catalogue.plan` does, and Refused if the mirror could not start."""
+    """Plan a module from the template `name` on this node, and return its module.toml with notes.
+
+    Raises as `catalogue.plan` does, and Refused if the mirror could not start.
+    """
     if name == proxy_plan.TEMPLATE:
         return await asyncio.to_thread(proxy_plan.plan, wanted, config)
     if wanted.to:
         raise TARGET_WITHOUT_PROXY.error(module=name)
     if wanted.other:
         refuse_unfit_standby(config, wanted.other)
-    ports = {(*one.services, one.name)[0]: one.pair.port for one in config.modules if one.pair}
+    ports = {(*module.services, module.name)[0]: module.pair.port for module in config.modules if module.pair}
     free = await free_port(config, wanted.other, ports.values()) if wanted.other else MIRROR_PORT
-    found = await catalogue.plan(name, wanted, config.me.name, ports, free)
-    data = PlanData(text=found.text, notes=list(found.notes), starts_in_seconds=found.start_s)
+    module_plan = await catalogue.plan(name, wanted, config.me.name, ports, free)
+    data = PlanData(text=module_plan.text, notes=list(module_plan.notes), starts_in_seconds=module_plan.start_s)
     data["lease_ms"] = config.timing.lease_ms
     is_managed = (config.path.parent / AUTHORITY).exists()  # Otherwise no other member gets this file.
-    is_farm = tables(found.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM
+    is_farm = tables(module_plan.text).get("mode", ModuleMode.FARM) == ModuleMode.FARM
     # Together: each waits long for a member that is away.
     async with asyncio.TaskGroup() as tasks:
         if is_managed:
@@ -97,36 +100,36 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         old = await maybe_too_old(nodes) if is_managed and is_farm else []
     if is_farm:
         logs = None
-        if found.template in sharing.WEB_SERVERS:
-            sites = await _propose_sites(data, found.template, config, old)
+        if module_plan.template in sharing.WEB_SERVERS:
+            sites = await _propose_sites(data, module_plan.template, config, old)
             logs = sites.access_logs
-            shared = sharing.proposed(found.template, found.unit, sites.reloads, sites.roots)
-            await _propose_shared(data, shared, sites.roots, found.unit, config, nodes)
-        _propose_balance(data, found, logs, config, old)
+            shared = sharing.proposed(module_plan.template, module_plan.unit, sites.reloads, sites.roots)
+            await _propose_shared(data, shared, sites.roots, module_plan.unit, config, nodes)
+        _propose_balance(data, module_plan, logs, config, old)
     if wanted.image:
-        await refuse_unfit_image(wanted.image, found.directories[0])
+        await refuse_unfit_image(wanted.image, module_plan.directories[0])
     if wanted.other:
-        await refuse_closed_ports(config, wanted.other, found.mirror_port)
-        there = await examine_other(nodes, wanted.other, found.directories, config.path)
-        data["notes"].append(there.note)
+        await refuse_closed_ports(config, wanted.other, module_plan.mirror_port)
+        other_data = await examine_other(nodes, wanted.other, module_plan.directories, config.path)
+        data["notes"].append(other_data.note)
         if manual := undecided(config, name, (config.me.name, wanted.other)):
             data["notes"].append(str(manual))
-        data["loses"] = there.loses
-        ids = await owner_ids(nodes, wanted.other, found.directories, [found.unit])
+        data["loses"] = other_data.loses
+        ids = await owner_ids(nodes, wanted.other, module_plan.directories, [module_plan.unit])
         keys = {"user_ids": ids.users, "group_ids": ids.groups}
         edits = [Set((key,), value) for key, value in keys.items() if value]
         data["text"] = edit(data["text"], *edits, file=MODULE_FILE)
         data["notes"] += ids.notes
-        if not _module_of(found.unit, config):
+        if not _module_of(module_plan.unit, config):
             old, before_ack = await asyncio.gather(maybe_too_old(nodes), maybe_too_old(nodes, needs_minor=8))
             _propose_drills(data, wanted.other, old)
-            if not before_ack and catalogue.unsynced_script([found.unit]):
-                _propose_ack(data, await unsynced_settings([found.unit]))
+            if not before_ack and catalogue.unsynced_script([module_plan.unit]):
+                _propose_ack(data, await unsynced_settings([module_plan.unit]))
     return data
 
 
 def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
-    """Let a new module's standby be tried by itself, unless there are `old` members, which could not read the key."""
+    """Turn automatic standby drills on in the plan `data`, unless `old` nodes could not read that key."""
     if old:
         data["notes"].append(
             f"{standby} will not try the application by itself, because farmd on {listed(old)} is older or does not "
@@ -137,7 +140,10 @@ def _propose_drills(data: PlanData, standby: str, old: Sequence[str]) -> None:
 
 
 def _propose_ack(data: PlanData, unsynced: Sequence[str] | None) -> None:
-    """Let only commits wait for the standby, if the database is known to sync each."""
+    """Set `ack = "barrier"` in the plan `data` if the database syncs each commit, so that only commits wait.
+
+    `unsynced` lists the settings that prevent that; None means that they could not be read. Either adds a note.
+    """
     if unsynced == []:
         data["text"] = edit(data["text"], Set(("ack",), "barrier"), file=MODULE_FILE)
         return
@@ -149,30 +155,33 @@ def _propose_ack(data: PlanData, unsynced: Sequence[str] | None) -> None:
 
 
 def _module_of(unit: str, config: FarmConfig) -> ModuleConfig | None:
+    """Return the module in `config` that runs the systemd `unit`, or None."""
     names = {unit, unit.removesuffix(".service"), f"{unit}.service"}
     return next((module for module in config.modules if names.intersection(module.services)), None)
 
 
 async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Sequence[str]) -> website.SiteProposal:
-    """Add a web server's backends and the checks of its sites to a plan. Returns all that is proposed for them."""
+    """Add a web server's backends and the checks of its sites to the plan `data`, and return the whole proposal."""
     planned = parse_module(data["text"], Path(name, MODULE_FILE))
-    found = await website.propose(name, planned, config)
-    data["notes"] += found.notes
-    if old and (found.checks or found.reloads):  # Those members lack the key `host`, and the scripts.
+    proposal = await website.propose(name, planned, config)
+    data["notes"] += proposal.notes
+    if old and (proposal.checks or proposal.reloads):  # Those members lack the key `host`, and the scripts.
         data["notes"].append(
             f"sites get no checks and reloads of their own, because farmd on {listed(old)} is older or does not "
             "answer. When all nodes run this release, add the module again"
         )
-        found = replace(found, checks=[], reloads=[])
-    services = Set(("services",), [*found.services, *planned.services])
-    data["text"] = edit(data["text"], services, *(Append(("check",), one) for one in found.checks), file=MODULE_FILE)
-    return found
+        proposal = replace(proposal, checks=[], reloads=[])
+    services = Set(("services",), [*proposal.services, *planned.services])
+    data["text"] = edit(
+        data["text"], services, *(Append(("check",), check) for check in proposal.checks), file=MODULE_FILE
+    )
+    return proposal
 
 
 def _propose_balance(
     data: PlanData, found: catalogue.ModulePlan, logs: Sequence[str] | None, config: FarmConfig, old: Sequence[str]
 ) -> None:
-    """Let a new module follow load, unless there are `old` members, which could not read the keys for that.
+    """Turn balancing by load on in the plan `data`, unless `old` nodes could not read the keys for that.
 
     `logs` are those that the application's configuration names. Without them, a new module gets the usual ones.
     """
@@ -208,23 +217,36 @@ async def _propose_shared(
     config: FarmConfig,
     nodes: ClusterNodes,
 ) -> None:
-    """Add shared paths to a plan. For a module that has some already, only those and new `roots` are planned."""
-    if (module := _module_of(unit, config)) and (own := {one.path for one in module.shared}):
-        data["text"] = sharing.with_shared(data["text"], [one for one in proposed if one.path in own])
-        proposed = [one for one in proposed if one.path in roots]
-    taken = [one.path for one in config.shared] + [
-        d for one in config.modules if one.pair for d in one.pair.directories
+    """Add the `proposed` shared paths to the plan `data`, except those that are shared or mirrored already.
+
+    For a module that has shared paths already, only those and new document `roots` are planned.
+    """
+    if (module := _module_of(unit, config)) and (own_paths := {shared_path.path for shared_path in module.shared}):
+        data["text"] = sharing.with_shared(
+            data["text"], [shared_path for shared_path in proposed if shared_path.path in own_paths]
+        )
+        proposed = [shared_path for shared_path in proposed if shared_path.path in roots]
+    taken = [shared_path.path for shared_path in config.shared] + [
+        directory for other in config.modules if other.pair for directory in other.pair.directories
     ]
-    free = [one for one in proposed if not any(overlap(Path(one.path), Path(t)) for t in taken)]
+    free = [
+        shared_path
+        for shared_path in proposed
+        if not any(overlap(Path(shared_path.path), Path(taken_path)) for taken_path in taken)
+    ]
     for root in roots:
         if inner := [path for path in taken if Path(root) in Path(path).parents]:
             data["notes"].append(
                 f"farmd does not share {root}, because {listed(inner)} in it is shared or mirrored already. "
                 "Keep the rest the same on all nodes"
             )
-    if not (shared := await asyncio.to_thread(lambda: [one for one in free if Path(one.path).is_dir()])):
+    if not (
+        shared := await asyncio.to_thread(
+            lambda: [shared_path for shared_path in free if Path(shared_path.path).is_dir()]
+        )
+    ):
         return
-    answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([one.path for one in shared])
+    answers, paths = await nodes.call_all("GET", "/v1/sync"), listed([shared_path.path for shared_path in shared])
     if old := [node for node, answer in answers.items() if isinstance(answer, NotFound)]:
         data["notes"].append(
             f"{paths} can be shared once farmd is upgraded on {listed(old)}: add the module again then"
@@ -235,36 +257,38 @@ async def _propose_shared(
 
 
 def refuse_unfit_standby(config: FarmConfig, other: str) -> None:
-    """Raises BadRequest unless `other` is another node of the cluster."""
+    """Raise BadRequest unless `other` is another node of the cluster, and not a witness."""
     others = [node.name for node in config.nodes if node != config.me]
     if other not in others:
-        step = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
+        remedy = f"Name {' or '.join(others)}" if others else "Let a second server join first: see `farmctl invite`"
         cause = "that is not one of the other nodes of this cluster"
-        if any(one.name == other and one not in config.nodes for one in config.members):
+        if any(member.name == other and member not in config.nodes for member in config.members):
             cause = "a witness only votes, and keeps no replica"
-        raise INVALID_STANDBY.error(other=other, cause=cause, remedy=step)
+        raise INVALID_STANDBY.error(other=other, cause=cause, remedy=remedy)
 
 
 async def free_port(config: FarmConfig, other: str, taken: Collection[int]) -> int:
-    """The first port for a mirror that is not `taken`, and on which nothing listens here or on `other`."""
+    """Return the first mirror port that is not `taken`, and on which nothing listens here or on the node `other`."""
     both = [node.addresses[0] for node in config.nodes if node.name in (config.me.name, other)]
-    for port in (one for one in range(MIRROR_PORT, MIRROR_PORT + _MOST_PORTS) if one not in taken):
+    for port in (candidate for candidate in range(MIRROR_PORT, MIRROR_PORT + _MOST_PORTS) if candidate not in taken):
         if None not in await asyncio.gather(*(refusal(address, port, _KNOCK_S) for address in both)):
             return port
     return MIRROR_PORT + _MOST_PORTS
 
 
 def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
-    """A warning if one server of `pair` may fail and leave nobody who can decide that the other server goes on."""
+    """Return a warning if the failure of a node of `pair` would leave no quorum for a failover of
+    `module`; else None.
+    """
     if register_places(config):
-        voters, both = config.voters, (one for one in config.members if one.name in pair)
-        needed = [one.name for one in both if not has_majority(voters, voters - {one.id})]
+        voters, pair_members = config.voters, (member for member in config.members if member.name in pair)
+        needed = [member.name for member in pair_members if not has_majority(voters, voters - {member.id})]
         return NO_AUTOMATIC_FAILOVER_FROM(module=module, needed=needed) if needed else None
     return None if config.tiebreaker else NO_AUTOMATIC_FAILOVER(module=module)
 
 
 async def refuse_unfit_image(image: str, directory: str) -> None:
-    """Raises FarmError if the data would not fit into the image, or the image not on their disk.
+    """Raise FarmError if the data in `directory` would not fit into an image of size `image`, or it not on their disk.
 
     Without this check, farmd would stop the application for a mirror that cannot start.
     """
@@ -279,7 +303,9 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
 
 
 async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
-    """Size and origin of the data in `directories` on this server. With very many files, the size is too low."""
+    """Return the size and origin of the data in `directories` on this node. With very many files,
+    the size is too low.
+    """
     origin, is_used = await datafolders.ask("origin", *directories)
     size_bytes = int(await datafolders.ask("weigh", *directories))
     was_mirrored = await asyncio.to_thread(store.was_mirrored, farm_toml, directories)
@@ -289,7 +315,7 @@ async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
 async def examine_other(
     nodes: ClusterNodes, other: str, directories: Sequence[str], farm_toml: Path, *, is_new: bool = True
 ) -> OtherData:
-    """Compare the data on `other` with those of this server.
+    """Compare the data in `directories` on the node `other` with this node's, and describe what it would lose.
 
     After the removal of a mirror, only a person can choose between its replicas. Sizes and times do not tell which is
     better: a stale replica has the newest files as soon as somebody starts its database. That doubt is only for a
@@ -298,7 +324,7 @@ async def examine_other(
     doubt = f"a removed module has mirrored these data. Those on {other} may be newer than this node's"
     body = to_json(DirectoriesBody("\n".join(directories)))
     try:
-        answer, found = await asyncio.gather(
+        answer, local = await asyncio.gather(
             nodes.call(other, "POST", "/v1/directories", body, within_s=_WEIGH_S),
             weigh(directories, farm_toml),
         )
@@ -306,21 +332,24 @@ async def examine_other(
         note = f"{other} sets aside what it has in these directories. farmd cannot find out how much: {error.cause}"
         was_mirrored = await asyncio.to_thread(store.was_mirrored, farm_toml, directories)
         return OtherData(note, doubt if was_mirrored and is_new else "")
-    there, here = int(answer.data["bytes"]), found["bytes"]
-    if not there:
-        return OtherData(f"{other} has nothing in these directories, and gets this node's {in_bytes(here)}")
-    theirs, ours = in_bytes(there), in_bytes(here)
+    their_bytes, our_bytes = int(answer.data["bytes"]), local["bytes"]
+    if not their_bytes:
+        return OtherData(f"{other} has nothing in these directories, and gets this node's {in_bytes(our_bytes)}")
+    theirs, ours = in_bytes(their_bytes), in_bytes(our_bytes)
     note = f"WARNING: {other} sets aside the {theirs} that it has in these directories, and gets this node's {ours}"
-    if is_new and (found.get("was_mirrored") or answer.data.get("was_mirrored")):  # One may be newly installed.
+    if is_new and (local.get("was_mirrored") or answer.data.get("was_mirrored")):  # One may be newly installed.
         return OtherData(note, doubt)
     loses = f"{other} has more data there ({theirs}) than this node ({ours})"
-    return OtherData(note, loses if there > here + _FRESH_BYTES or not (here or is_new) else "")
+    return OtherData(note, loses if their_bytes > our_bytes + _FRESH_BYTES or not (our_bytes or is_new) else "")
 
 
 async def examine_mirror(
     directories: Sequence[str], other: str, mirror_port: int, config: FarmConfig, nodes: ClusterNodes
 ) -> dict[str, str]:
-    """Return the `OtherData` of a new mirror that begins with this server's files. Refused if it could not start."""
+    """Return the `OtherData` for a new mirror that begins with this node's files, as a dict.
+
+    Raises Refused if the mirror could not start.
+    """
     refuse_unfit_standby(config, other)
     for path in await datafolders.ask("missing", *directories):
         raise FIRST_DIRECTORY_MISSING.error(path=path, me=config.me.name)
@@ -329,21 +358,21 @@ async def examine_mirror(
 
 
 async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) -> None:
-    """Raises Refused if another server answers, but its firewall blocks a port that the mirror needs."""
+    """Raise Refused if another node answers, but its firewall blocks a port that the mirror needs."""
     wanted = [(member, REGISTER_PORT) for member in config.members if member.id in register_places(config)]
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
     closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
-    if found := [place for place in closed if place]:
-        raise MIRROR_PORT_CLOSED.error(ports=found, nodes=[config.me.name, other], mirror_port=mirror_port)
+    if blocked := [place for place in closed if place]:
+        raise MIRROR_PORT_CLOSED.error(ports=blocked, nodes=[config.me.name, other], mirror_port=mirror_port)
 
 
 async def _is_closed(member: Member, port: int) -> str:
-    """`PORT of NAME` if a firewall blocks the port, else "". A server that is off does not count as blocking."""
+    """Return "PORT of NAME" if a firewall blocks `port` on `member`, else "". A node that is off does not block."""
     if await _lets_through(member, port) or not await _lets_through(member, PORT):
         return ""
     return f"{port} of {member.name}"
 
 
 async def _lets_through(member: Member, port: int) -> bool:
-    """Whether `member` answers on `port`. A refused connection counts, too: nothing may listen there yet."""
+    """Return whether `member` answers on `port`. A refused connection counts too: nothing may listen there yet."""
     return isinstance(await refusal(member.addresses[0], port, _KNOCK_S), ConnectionRefusedError | None)
