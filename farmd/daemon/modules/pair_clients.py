@@ -237,10 +237,12 @@ def _end_connections(config: FarmConfig, module: str) -> None:
     )
 
 
-def _of_book(found: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
+def _of_book(connections: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
     """Return those of `connections` whose VIP and port match a TCP rule in `book`."""
     return [
-        connection for connection in found if book.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
+        connection
+        for connection in connections
+        if book.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
     ]
 
 
@@ -254,9 +256,9 @@ def _encode(clients: frozenset[ClientConnection]) -> str:
     return "\n".join(map(_text, clients))
 
 
-def _text(one: ClientConnection) -> str:
+def _text(connection: ClientConnection) -> str:
     """Format `connection` as "CLIENT PORT VIP PORT". The inverse of `_parse`."""
-    return f"{one.client} {one.client_port} {one.vip} {one.vip_port}"
+    return f"{connection.client} {connection.client_port} {connection.vip} {connection.vip_port}"
 
 
 def _parse(text: str) -> ClientConnection:

@@ -179,17 +179,21 @@ async def _propose_sites(data: PlanData, name: str, config: FarmConfig, old: Seq
 
 
 def _propose_balance(
-    data: PlanData, found: catalogue.ModulePlan, logs: Sequence[str] | None, config: FarmConfig, old: Sequence[str]
+    data: PlanData,
+    module_plan: catalogue.ModulePlan,
+    logs: Sequence[str] | None,
+    config: FarmConfig,
+    old: Sequence[str],
 ) -> None:
     """Turn balancing by load on in the plan `data`, unless `old` nodes could not read the keys for that.
 
     `logs` are those that the application's configuration names. Without them, a new module gets the usual ones.
     """
-    module = _module_of(found.unit, config)
+    module = _module_of(module_plan.unit, config)
     settings: dict[str, object] = {} if module else {"balance": Balance.LOAD.value}
     named = [str(path) for path in module.access_logs] if module else []
     if logs is None:
-        logs = () if module else found.access_logs
+        logs = () if module else module_plan.access_logs
     new = [path for path in logs if path not in named]
     room = MAX_ACCESS_LOGS - len(named)
     if new[:room]:
