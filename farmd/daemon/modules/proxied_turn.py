@@ -26,7 +26,10 @@ _GroupVotes = dict[str, list[Votes]]
 
 
 class ProxiedTurn:
-    """Its methods take any groups, and pass over those without a proxy."""
+    """Counts and judges the requests that the proxies send to this node, for drains and rolling operations.
+
+    Its methods accept any groups, and skip those without a proxy.
+    """
 
     def __init__(self, config: FarmConfig, proxies: NodeProxies, nodes: ClusterNodes) -> None:
         self._config = config
@@ -50,7 +53,9 @@ class ProxiedTurn:
         return count
 
     async def waiting(self, now: Snapshot, groups: Collection[int]) -> int:
-        """Return how many requests this node still has. A proxy that may send more counts as one."""
+        """Return how many proxied requests of `groups` this node still has. A proxy that may send
+        more counts as one.
+        """
         if not (names := self._names(groups)):
             return 0
         config = self._config
@@ -72,11 +77,14 @@ class ProxiedTurn:
         """Reset the proxies' connections to this node, so that streams go on at another one. Blocks."""
         for group in groups:
             for port in self._config.proxied.get(group, ()):
-                found = sockets.connections(self._config.me.addresses[:1], range(port, port + 1))
-                sockets.end(connection for connection in found if not connection.lingering)
+                connections = sockets.connections(self._config.me.addresses[:1], range(port, port + 1))
+                sockets.end(connection for connection in connections if not connection.lingering)
 
     async def votes(self, groups: Collection[int]) -> tuple[_GroupVotes, _GroupVotes]:
-        """Return how the requests have fared since `measure`, on this node and on the others. Raises Refused."""
+        """Return the error counts of the requests since `measure`, by group: this node's, then the other nodes'.
+
+        Raises Refused if no request of this node was measured.
+        """
         if not (names := self._names(groups)):
             return {}, {}
         own: dict[str, RequestCounts] = {}
@@ -91,23 +99,28 @@ class ProxiedTurn:
         return _as_votes(own), _as_votes(others)
 
     async def judge(self, groups: Collection[int]) -> CanaryData:
-        """Compare this node's requests with those of the others. Raises Refused."""
+        """Return the canary's verdict from comparing this node's requests in `groups` with the
+        others'. Raises Refused.
+        """
         own, others = await self.votes(groups)
         return judge_canary(own, [others], "request")
 
     def _names(self, groups: Collection[int]) -> set[str]:
+        """Return the names of those of `groups` that are behind a proxy."""
         return {self._config.groups[group].name for group in groups if group in self._config.proxied}
 
 
 def _about(answer: ProxyList, applications: Collection[str]) -> Iterator[tuple[str, ProxiedNodeData]]:
+    """Yield (application, node's data) for each node behind those proxies in `answer` that front `applications`."""
     for proxy in answer["proxies"]:
         if proxy["application"] in applications:
             yield from ((proxy["application"], data) for data in proxy["nodes"])
 
 
 def _as_votes(by_group: Mapping[str, RequestCounts]) -> _GroupVotes:
-    found = {}
+    """Convert each group's request counts to the votes that `judge_canary` takes, with failures as errors."""
+    votes_by_group = {}
     for name, counts in by_group.items():
-        found[name] = [Votes()] * len(Symptom)
-        found[name][Symptom.ERROR] = Votes(counts.failed, counts.ended)
-    return found
+        votes_by_group[name] = [Votes()] * len(Symptom)
+        votes_by_group[name][Symptom.ERROR] = Votes(counts.failed, counts.ended)
+    return votes_by_group

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether a module of mode `mirror` could go on on its other server. Each of the two servers checks its own side.
+"""Checks whether a mirror module could go on on its other node. Each of the two nodes checks its own side.
 
 These are the faults that a trial (`trial`) cannot find, or not in time. The primary looks for data outside of the
 mirror, such as a tablespace that was made later, for an application that was updated but not restarted, and before a
@@ -95,11 +95,11 @@ class PairReadiness(Controller):
         not_yet_mirrored: Callable[[], list[str]] = list,
         serves: Callable[[], bool] = lambda: True,
     ) -> None:
-        """`role` returns the role of this server's replica, and `serves` whether the application answers here."""
+        """Set up the checks. `role` returns this replica's role, and `serves` whether the application answers here."""
         super().__init__()
         self._serves = serves
         self._has_asked_database = False
-        """The application has been asked for its settings since its last start."""
+        """Whether the application has been asked for its settings since its last start."""
         self._role, self._checked_as, self._checked_s = role, ReplicaRole.AWAY, 0.0
         self.finding: Finding | None = None
         self._not_yet_mirrored = not_yet_mirrored
@@ -128,17 +128,21 @@ class PairReadiness(Controller):
         return StepResult()
 
     def unwilling_peer(self, said: Unavailability, *, is_paused: bool = False) -> Finding:
-        """The problem that the primary shows while the peer would not run the module. Its heartbeats `said` why."""
+        """Return the finding that the primary shows while the peer would not run the module.
+
+        `unavailability` is the reason in the peer's heartbeats.
+        """
         kind = PEER_WITHOUT_FARMD if said is Unavailability.UNATTENDED else OLD_APPLICATION_RUNS
         if said is Unavailability.NOT_WELL:
             kind = PEER_STOPPED_FOR_RESTORE if is_paused else PEER_STOPPED
         return kind(module=self._config.name, peer=self._peer)
 
     async def missing(self) -> str:
-        """Which of the application's services systemd would not even try to start on this server, and why; or ""."""
-        return found.text if (found := await self._missing_service()) else ""
+        """Return which of the application's services systemd would not even try to start here, and why; or ""."""
+        return finding.text if (finding := await self._missing_service()) else ""
 
     async def _missing_service(self) -> Finding | None:
+        """Return a finding for the first of the module's units that is missing or masked on this node, or None."""
         for unit in self._config.units:
             state = await systemd.show(unit)
             if state.load in ("not-found", "masked"):
@@ -146,7 +150,7 @@ class PairReadiness(Controller):
         return None
 
     async def is_replaced(self) -> bool:
-        """Whether the other server has taken over, as the register says. Raises FarmError if nobody knows.
+        """Return whether the other node has taken over, according to the register. Raises FarmError if nobody knows.
 
         While the register is away the other server may know: it has not taken over if its replica follows this one.
         """
@@ -154,25 +158,25 @@ class PairReadiness(Controller):
         try:
             return await self._mirrors.is_replaced(name)
         except FarmError:
-            said = await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{name}", within_s=_FOLLOWS_S)
-            if said.data.get("role") not in (ReplicaRole.SECONDARY, ReplicaRole.TARGET):
+            answer = await self._nodes.call(self._peer, "GET", f"/v1/mirrors/{name}", within_s=_FOLLOWS_S)
+            if answer.data.get("role") not in (ReplicaRole.SECONDARY, ReplicaRole.TARGET):
                 raise
             return False
 
     async def _said(self, path: str, field: str) -> object:
-        """A field of the other server's answer now; None if it cannot be asked."""
+        """Ask the other node for the API path `path`, and return `field` of its answer; None if it cannot be asked."""
         with suppress(FarmError):
             return (await self._nodes.call(self._peer, "GET", path, within_s=_FOLLOWS_S)).data.get(field)
         return None
 
     async def has_rival(self) -> bool:
-        """Whether the other server says that its replica is primary, and that the module should run there."""
+        """Return whether the other node says that its replica is primary, and that the module should run there."""
         name = self._config.name
         is_primary = await self._said(f"/v1/mirrors/{name}", "role") == ReplicaRole.PRIMARY
         return is_primary and bool(await self._said(module_path(name), "wanted"))
 
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
-        """Refused if the other server runs the module, or may do so because this server is the one that is cut off.
+        """Refuse a promotion if the other node runs the module, or may do so because this node is cut off.
 
         A promotion must not wait for the register: 1. a person forces it behind a cut cable, and the command fails;
         2. the cable is mended, the claim arrives, and the healthy primary has to step down.
@@ -191,19 +195,19 @@ class PairReadiness(Controller):
             raise PEER_IS_PRIMARY.error(module=name, peer=peer)
 
     async def as_standby(self) -> str:
-        """Check again why the application could not start on this secondary. "" if nothing is found in time."""
+        """Check now why the application could not start on this standby. Return "" if nothing is found in time."""
         with suppress(FarmError, OSError):
             async with asyncio.timeout(_STANDBY_S):
                 return await self._check_as_secondary()
         return ""
 
     async def blocked_mirror(self) -> str:
-        """The address of the peer's replica if a firewall drops new connections to it; else ""."""
+        """Return the address of the peer's replica if a firewall drops new connections to it; else ""."""
         place = str((await self._mirrors.status(self._config.name)).get("peer", {}).get("address", ""))
         return place if place and is_silence(await refusal(*address(place), _KNOCK_S)) else ""
 
     async def refuse_unfit_peer(self, firewall: ProblemData | None = None) -> None:
-        """Raises Refused if the other server could not be promoted, lacks data, or could not serve clients.
+        """Refuse a switchover if the other node could not be promoted, lacks data, or could not serve clients.
 
         `firewall` is what keeps clients out there. If farmd does not answer there, the application is not checked.
         """
@@ -220,27 +224,31 @@ class PairReadiness(Controller):
             raise self._validation_error.variant(about="module {module}", text=text, remedy=remedy).as_error()
         await self._mirrors.command(name, "check-swap")
         try:
-            said = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
+            answer = await self._nodes.call(peer, "GET", f"{module_path(name)}/fitness", within_s=_ASK_S)
         except FarmError:
             return
-        if missing := said.data["missing"]:
+        if missing := answer.data["missing"]:
             raise SWITCHOVER_CANNOT_START.error(module=name, peer=peer, cause=missing)
-        if place := said.data.get("blocked"):
+        if place := answer.data.get("blocked"):
             raise SWITCHOVER_MIRROR_PORT.error(module=name, peer=peer, place=place)
 
     async def _check(self, role: ReplicaRole) -> None:
-        """Renew what `status` shows and what a swap goes by."""
+        """Run the checks for this node's `role`, and update the finding that the status and a switchover go by."""
         if role is ReplicaRole.SECONDARY:
             await self._check_as_secondary()
         else:
             await self._check_as_primary(validates=not (self._config.pair and self._config.pair.tries_standby))
 
     async def _check_as_secondary(self) -> str:
-        """Returns why the application could not start on this server, or ""."""
-        self._show(found := await self._unfit(), "could not start on this node: ")
-        return found.text if found else ""
+        """Check why the application could not start on this standby, update the finding, and return its text or ""."""
+        self._show(finding := await self._unfit(), "could not start on this node: ")
+        return finding.text if finding else ""
 
     async def _check_as_primary(self, *, validates: bool) -> None:
+        """Check for data outside the mirror, an outdated program and unsynced commits, and update the finding.
+
+        If `validates`, also check the application's settings for errors.
+        """
         before = self._held
         self._held, lacking = await datafolders.ask("outside", *self._directories())
         if before and not self._held:
@@ -252,7 +260,9 @@ class PairReadiness(Controller):
         self._show(finding or (await self._unsynced() if self._serves() else None))
 
     def _show(self, found: Finding | None, lead: str = "") -> None:
-        """Put `found` into `status`, after the words `lead`, and into an event if it is new. None ends the problem."""
+        """Show `problem` in the status after the words `lead`, and emit an event if it is new. None
+        clears the problem.
+        """
         before, self.finding = self.finding, None
         if found is not None:
             kind = found.kind.variant(text=f"module {{module}} {lead}{found.kind.text}")
@@ -261,26 +271,30 @@ class PairReadiness(Controller):
                 self._emit_about("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
 
     def _not_here(self, lacking: list[str]) -> Finding | None:
-        """Whether links lead to data that this server did not get."""
+        """Return a finding if links lead to the folders `lacking`, which the application needs and this node lacks."""
         if lacking and self._needs_links:
             return LINKED_DATA_MISSING(module=self._config.name, folders=lacking, standby=self._peer)
         return None
 
     def _directories(self) -> tuple[str, ...]:
+        """Return the module's directories that its mirror on this node replicates already."""
         named = self._config.pair.directories if self._config.pair else ()
-        return tuple(one for one in named if one not in self._not_yet_mirrored())
+        return tuple(directory for directory in named if directory not in self._not_yet_mirrored())
 
     def _not_copied(self) -> Finding:
-        """This server has data outside of the mirror."""
+        """Return the finding that this node has data outside the mirror, in the folders that the last check found."""
         return (DATA_NOT_MIRRORED if self._needs_links else LINK_NOT_MIRRORED)(
             module=self._config.name,
             folders=self._held,
             standby=self._peer,
-            options=" ".join(f"--add-directory {shlex.quote(one)}" for one in self._held),
+            options=" ".join(f"--add-directory {shlex.quote(folder)}" for folder in self._held),
         )
 
     async def _wrong_settings(self) -> Finding | None:
-        """What is wrong if the application's settings would fail its next start. None also if it does not answer."""
+        """Return a finding if the application's settings would fail its next start.
+
+        Returns None if they are valid, or cannot be validated in time.
+        """
         script = catalogue.validation_script(self._config.services)
         if not script or not systemd.present():
             return None
@@ -288,14 +302,18 @@ class PairReadiness(Controller):
         # Without `true` the journal shows a failed unit.
         script = f"timeout {_VALIDATION_S} {shlex.join(words)} || true"
         within_s = _VALIDATION_S + _ASK_S
-        end = await systemd.run_unconfined(
+        result = await systemd.run_unconfined(
             ["sh", "-c", script], "farmd checks a database's settings", timeout_s=within_s
         )
-        said = end.output.strip()
-        return SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(said.splitlines())) if said else None
+        mistakes = result.output.strip()
+        return (
+            SETTINGS_INVALID(module=self._config.name, mistakes="; ".join(mistakes.splitlines())) if mistakes else None
+        )
 
     async def _unsynced(self) -> Finding | None:
-        """Find settings that make `barrier` lose commits, or say that the database cannot be asked for them."""
+        """Return a finding if the database's settings make `ack = "barrier"` lose commits, or cannot be read; else
+        None.
+        """
         config = self._config
         if not (config.pair and config.pair.ack == "barrier" and catalogue.unsynced_script(config.services)):
             return None
@@ -305,7 +323,7 @@ class PairReadiness(Controller):
         return COMMITS_NOT_SYNCED(module=config.name, settings=settings) if settings else None
 
     async def _outdated(self) -> Finding | None:
-        """Find a service whose program file was replaced. Not every update restarts it."""
+        """Return a finding if a service still runs a program file that was replaced; not every update restarts it."""
         for unit in self._config.services:
             pid = (await systemd.show(unit)).main_pid
             argv = ["readlink", f"/proc/{pid}/exe"]
@@ -316,7 +334,10 @@ class PairReadiness(Controller):
         return None
 
     async def _unfit(self) -> Finding | None:
-        """Why the application could not start on this server."""
+        """Return why the application could not start on this standby: a missing unit or owner, or a taken port.
+
+        Returns None if nothing is wrong. Raises FarmError if the mirror does not answer.
+        """
         if missing := await self._missing_service():
             return missing
         for rule in self._config.rules:
@@ -326,15 +347,18 @@ class PairReadiness(Controller):
         if not (replicas := (await self._mirrors.status(self._config.name)).get("copies")):
             raise MIRROR_DOES_NOT_ANSWER.error(module=self._config.name)
         replica = next(iter(replicas.values()))
-        end = await systemd.run_unconfined(["stat", "--format=%u", replica], "farmd reads the owner of a replica")
-        owner = int(end.output.strip() or 0)
+        result = await systemd.run_unconfined(["stat", "--format=%u", replica], "farmd reads the owner of a replica")
+        owner = int(result.output.strip() or 0)
         pair = self._config.pair
         owner = to_local(pair.user_ids if pair else {}, user_id).get(owner, owner)
         return None if is_known_user(owner) else STANDBY_LACKS_OWNER(owner=owner, primary=self._peer)
 
 
 def is_known_user(number: int) -> bool:
-    """Whether this server has a user of this number. A file server starts without its files' owners, too."""
+    """Return whether this server has a user with the id `number`, or needs none because the id is lent.
+
+    A file server starts without its files' owners, too.
+    """
     with suppress(KeyError):
         return is_lent(number) or bool(pwd.getpwuid(number))
     return False

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module's failover rules ask about other nodes: `cluster()`, and `remote.` before a resource's name."""
+"""The resources of other nodes in a module's failover rules: `cluster()`, and names that begin with `remote.`."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ _ASK_S = 1.5
 
 
 def remote_names(module: ModuleConfig) -> frozenset[str]:
-    """The resources of other nodes that the module's failover rules name, patterns included."""
+    """Return the resources of other nodes that the failover rules of `module` name, patterns included."""
     named = (name for rule in failover_rules(module) for name in resources_of(rule.condition))
     return frozenset(name for name in named if name == CLUSTER or name.startswith(REMOTE))
 
 
 class RemoteResources(Controller):
-    """Collects the states of the far resources of one module, and tells them to its supervisor."""
+    """Collects the states of one module's resources on other nodes, and passes them to its supervisor."""
 
     name = "remote resources"
     every_s = 2.0
@@ -43,28 +43,30 @@ class RemoteResources(Controller):
         """Resources that are named or were seen before. They are `unknown` while the other node is silent."""
 
     async def step(self) -> StepResult:
-        """Tell the supervisor the states."""
-        found = await self.states()
-        if self._supervisor.has_begun:  # One that has not found its application yet would give up the clients.
-            self._supervisor.set_remote(found)
+        """Fetch the states of the remote resources, and pass them to the module's supervisor."""
+        states = await self.states()
+        if self._supervisor.has_begun:  # A supervisor that has not found its application yet would give up the clients.
+            self._supervisor.set_remote(states)
         return StepResult()
 
     async def states(self) -> dict[str, ResourceState]:
-        """The present state of each resource."""
-        found = dict.fromkeys(sorted(self._known), ResourceState.UNKNOWN)
+        """Return the present state of each remote resource; `unknown` if it cannot be fetched."""
+        by_resource = dict.fromkeys(sorted(self._known), ResourceState.UNKNOWN)
         with suppress(FarmError):
             if CLUSTER in self._names:
-                found[CLUSTER] = await self._cluster()
+                by_resource[CLUSTER] = await self._cluster()
             if self._names - {CLUSTER}:
-                found |= await self._remote()
-        self._known |= found.keys()
-        return found
+                by_resource |= await self._remote()
+        self._known |= by_resource.keys()
+        return by_resource
 
     async def _cluster(self) -> ResourceState:
+        """Return the state of the resource `cluster()`: up if the view has another node than this one."""
         view, me = (await self._engine.report()).view, self._config.me.id
         return ResourceState.DOWN if view is None or not view.members - {me} else ResourceState.UP
 
     async def _remote(self) -> dict[str, ResourceState]:
+        """Fetch the module's checks from its other node, and return the states of those that the rules name."""
         module = self._supervisor.config
         peer = next(node for node in (module.pair.nodes if module.pair else ()) if node != self._config.me.name)
         answer = await self._nodes.call(peer, "GET", module_path(module.name), within_s=_ASK_S)
@@ -72,4 +74,8 @@ class RemoteResources(Controller):
             f"{REMOTE}{check['resource']}": ResourceState.UP if check.get("untried") else ResourceState(check["state"])
             for check in answer.data["checks"]
         }
-        return {one: state for one, state in states.items() if any(matches(name, one) for name in self._names)}
+        return {
+            resource: state
+            for resource, state in states.items()
+            if any(matches(name, resource) for name in self._names)
+        }

@@ -41,7 +41,7 @@ _UNDECIDED = (
 
 
 class RemovedMirrors(Controller):
-    """Ends the former mirrors on this server."""
+    """Removes the mirrors of former modules from this node."""
 
     name = "removed mirrors"
     tolerates = ()
@@ -56,7 +56,7 @@ class RemovedMirrors(Controller):
         emit: EmitAbout,
         moved: Collection[ModuleConfig] = (),
     ) -> None:
-        """`known` names the configured modules with a mirror. `folder` holds what farmd remembers of each module.
+        """Set up the removal. `known` names the configured mirror modules; `folder` holds each module's saved state.
 
         `moved` are the modules with a mirror on two other nodes.
         """
@@ -66,20 +66,20 @@ class RemovedMirrors(Controller):
         self._farm_toml, self._folder, self._emit_about = farm_toml, folder, emit
         self._logged: set[str] = set()
         self._tried: set[str] = set()
-        """An application is stopped for the first attempt only: its mirror may stay for days."""
+        """The mirrors whose removal was tried. The application is stopped only for the first try: it may take days."""
 
     def names(self) -> list[str]:
-        """Mirrors of modules that were removed. A module whose folder is merely missing does not count.
+        """Return the names of the mirrors whose modules were removed. A module whose folder is only missing is not.
 
         That folder may be missing although an earlier version is kept, if a full disk has kept farmd from restoring it.
         """
         unknown = set(self._mirrors.of_modules(self._keys)).difference(self._known)
-        found = {name for name in unknown if name in self._moved or is_put_aside(self._farm_toml, name)}
-        return sorted(found - applied_mirrors(self._farm_toml)) if found else []
+        removed = {name for name in unknown if name in self._moved or is_put_aside(self._farm_toml, name)}
+        return sorted(removed - applied_mirrors(self._farm_toml)) if removed else []
 
     async def step(self) -> StepResult:
-        """End all former mirrors. A mirror that programs still use is tried again until they have ended."""
-        for name in (left := self.names()):
+        """Remove all former mirrors. A mirror that programs still use is tried again until they have ended."""
+        for name in (remaining := self.names()):
             try:
                 units = [] if name in self._tried else await self._unstopped(name)
                 self._tried.add(name)
@@ -91,18 +91,21 @@ class RemovedMirrors(Controller):
                         text += _UNDECIDED.format(name)
                     self._emit_about(name, "module.mirror_stays", text)
                 self._logged.add(name)
-        return StepResult(again_s=_DROP_S if left else UNTIL_WOKEN)
+        return StepResult(again_s=_DROP_S if remaining else UNTIL_WOKEN)
 
     async def _unstopped(self, name: str) -> list[str]:
-        """The services that go on here without the mirror. Raises FarmError while nobody knows who is primary."""
+        """Return the services of the former module `name` that must run on here without its mirror.
+
+        Raises FarmError while nobody knows which node is primary.
+        """
         if name in self._moved:
             await self._leave(self._moved[name])
             return []
-        was = memory.load(self._folder / name)
+        remembered = memory.load(self._folder / name)
         # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
-        is_stopped = was.wanted is False and not was.trouble
-        ran_here = boot_id() in (was.ran_in, was.displaced_in)
-        if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, was):
+        is_stopped = remembered.wanted is False and not remembered.trouble
+        ran_here = boot_id() in (remembered.ran_in, remembered.displaced_in)
+        if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, remembered):
             with suppress(FarmError):
                 return list(load_any(store.earlier(self._farm_toml, name)).services)
         # Forget the module now, or else: 1. `_drop` stops the agent, which alone can ask the register; 2. farmd is
@@ -111,7 +114,10 @@ class RemovedMirrors(Controller):
         return []
 
     async def _leave(self, module: ModuleConfig) -> None:
-        """The module's standby has moved away from here. Raises Refused if this replica is the one that counts."""
+        """Stop and forget `module` here, because its standby has moved to another node.
+
+        Raises Refused if this node's replica is the one that counts.
+        """
         name = module.name
         if (await self._mirrors.status(name))["role"] == "primary" and not await self._mirrors.is_replaced(name):
             raise LEAVING_REPLICA_IS_PRIMARY.error(mirror=name, nodes=module.pair.nodes if module.pair else ())
@@ -120,7 +126,10 @@ class RemovedMirrors(Controller):
         memory.forget(self._folder / name)
 
     def _is_taken_back(self, name: str) -> bool:
-        """Whether the module went with a change that waited for `confirm`. `module remove` is refused meanwhile."""
+        """Return whether the module `name` vanished by the undo of an unconfirmed change.
+
+        `module remove` is refused while a change waits for `confirm`, so it cannot have been the cause.
+        """
         archive = archive_of(self._farm_toml)
         if not (self._farm_toml.parent / AUTHORITY).exists() or (newest := archive.newest()) is None:
             return True  # In a hand-made cluster, `module remove` runs on each server, and stops the module there.
@@ -128,7 +137,10 @@ class RemovedMirrors(Controller):
         return bool(before and before.confirm_s and any(path.startswith(f"{name}/") for path in before.files.modules))
 
     async def _has_the_data(self, name: str, was: memory.ModuleMemory) -> bool:
-        """Whether this replica is primary, or the mirror has never touched it. Raises FarmError if nobody knows."""
+        """Return whether this node's replica of `name` is primary, or the mirror has never touched its files.
+
+        `was` is the module's saved state. Raises FarmError if nobody knows.
+        """
         folder, record = self._mirrors.folder(name), None
         with suppress(OSError):
             record = read_record(folder / "record")
@@ -147,12 +159,15 @@ class RemovedMirrors(Controller):
         return not await self._mirrors.is_replaced(name)  # A primary that was cut off does not know it by itself.
 
     def _units(self, name: str) -> tuple[str, ...]:
-        """The systemd units whose settings the module has overridden, also if it did not run on this server."""
+        """Return the systemd units whose settings the former module `name` has overridden, even if
+        it did not run here.
+        """
         with suppress(FarmError):
             return (self._moved.get(name) or load_any(store.earlier(self._farm_toml, name))).units
         return ()
 
     async def _drop(self, name: str, units: list[str]) -> None:
+        """Remove the mirror `name`, stopping `units` before and starting them again afterwards. Raises FarmError."""
         failure, disabled = None, disabled_units(self._mirrors.folder(name)) if units else []
         try:
             for unit in reversed(units):

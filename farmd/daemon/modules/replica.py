@@ -27,12 +27,15 @@ _ROLES = {
 
 
 def promote_command(name: str, accept: str = "") -> str:
-    """The farmctl command that promotes this mirror."""
+    """Return the farmctl command that promotes the mirror `name`, in backticks for a message."""
     return f"`farmctl node promote {name}{f' --accept {accept}' if accept else ''}`"
 
 
 def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
-    """What people read when the other node is silent and no tiebreaker knows whether it serves."""
+    """Return the reason to wait when the node `peer` is silent and no tiebreaker knows whether it serves.
+
+    Returns None if `mirror` has a register that does know.
+    """
     if mirror.arbiter != "operator":
         return None
     why = f"{peer} does not answer, and without a tiebreaker nobody knows whether it serves"
@@ -40,8 +43,10 @@ def without_register(peer: str, mirror: MirrorConfig) -> WaitReason | None:
 
 
 def beside_serving_peer(replica: ReplicaSeen, peer: str, mirror: MirrorConfig) -> ReplicaSeen:
-    """`replica` while the view gives the module's clients to `peer`. Without a tiebreaker only that shows who
-    serves."""
+    """Return `replica` with a reason to wait, if it is unconnected while the view gives the clients to `peer`.
+
+    Without a tiebreaker, only the view shows which node serves.
+    """
     # With a tiebreaker a promotable replica gets no obstacle: it must take over if only the peer's mirror has died.
     is_kept_back = mirror.arbiter == "operator" or replica.wait_reason is not None
     if not is_kept_back or replica.role is not ReplicaRole.IDLE or replica.connected or replica.needs_repair:
@@ -50,21 +55,25 @@ def beside_serving_peer(replica: ReplicaSeen, peer: str, mirror: MirrorConfig) -
 
 
 def refusal_seen(refusal: FarmError, replica: ReplicaSeen, serving_peer: str, mirror: MirrorConfig) -> WaitReason:
-    """What people read when the mirror refuses a command. `serving_peer`: the peer if it has the clients; else ""."""
+    """Return the reason to wait, with advice, after the mirror has refused a command with `refusal`.
+
+    `serving_peer` is the peer's name if it has the clients, else "".
+    """
     if serving_peer and refusal.accept and not replica.connected:  # The mirror would advise to start that peer.
         return _unconnected(serving_peer, mirror)
-    step = f"{remedy_of(refusal)}: run {promote_command(mirror.name, refusal.accept)}" if refusal.accept else ""
-    return WaitReason(refusal.cause, step)
+    advice = f"{remedy_of(refusal)}: run {promote_command(mirror.name, refusal.accept)}" if refusal.accept else ""
+    return WaitReason(refusal.cause, advice)
 
 
 def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
+    """Return the reason to wait while the node `peer` serves, but the two replicas have no connection."""
     why = f"{peer} serves it, but the two replicas have no connection, so this one falls behind"
-    step = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the nodes, and see `farmctl status` on {peer}"
-    return WaitReason(why, step)
+    advice = f"Open TCP port {mirror.peer.rpartition(':')[2]} between the nodes, and see `farmctl status` on {peer}"
+    return WaitReason(why, advice)
 
 
 def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
-    """What the takeover machine needs of a mirror's status."""
+    """Convert a mirror's `status` to the facts that the takeover machine needs. `why` explains a wait."""
     role = _ROLES.get(status["role"], ReplicaRole.AWAY)
     if role in (ReplicaRole.AWAY, ReplicaRole.SILENT):
         return ReplicaSeen(role, wait_reason=WaitReason(why), hangs=status.get("hangs") is True)
@@ -85,8 +94,8 @@ def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
         wait_reason = WaitReason(why)
     elif role is ReplicaRole.IDLE and status.get("newer") == "peer" and not status["peer"]["primary"]:
         # The register would refuse, unless most voters have lost their records and the last one was away, too.
-        step = "See `farmctl status` on the other node. If neither takes over, run `farmctl recover`"
-        wait_reason = WaitReason("this replica is stale, and the other node has the newer one", step)
+        advice = "See `farmctl status` on the other node. If neither takes over, run `farmctl recover`"
+        wait_reason = WaitReason("this replica is stale, and the other node has the newer one", advice)
     peer, history = status["peer"], status["history"]
     return ReplicaSeen(
         role,
@@ -105,7 +114,7 @@ def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
 
 
 def _remedy(status: AgentStatus) -> str:
-    """What a person can run if nothing else makes this replica serve again."""
+    """Return what an administrator can do if the replica in `status` cannot serve again by itself; else ""."""
     if status["split"]:
         return MODULE_SPLIT_BRAIN(mirror=status["name"]).remedy
     if status.get("barred"):

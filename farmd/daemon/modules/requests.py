@@ -11,7 +11,7 @@ from farmd.base.net.codec import SPARSE
 
 @dataclass(frozen=True, slots=True)
 class CommandBody:
-    """A stop or restart with a `cause` counts as a failure. `accept` names a loss."""
+    """A command for a module. A stop or restart with a `cause` counts as a failure. `accept` names an accepted loss."""
 
     cause: str = ""
     accept: Annotated[str, SPARSE] = ""
@@ -31,7 +31,7 @@ class RollBody:
 
 @dataclass(frozen=True, slots=True)
 class StageBody:
-    """A `RollStage`. The node `keeps` the clients of some groups, and `cuts` the connections that are left."""
+    """A request to enter a `RollStage`. The node `keeps` the clients of some groups, and `cuts` what is left."""
 
     stage: str
     turn: str = ""
@@ -43,7 +43,7 @@ class StageBody:
 
 @dataclass(frozen=True, slots=True)
 class ScriptBody:
-    """A file in the module's `bin`. `dry_run`: only refuse what cannot be run."""
+    """A request to run a `script` in the module's `bin`. With `dry_run`, only check that it can be run."""
 
     module: str
     script: str
@@ -53,14 +53,14 @@ class ScriptBody:
 
 @dataclass(frozen=True, slots=True)
 class DirectoriesBody:
-    """One directory on each line."""
+    """A list of directories, one on each line."""
 
     directories: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class OwnerNamesBody:
-    """One name on each line."""
+    """The names of users and groups, one on each line."""
 
     users: str = ""
     groups: str = ""

@@ -45,7 +45,7 @@ from farmd.modules.supervisor import ModuleSupervisor
 _ROLL = "roll"
 """The name of the condition, and of the limit of the weight."""
 _ON_TRIAL = (RollStage.OUT, RollStage.CANARY)
-"""What fails then is the operation's to mend, and counts against no module."""
+"""The stages in which a failure is the operation's to mend, and counts against no module."""
 _STEP_S = 0.5
 _PEERS_S = 2.0
 _LONGEST_TEXT = 200
@@ -53,7 +53,7 @@ _LONGEST_TEXT = 200
 
 @dataclass(frozen=True, slots=True)
 class RollLease:
-    """What an operation holds on this node. Without an `ident`: nothing."""
+    """The hold that a rolling operation has on this node. An empty `ident` means that there is none."""
 
     ident: str = ""
     boot: str = ""
@@ -120,7 +120,7 @@ class RollingNode(Controller):
         self._apply()
 
     async def step(self) -> StepResult:
-        """Give up a lease that nobody renews."""
+        """Give up the rolling operation's lease once it has expired, unless its script still runs."""
         lease = self._lease
         if lease.ident and boot_ns() >= lease.until_ns and not self._script_runs():
             if lease.until_ns:
@@ -129,7 +129,7 @@ class RollingNode(Controller):
         return StepResult(again_s=_STEP_S if self._lease.ident else None)
 
     async def show(self) -> ControllerStatus:
-        """Say what is rolled, and whether it is this node's turn."""
+        """Report the rolling operation that holds this node, with a finding while the node is drained or a canary."""
         lease = self._lease
         rolls = [{"what": lease.what, "by": lease.by, "groups": list(self._groups())}] if lease.ident else []
         return ControllerStatus(rolls, [] if lease.stage is RollStage.SERVING else [self._finding()])
@@ -137,6 +137,9 @@ class RollingNode(Controller):
     # -- what follows from the lease --------------------------------------------------------------------------------
 
     def _hold(self, lease: RollLease) -> None:
+        """Make `lease` the present lease: save it, apply it, and reset the measurements if it is
+        another operation's.
+        """
         before = self._lease
         if (before.stage is RollStage.OUT) != (lease.stage is RollStage.OUT):
             self._note_turn(has_begun=lease.stage is RollStage.OUT)
@@ -151,6 +154,7 @@ class RollingNode(Controller):
         self.wake()
 
     def _apply(self) -> None:
+        """Withdraw groups, limit weights and mark modules as being rolled, as the present lease's stage demands."""
         lease = self._lease
         before = self._withdrawn
         is_away = lease.stage in (RollStage.DRAINING, RollStage.OUT)
@@ -169,7 +173,10 @@ class RollingNode(Controller):
             supervisor.set_rolled(lease.stage in _ON_TRIAL and name in (*lease.concerned, *lease.checked))
 
     def _note_turn(self, *, has_begun: bool) -> None:
-        """Tell the stories that what happens now is planned, and the balancing that its past does not count."""
+        """Log that this node's step in the operation has begun or ended, and reset the balancing's history.
+
+        The events tell the stories that what happens now is planned.
+        """
         lease = self._lease
         kind = ModuleEventType.ROLL_REQUESTED if has_begun else ModuleEventType.ROLLED
         for name in lease.concerned:
@@ -180,28 +187,34 @@ class RollingNode(Controller):
             self._balancing.forget(self._groups().values())
 
     def _groups(self) -> dict[str, int]:
+        """Return the index of each shared group that the operation concerns, by name."""
         config = self._config
         used = sorted({*config.proxied, *(rule.group for rule in config.rules)}.intersection(shared_groups(config)))
         return {name: group for group in used if (name := config.groups[group].name) in self._lease.concerned}
 
     def _is_all_proxied(self) -> bool:
+        """Return whether the operation concerns some groups, and all of them are behind a proxy."""
         return bool(groups := set(self._groups().values())) and groups <= self._config.proxied.keys()
 
     def _vacated(self, now: Snapshot) -> list[int]:
-        """Return the groups whose new clients are with other nodes."""
+        """Return the withdrawn groups whose new clients go to other nodes already."""
         me = self._config.me.id
-        return [one for one in self._withdrawn if not now.report.bitmaps[one].own and not now.serves(me, one)]
+        return [group for group in self._withdrawn if not now.report.bitmaps[group].own and not now.serves(me, group)]
 
     def _limit(self, group: int) -> WeightLimit:
+        """Return the limit on this node's weight in `group`: 100 % unless the node is a canary."""
         return WeightLimit(self._lease.percents.get(self._config.groups[group].name, 100), "it is a canary")
 
     def _weight(self, now: Snapshot, group: int) -> int:
+        """Return this node's weight in `group` according to the snapshot `now`; 0 without a view."""
         return now.report.view.weights[group][self._config.me.id] if now.report.view else 0
 
     def _ceiling(self, now: Snapshot, group: int) -> int:
+        """Return the weight that this node would have in `group` without its own limits."""
         return self._weights.ceiling(group, self._weight(now, group))
 
     def _finding(self) -> Finding:
+        """Return the finding that says that the rolling operation is under way, and in which stage this node is."""
         lease = self._lease
         return ROLL_UNDER_WAY(
             what=lease.what,
@@ -216,20 +229,26 @@ class RollingNode(Controller):
         )
 
     def _script_runs(self) -> bool:
+        """Return whether the script that the operation has started on this node is still running."""
         return self._script is not None and not self._script.done()
 
     async def _snapshot(self) -> Snapshot:
+        """Return a snapshot of the cluster from the engine's current report."""
         return Snapshot(self._config, await self._engine.report())
 
     # -- the API ----------------------------------------------------------------------------------------------------
 
     def _held(self, request: Request) -> RollLease:
+        """Return the lease of the operation that `request` names. Raises FarmError if it has lapsed."""
         if request.path_params["roll"] != self._lease.ident or not self._lease.until_ns:
             raise found.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
         return self._lease
 
     async def _begin(self, request: Request, body: RollBody) -> RollData:
-        """Take the lease, unless another operation has it. Its holder may say anew what it concerns."""
+        """Take this node's lease for a rolling operation, unless another one has it.
+
+        Its holder may call again to change what the operation concerns.
+        """
         ident = str(request.path_params["roll"])
         if (other := self._lease).ident not in ("", ident):
             raise found.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
@@ -247,7 +266,7 @@ class RollingNode(Controller):
         return await self._get(request)
 
     async def _get(self, request: Request) -> RollData:
-        """This node's clients, connections and script."""
+        """Return this node's stage, weights, remaining connections and script in a rolling operation."""
         now = await self._snapshot()
         lease = self._held(request)
         groups = self._groups().values()
@@ -259,27 +278,31 @@ class RollingNode(Controller):
             groups=[group_standing(now, group) for group in groups],
             modules=list(lease.checked),
             is_drained=now.report.view is not None and self._config.me.id in now.report.view.drained,
-            is_primary=any(one.config.pair and one.machine.runs for one in self._modules.supervisors.values()),
-            is_weighed=all(self._weight(now, one) <= self._limit(one).of(self._ceiling(now, one)) for one in groups),
+            is_primary=any(
+                supervisor.config.pair and supervisor.machine.runs for supervisor in self._modules.supervisors.values()
+            ),
+            is_weighed=all(
+                self._weight(now, group) <= self._limit(group).of(self._ceiling(now, group)) for group in groups
+            ),
             connections=connections,
             script_runs=self._script_runs(),
             script_failure=self._script.result() if self._script is not None and self._script.done() else None,
         )
 
     async def _count(self, now: Snapshot, groups: list[int]) -> int | None:
-        """Return the connections and the proxies' requests that are left; None behind a balancer outside."""
+        """Return how many connections and proxied requests of `groups` are left; None behind an external balancer."""
         requests = await self._proxied.waiting(now, groups)
         if not any(rule.group in groups for rule in self._config.rules):
             return requests
         return requests + await asyncio.to_thread(self._clients.count, groups) if self._config.filters else None
 
     async def _renew(self, request: Request, body: NoBody) -> Operation:
-        """Keep the lease."""
+        """Renew a rolling operation's lease on this node."""
         self._hold(replace(self._held(request), until_ns=_deadline_ns()))
         return Operation(accepted=True, text=f"the lease lasts for {ROLL_LEASE_S} s")
 
     async def _enter(self, request: Request, body: StageBody) -> Operation:
-        """Give this node's clients away, or take them back."""
+        """Put this node into a stage of a rolling operation: drain it, make it a canary, or let it serve again."""
         if body.stage not in tuple(RollStage):
             raise found.NO_SUCH_ROLL_STAGE.error(stage=repr(body.stage), known=RollStage)
         if not 0 <= (share := body.share_percent) < 100:
@@ -291,7 +314,9 @@ class RollingNode(Controller):
             stage=RollStage(body.stage),
             turn=body.turn[:_LONGEST_TEXT],
             keeps=tuple(map(str, body.keeps or ())),
-            percents={name: canary_percent(now, one, self._ceiling(now, one), share) for name, one in groups.items()},
+            percents={
+                name: canary_percent(now, group, self._ceiling(now, group), share) for name, group in groups.items()
+            },
         )
         self._hold(lease)
         await self._eligibility.flush(now.report, *self._groups().values())
@@ -301,7 +326,9 @@ class RollingNode(Controller):
         return Operation(accepted=True, text=f"{self._config.me.name} is in the stage {body.stage}")
 
     async def _end(self, request: Request, body: NoBody) -> Operation:
-        """Give the lease back. A script that still runs keeps the clients away until it ends."""
+        """End a rolling operation's lease on this node. A script that still runs keeps the clients
+        away until it ends.
+        """
         lease = self._held(request)
         self._hold(replace(lease, until_ns=0) if self._script_runs() else RollLease())
         return Operation(accepted=True, text=f"the {lease.what} is over")
@@ -323,7 +350,7 @@ class RollingNode(Controller):
         return Operation(accepted=True, text=f"{body.module} runs its script {body.script}")
 
     async def _measure(self, request: Request, body: NoBody) -> Operation:
-        """Begin to count what this node's clients get."""
+        """Begin to measure how this node's clients fare, for a canary's verdict."""
         self._held(request)
         groups = self._groups().values()
         if self._balancing is not None:
@@ -334,35 +361,48 @@ class RollingNode(Controller):
         return Operation(accepted=True, text="the traffic is measured")
 
     async def _votes(self, request: Request) -> dict[str, list[Votes]]:
-        """By group and symptom: how many clients have had it, of how many."""
+        """Return, by group and symptom, how many of this node's measured clients have had it, of how many."""
         self._held(request)
         if self._balancing is None or not self._balancing.trial:
             raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
-        return {self._config.groups[group].name: one.votes() for group, one in self._balancing.trial.items()}
+        return {self._config.groups[group].name: measured.votes() for group, measured in self._balancing.trial.items()}
 
     async def _judge(self, request: Request) -> CanaryData:
-        """Compare this node with those that answer. They count later, so a fault of all is not the canary's."""
+        """Return the canary's verdict from comparing this node's clients with those of the nodes that answer.
+
+        The other nodes count later, so a fault that all have is not blamed on the canary.
+        """
         self._held(request)
         if self._is_all_proxied():
             return await self._proxied.judge(self._groups().values())
         own = await self._votes(request)
         answers = await self._nodes.call_all("GET", f"{roll_path(self._lease.ident)}/votes", within_s=_PEERS_S)
-        said = (one.data for node in self._nodes.others if not isinstance(one := answers[node], FarmError))
-        peers = [{name: [Votes(*each) for each in one[name]] for name in one} for one in said]
+        peer_answers = (
+            answer.data for node in self._nodes.others if not isinstance(answer := answers[node], FarmError)
+        )
+        peers = [
+            {name: [Votes(*counts) for counts in by_group[name]] for name in by_group} for by_group in peer_answers
+        ]
         own_requests, other_requests = await self._proxied.votes(self._groups().values())
         verdict = judge_canary(own | own_requests, [*peers, other_requests])
         trials = self._balancing.trial.items() if self._balancing else ()
-        verdict["without_statuses"] = without_statuses({self._config.groups[at].name: trial for at, trial in trials})
+        verdict["without_statuses"] = without_statuses(
+            {self._config.groups[group].name: measured for group, measured in trials}
+        )
         return verdict
 
 
 def _is_script(supervisor: ModuleSupervisor, name: str) -> bool:
+    """Return whether `name` is an executable file directly in the script folder of the module of `supervisor`."""
     path = supervisor.config.scripts / name
     return "/" not in name and os.path.isfile(path) and os.access(path, os.X_OK)
 
 
 async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
-    """Return how the script has failed. It runs outside the application's control group, so it may restart that."""
+    """Run the module's script that `body` names, and return how it failed, or "".
+
+    It runs outside the application's control group, so that it may restart the application.
+    """
     arguments = list(map(str, body.arguments or ()))
     try:
         end = await supervisor.rolling_scripts.run(body.script, arguments, supervisor.config.guard.script_s)
@@ -372,4 +412,5 @@ async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
 
 
 def _deadline_ns() -> int:
+    """Return when a lease that is taken or renewed now ends, in CLOCK_BOOTTIME nanoseconds."""
     return boot_ns() + ROLL_LEASE_S * 10**9

@@ -56,16 +56,17 @@ _SEVERITIES = ("info", "warning", "error")
 
 
 def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple[ApiRoute, ...]:
-    """All paths of modules."""
+    """Return the API routes for modules, which are answered by the module manager `host`."""
 
     async def command(request: Request, module: str, verb: str, body: CommandBody) -> Operation:
+        """Give a command to a module on this node, such as start, stop, restart or switchover."""
         if body.accept and not request.state.caller.role.may(AccessRole.ADMIN):
             raise ACCEPT_NEEDS_ADMIN.error(accept=body.accept, role=AccessRole.ADMIN)
         # The cause also becomes a part of the module's state.
         return await host.command(module, verb, printable_line(body.cause), body.accept, force=body.force)
 
     async def run_checks(*, within_ms: int = 0, modules: list[str] | None = None) -> CheckOutcomes:
-        """Run the checks that decide about clients now, and say what each has seen.
+        """Run the checks that decide about clients now, and return what each has seen.
 
         Failing checks are repeated for `within_ms`. Without `modules`: those that serve shared files.
         """
@@ -76,7 +77,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         return CheckOutcomes(checks=await check_now(list(map(host.supervisor, names)), within_ms / 1000))
 
     async def set_resource(module: str, *, resource: str = "", state: str = "") -> Operation:
-        """A script sets the state of a resource."""
+        """Set the state of one of a module's resources. Called by the module's scripts."""
         if state not in tuple(ResourceState):
             raise NOT_A_STATE.error(state=repr(state), known=ResourceState)
         if "." not in resource:
@@ -85,7 +86,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         return Operation(accepted=True, text=f"{resource} is {state}")
 
     async def say(module: str, *, severity: str = "info", text: str = "") -> Operation:
-        """A script records an event."""
+        """Record an event with a message from one of a module's scripts."""
         if severity not in _SEVERITIES:
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
         scripts, text = host.supervisor(module).scripts, printable_line(text[:2000])
@@ -105,7 +106,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         image: str = "",
         to: str = "",
     ) -> PlanData:
-        """What adding a ready module would write. An empty field means: use what is found on this node."""
+        """Return what adding a module from a template would write. For an empty field, use what this node has."""
         try:
             ip_address(vip)
         except ValueError:
@@ -123,29 +124,36 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
         image: str = "",
         with_: str = "",
     ) -> MirrorChangePlan:
-        """The first four fields have one directory or pattern on each line."""
+        """Plan a change of a module's mirror.
+
+        `add`, `drop`, `exclude` and `include` have one directory or pattern on each line.
+        """
         wanted = MirrorOptions(_lines(add), _lines(drop), _lines(exclude), _lines(include), image, with_)
         return await host.plan_change(module, wanted)
 
     async def owner_ids(body: OwnerNamesBody) -> OwnerIdsData:
+        """Return the numeric ids that the named users and groups have on this node."""
         return await ids_here(_lines(body.users), _lines(body.groups))
 
     async def parents(body: DirectoriesBody) -> ParentsData:
+        """Return the owners and modes of the folders above the named directories on this node."""
         return await parents_here(_lines(body.directories))
 
     async def weigh(body: DirectoriesBody) -> DirectoriesData:
+        """Return the size and origin of the data in the named directories on this node."""
         return await module_plan.weigh(_lines(body.directories), config.path)
 
     async def examine_mirror(*, directories: str, with_: str, mirror_port: int) -> Mapping[str, Any]:
-        """What a new mirror of these directories, one a line, would do to the data on the other node."""
+        """Return what a new mirror of `directories`, one a line, would do to the data on the other node."""
         return await module_plan.examine_mirror(_lines(directories), with_, mirror_port, config, nodes)
 
     async def output(request: Request, module: str) -> OutputData:
+        """Return the output of a module's scripts from `offset` on; by default its last 4 KiB."""
         offset = Query(request, {"run", "offset"}).number("offset", int, -4096)
         return host.supervisor(module).scripts.output(request.query_params.get("run", ""), offset)
 
     async def backup_record(module: str, body: BackupRecord) -> Mapping[str, Any]:
-        """Take the other node's record of backups, and answer with the newer of the two."""
+        """Merge the other node's record of backups, and return the newer of the two."""
         backups = host.trial(module).backups
         return backups.hear(body) if backups else {}
 
@@ -185,21 +193,22 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
 
 
 async def _catalogue(host: ModuleManager) -> CatalogueData:
-    """The ready modules, and which of their applications run here without a module."""
+    """Return the module templates, and which of their applications run on this node without a module."""
     entries = catalogue.entries()
     taken = {unit for supervisor in host.supervisors.values() for unit in supervisor.config.services}
-    here = await catalogue.found_here(taken)
+    running_here = await catalogue.found_here(taken)
     modes = {entry.name: entry.mode for entry in entries}
-    return CatalogueData(modules={entry.name: entry.title for entry in entries}, modes=modes, here=here)
+    return CatalogueData(modules={entry.name: entry.title for entry in entries}, modes=modes, here=running_here)
 
 
 async def _change(host: ModuleManager, module: str) -> Operation:
-    """Begin to give the module's mirror what its module.toml names."""
+    """Begin to change a module's mirror to what its module.toml names."""
     await host.pair(host.supervisor(module).config.name).change.begin()
     return Operation(accepted=True, text=f"the mirror of {module} changes as its module.toml says")
 
 
 async def _fitness(host: ModuleManager, module: str) -> ModuleFitnessData:
+    """Check what would keep this node from taking a mirror module over."""
     pair = host.pair(module)
     check = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
     trial = host.trial(module)
@@ -208,17 +217,19 @@ async def _fitness(host: ModuleManager, module: str) -> ModuleFitnessData:
 
 
 async def _agents(host: ModuleManager, module: str) -> ModuleFitnessData:
-    """What the last probes of a standby's agents have found. Unlike `_fitness`, it costs nothing."""
+    """Return what the last probes of a standby's OCF agents have found. Unlike `_fitness`, this runs no check."""
     return ModuleFitnessData(missing=host.agents_unfit(module), blocked="")
 
 
 async def _footprint(host: ModuleManager, module: str) -> dict[str, list[ProblemData]]:
-    """What the standby lacks of this primary's application, checked now."""
+    """Check now what the standby lacks of this primary's application, and return the problems."""
     pair = host.pair(module)
     await pair.footprint.errors()
-    problems = (one.as_problem() for one in pair.findings() if any(kind.matches(one) for kind in STANDBY_LACKS))
+    problems = (
+        finding.as_problem() for finding in pair.findings() if any(kind.matches(finding) for kind in STANDBY_LACKS)
+    )
     return {
-        "problems": [one for one in problems if one["severity"] == Severity.ERROR],
+        "problems": [problem for problem in problems if problem["severity"] == Severity.ERROR],
         "unreplicated": [finding.as_problem() for finding in _unreplicated(host, module)],
     }
 
@@ -234,18 +245,19 @@ def _unreplicated(host: ModuleManager, module: str) -> list[Finding]:
 
 
 async def _stamp(host: ModuleManager, module: str) -> dict[str, object]:
-    """Return what a standby's drill depends on, and only this primary can see."""
+    """Return the fingerprint of what a standby drill depends on and only this primary can see."""
     stamp = await host.trial(module).primary_stamp()
     return {**stamp, "has_unreplicated": bool(_unreplicated(host, module))}
 
 
 async def _installation(host: ModuleManager, module: str) -> InstallationData:
+    """Return the digests of a module's settings and its package versions on this node."""
     update = host.pair(module).update
     return {**await installation(host.supervisors[module].config), "updating": update.is_under_way()}
 
 
 async def _before_update(host: ModuleManager, module: str) -> Operation:
-    """dpkg is about to update the module's application on this node: switch over, or refuse."""
+    """Switch a module over because dpkg is about to update its application on this node, or refuse."""
     pair = host.pair(module)
     await pair.update.follow()
     await pair.update.refuse_move(await pair.footprint.standby_installation(), pair.peer)
@@ -253,6 +265,7 @@ async def _before_update(host: ModuleManager, module: str) -> Operation:
 
 
 def _ports(text: str) -> tuple[str, ...]:
+    """Parse the ports in `text`, such as "80 53/udp", into "PORT/PROTOCOL". Raises FarmError for an invalid one."""
     ports = tuple(f"{word}/tcp" if word.isdecimal() else word for word in text.split())
     for port in ports:
         if not re.fullmatch(r"[1-9][0-9]{0,4}/(tcp|udp)", port):
@@ -261,4 +274,5 @@ def _ports(text: str) -> tuple[str, ...]:
 
 
 def _lines(text: str) -> tuple[str, ...]:
+    """Return the non-empty lines of `text`."""
     return tuple(filter(None, text.split("\n")))

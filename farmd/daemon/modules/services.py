@@ -26,18 +26,18 @@ class ApplicationCheckpoint:
     """
 
     def __init__(self, services: Sequence[str], done: Callable[[], None]) -> None:
-        """`done` is called when the application has written everything, or cannot."""
+        """Prepare a checkpoint of `services`. `done` is called when they have written everything, or cannot."""
         self._services, self._done = services, done
         self._writing: asyncio.Task[None] | None = None
 
     def is_over(self) -> bool:
-        """Whether the checkpoint has ended, with or without success. The first call starts the checkpoint."""
+        """Return whether the checkpoint has ended, with or without success. The first call starts the checkpoint."""
         if self._writing is None:
             self._writing = asyncio.create_task(self._write_and_report(), name="checkpoint")
         return self._writing.done()
 
     def forget(self) -> None:
-        """The module stays on this node, so its next move needs a new checkpoint."""
+        """Cancel and forget the checkpoint: the module stays on this node, so its next move needs a new one."""
         if self._writing is not None:
             self._writing.cancel()
             self._writing = None
@@ -52,6 +52,7 @@ class ApplicationCheckpoint:
                 await systemd.run_unconfined(["sh", "-c", script], about, timeout_s=_WITHIN_S)
 
     async def _write_and_report(self) -> None:
+        """Write the checkpoint, then call the `done` callback."""
         await self.write()
         self._done()
 
@@ -64,7 +65,9 @@ class StraySweep:
         self._due_s = 0.0
 
     async def poll(self, *, is_forbidden: bool, at_once: bool = False, but: Set[str] = frozenset()) -> None:
-        """While the application `is_forbidden` here, stop its services: now, then every `_POLL_S`. Raises FarmError.
+        """Stop the module's services, at once and then every `_POLL_S`, while the application `is_forbidden` here.
+
+        Raises FarmError.
 
         Spares the units in `but`. Does nothing while farmd runs the module here, or while its checks are paused.
         """

@@ -59,11 +59,14 @@ _LOSSES = ("overwrite", "empty", "stale", "unhealthy")
 _LONGEST_CAUSE = 500
 _ANSWER_S = 2.0
 _ENGINE_S = 0.02
-"""Between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
+"""Pause between two polls for an engine that is starting. It must hear of the gate before the others let it in."""
 
 
 class SharedPaths(Controller):
-    """A node without shared paths has one too, to end what an earlier configuration has left."""
+    """Runs the sync agent, and closes this node's *gate* to clients while its shared paths may be out of date.
+
+    A node without shared paths has this controller too, to end what an earlier configuration has left.
+    """
 
     name = "sync"
     every_s = 1.0
@@ -102,24 +105,27 @@ class SharedPaths(Controller):
         )
         self._gate = SyncGate()
         self._is_ending = self._is_ready = False
-        """The agent has other settings, and is told to end; it has answered, and has ours."""
+        """Whether the agent has other settings and was told to end; and whether it has answered with our settings."""
         self._console: tuple[object, list[Finding]] = None, []
         """The versions whose certificate the console has got, and what was wrong with that."""
-        holds = any(self._settings.holds(config.me.name, one) for one in self._settings.shared)
+        holds = any(self._settings.holds(config.me.name, shared_path) for shared_path in self._settings.shared)
         self._gated = _gated_groups(config) if holds else frozenset()
         self._eligibility = eligibility
         for group in self._gated:
             eligibility.report(group, _CONDITION, self._condition())
 
     async def run(self) -> None:
-        """Until cancelled. The agent goes on."""
+        """Keep the sync agent running and take steps until cancelled. The agent outlives this task."""
         async with asyncio.TaskGroup() as tasks:
             if self._settings.shared:
                 tasks.create_task(self._process.run(lambda: True), name="sync agent")
             await super().run()
 
     async def step(self) -> StepResult:
-        """Close the gate first: the agent may be slow to answer."""
+        """Update the gate, ask the sync agent for its state, and update the gate again.
+
+        The gate comes first, because the agent may be slow to answer.
+        """
         if not self._settings.shared:
             return await self._clear_up()
         try:
@@ -143,7 +149,9 @@ class SharedPaths(Controller):
     # -- the gate ---------------------------------------------------------------------------------------------------
 
     def _members(self, report: EngineReport) -> list[str]:
-        """The members of the view; none unless this node is among them, and knows that the view is current."""
+        """Return the names of the view's nodes; none unless this node is among them and knows that
+        the view is current.
+        """
         view, me = report.view, self._config.me
         is_current = report.has_lease if me.role is Role.NODE else bool(report.heard)
         if view is None or me.id not in view.members or not is_current:
@@ -151,14 +159,22 @@ class SharedPaths(Controller):
         return [member.name for member in self._config.members if member.id in view.members]
 
     def _condition(self) -> Condition:
+        """Return the gate as a condition for serving: met if open, unmet if closed, unknown before
+        the agent has asked.
+        """
         if not self._gate.is_closed:
             return MET if self._gate.is_open else unknown("the sync agent has not asked the other nodes yet")
         me = self._config.me.name
-        errors = (one for one in self._gate.findings(me, has_lease=True) if one.kind.severity is Severity.ERROR)
+        errors = (
+            finding for finding in self._gate.findings(me, has_lease=True) if finding.kind.severity is Severity.ERROR
+        )
         return unmet(next(errors, SYNC_UNCONFIRMED(me=me, cause="", port=SYNC_PORT)), is_planned=True)
 
     async def _apply_gate(self, report: EngineReport) -> None:
-        """Report the gate. A job that runs here goes on: its node may have lost the lease for a moment only."""
+        """Report the gate's condition for each gated group to the engine.
+
+        A single-instance job that runs here goes on: its node may have lost the lease for a moment only.
+        """
         if not self._engine.goes_by_our_config(report):
             return
         config = self._config
@@ -170,6 +186,7 @@ class SharedPaths(Controller):
         await self._eligibility.flush(report, *self._gated)
 
     async def _clear_up(self) -> StepResult:
+        """End a sync agent that an earlier configuration with shared paths has left running."""
         if not await asyncio.to_thread(os.path.exists, self._settings.socket):
             return StepResult(again_s=UNTIL_WOKEN)
         try:
@@ -181,7 +198,7 @@ class SharedPaths(Controller):
     # -- the agent --------------------------------------------------------------------------------------------------
 
     def _prepare(self) -> None:
-        """Write what the agent reads."""
+        """Write the sync agent's settings file and keys, before it starts."""
         ring, text = self._ring, self._settings.text()
         with writing(self._file.parent, "Make room there"):
             self._file.parent.mkdir(0o700, parents=True, exist_ok=True)
@@ -191,41 +208,50 @@ class SharedPaths(Controller):
                 replace_file(self._file, text.encode())
 
     async def _ask_agent(self, members: Sequence[str]) -> None:
-        said = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
-        self._gate.hear(said)
-        self._is_ending = said["settings"] != self._settings.digest()
+        """Fetch the sync agent's status for the gate, telling it the view's `members`. End it if
+        its settings are old.
+        """
+        status = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
+        self._gate.hear(status)
+        self._is_ending = status["settings"] != self._settings.digest()
         self._is_ready = not self._is_ending
         if self._is_ending:
             await calls.EndSyncAgent().send(self._process.ask, within_s=_ANSWER_S)  # It does so when it is idle.
 
     def _on_agent(self, event: Message) -> None:
+        """Log an `event` from the sync agent, and wake this controller."""
         if event["type"]:
             self._emit(event["type"], event["text"], event["data"])
         self.wake()
 
     def _on_process(self, event: ProcessEvent) -> None:
+        """Log that the sync agent's process has failed, hangs or was lost unexpectedly, and wake this controller."""
         self._is_ready = False
         if event.kind in ("failed", "hangs") or (event.kind == "lost" and not self._is_ending):
             self._emit(f"sync.agent_{event.kind}", event.text)
         self.wake()
 
     def _data(self) -> SyncData:
-        said = self._gate.said
-        paths, nodes = (said["paths"], dict(said["nodes"])) if said else ([], {})
-        version = max((one["version"] for one in paths), default=0)
+        """Return the shared paths and each node's version, from the sync agent's last status."""
+        status = self._gate.said
+        paths, nodes = (status["paths"], dict(status["nodes"])) if status else ([], {})
+        version = max((path["version"] for path in paths), default=0)
         return SyncData(version=version, paths=paths, nodes=nodes | ({self._config.me.name: version} if paths else {}))
 
     async def _follow_console(self) -> list[Finding]:
-        paths = [one for one in self._data()["paths"] if one["is_certbots"] and one["state"] == "current"]
-        if (versions := [one["version"] for one in paths]) != self._console[0] or self._console[1]:
-            folders = [Path(one["directory"], CONSOLE_LINK) for one in paths]
+        """Give the console the certificate from certbot's shared path when that has a new version.
+        Return any problem.
+        """
+        paths = [path for path in self._data()["paths"] if path["is_certbots"] and path["state"] == "current"]
+        if (versions := [path["version"] for path in paths]) != self._console[0] or self._console[1]:
+            folders = [Path(path["directory"], CONSOLE_LINK) for path in paths]
             self._console = versions, await asyncio.to_thread(_show_in_console, folders, self._config.path)
         return self._console[1]
 
     # -- the API ----------------------------------------------------------------------------------------------------
 
     async def _get(self) -> SyncData:
-        """This node's shared paths, with their versions and what was changed here."""
+        """Return this node's shared paths, with their versions and what was changed locally."""
         if self._settings.shared:
             with suppress(FarmError):  # Without an engine, the last answer has to do.
                 members = self._members(await self._engine.report())
@@ -235,7 +261,10 @@ class SharedPaths(Controller):
         return self._data()
 
     async def _ask(self, call: calls.SyncAgentCall[Any]) -> Mapping[str, Any]:
-        if not any(self._settings.holds(self._config.me.name, one) for one in self._settings.shared):
+        """Send `call` to the sync agent and return its answer. Raises FarmError if nothing is shared or it is not
+        ready.
+        """
+        if not any(self._settings.holds(self._config.me.name, shared_path) for shared_path in self._settings.shared):
             raise NOTHING_IS_SHARED.error(me=self._config.me.name)
         if isinstance(call, calls.BeginSyncJob) and not self._is_ready:
             raise SYNC_AGENT_STARTING.error(me=self._config.me.name)
@@ -256,7 +285,10 @@ class SharedPaths(Controller):
         roll: str = "",
         prefers_turns: bool = False,
     ) -> Mapping[str, Any]:
-        """Begin one of `_ACTIONS`, and ask for the job until it is over. `SyncRequest` explains the other fields."""
+        """Start a job on shared paths: publish, compare, rollback, discard or deploy.
+
+        The caller then polls the job until it is over. `SyncRequest` explains the other fields.
+        """
         accept = [str(word) for word in accept or ()]
         for name, words, known in (("action", [action], _ACTIONS), ("accept", accept, _LOSSES)):
             if unknown := [word for word in words if word not in known]:
@@ -265,32 +297,39 @@ class SharedPaths(Controller):
         if source and action not in ("deploy", "compare"):
             raise UNKNOWN_SYNC_WORD.error(name="action", word=f"{action!r} with a source", known=["deploy"])
         by = commanded_by() or ""
-        asked = calls.SyncRequest(paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns)
-        return await self._ask(calls.BeginSyncJob(action, asked))
+        sync_request = calls.SyncRequest(
+            paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns
+        )
+        return await self._ask(calls.BeginSyncJob(action, sync_request))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:
-        """A job's steps after the first `after`. Waits up to a second for one."""
+        """Return the steps of a sync job, skipping the first `after`. Waits up to a second for a new step."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
         return await self._ask(calls.GetSyncJob(job, after))
 
     async def _steer(self, job: str, *, command: str, node: str = "", cause: str = "") -> Mapping[str, Any]:
-        """Give a prepared deployment its next command. It goes back by itself if nobody asks for its job."""
+        """Give a prepared deployment its next command. It rolls back by itself if nobody polls its job."""
         if command not in calls.STEERING:
             raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(command), known=calls.STEERING)
         return await self._ask(calls.SteerSyncJob(job, command, node, cause[:_LONGEST_CAUSE]))
 
     async def _history(self) -> Mapping[str, Any]:
-        """The versions that this node can go back to."""
+        """Return the versions of the shared paths that this node can go back to."""
         return await self._ask(calls.GetSyncHistory())
 
 
 def _gated_groups(config: FarmConfig) -> frozenset[int]:
-    """All that nodes share, and jobs with shared paths of their own. A mirror's register decides who serves it."""
-    free = {one.name for one in config.modules if one.pair or (one.has_one_owner and not one.shared)}
-    return frozenset(group.index for group in config.groups if group.name not in free)
+    """Return the indexes of the groups that get no clients while this node's shared paths are out of date.
+
+    These are all groups that nodes share, and jobs with shared paths of their own. A mirror's register decides who
+    serves it.
+    """
+    ungated = {module.name for module in config.modules if module.pair or (module.has_one_owner and not module.shared)}
+    return frozenset(group.index for group in config.groups if group.name not in ungated)
 
 
 def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
+    """Return the sync agent's settings for `config`, with its folders and seeds derived from the key `ring`."""
     folder = config.state_dir / "sync"
     cluster = hashlib.blake2b(b"sync", digest_size=4, key=ring.hash_key).hexdigest()
     keys = hashlib.blake2b(ring.render().encode(), digest_size=4, key=ring.hash_key).hexdigest()
@@ -298,7 +337,7 @@ def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
         me=config.me.name,
         addresses={member.name: str(member.addresses[0]) for member in config.members},
         witnesses=tuple(member.name for member in config.members if member.role is not Role.NODE),
-        shared=tuple(one for one in config.shared if one.path in config.shared_paths),
+        shared=tuple(shared_path for shared_path in config.shared if shared_path.path in config.shared_paths),
         base=str(config.path.absolute().parent),
         folder=str(folder / f"versions-{cluster}"),
         kept=str(folder / "kept"),
@@ -312,7 +351,10 @@ def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
 
 
 def _show_in_console(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
-    """Give farm-web the certificate that the first of `folders` leads to, if there is one."""
+    """Install for the console the certificate that the first link among `folders` leads to, if there is one.
+
+    Returns a finding if it cannot be read or its key does not fit.
+    """
     target = farm_toml.absolute().parent
     for folder in (folder for folder in folders if folder.is_symlink()):
         try:

@@ -39,7 +39,7 @@ _WHOLE = 100
 
 @dataclass(frozen=True, slots=True)
 class _Intent:
-    """What a module of this node wants."""
+    """Whether a module on this node wants clients."""
 
     module: ModuleConfig
     serves: bool
@@ -52,9 +52,9 @@ class ModuleShares(Controller):
 
     name = "shares"
     every_s = 1.0
-    """A new engine may have started."""
+    """The pause between steps. They repeat because a new engine may have started."""
     wakes_on = (EventType.SHARE_DOUBTED,)
-    """The engine then waits for farmd to vouch for this node's share of a mirror's clients."""
+    """After this event the engine waits for farmd to vouch for this node's share of a mirror's clients."""
 
     def __init__(
         self,
@@ -66,7 +66,7 @@ class ModuleShares(Controller):
         emit: EmitAbout,
         note_others: Callable[[str, bool], None],
     ) -> None:
-        """`note_others` is told whether another node serves the clients of a module that runs on all."""
+        """Set up the shares. `note_others` is told whether another node serves a module that runs on all nodes."""
         super().__init__()
         self._config, self._note_others = config, note_others
         self._engine = engine
@@ -85,7 +85,9 @@ class ModuleShares(Controller):
         eligibility.subscribe(self.wake)  # The weight must come back with the health.
 
     def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
-        """Note whether this node should have clients of `module`."""
+        """Record whether this node `serves` the clients of `module`, log the `reason`, and report
+        the module's health.
+        """
         if module.name in self._groups:
             if module.name in self._begun:  # Else farmd has just begun, and no clients have moved.
                 text = "takes its share of the clients" if serves else f"gives its clients away: {reason}"
@@ -105,7 +107,7 @@ class ModuleShares(Controller):
         self._tasks.cancel()
 
     async def step(self) -> StepResult:
-        """Tell the engine what is wanted."""
+        """Bring the engine's weights and health flags in line with what each module wants."""
         if not self._intents:
             return StepResult(again_s=UNTIL_WOKEN)
         if self._engine.goes_by_our_config(report := await self._engine.report()):
@@ -114,6 +116,7 @@ class ModuleShares(Controller):
         return StepResult()
 
     async def _bring(self, group: int, intent: _Intent, report: EngineReport) -> None:
+        """Apply a module's `intent` to `group`: flush its health and limit its weight, or move a mirror's clients."""
         if intent.module.has_one_owner:
             if intent.module.pair is not None:
                 await self._bring_pair(group, intent, report)
@@ -140,7 +143,7 @@ class ModuleShares(Controller):
             task.add_done_callback(lambda _: self._taking.remove(group))
 
     async def _take(self, group: int, name: str) -> None:
-        """Take the module's clients, unless the register says that the peer has taken over.
+        """Take the clients of the mirror module `name`, unless the register says that the peer has taken over.
 
         Without that check: 1. This primary is cut off, and the peer takes over. 2. This node is back in the view before
         its mirror has heard of that, takes the clients back, and answers them with old data.
@@ -163,7 +166,7 @@ class ModuleShares(Controller):
                     self.wake()
 
     async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
-        """Whether the clients stay with another primary, also while its application restarts.
+        """Return whether the clients of the module `name` stay with another primary, also while it restarts.
 
         Otherwise two primaries would take the clients by turns, and each replica would get a part of their commits.
         """
@@ -179,7 +182,11 @@ class ModuleShares(Controller):
         return name in self.yielded
 
     def _limit(self, intent: _Intent, *, is_last: bool) -> WeightLimit | None:
-        """Return the limit while the application warms up, or where nobody should have its clients."""
+        """Return the limit on this node's weight for `intent`, or None for no limit.
+
+        The weight rises in steps during a slow start. It is 0 if the node `is_last` of all, unhealthy, and must refuse
+        clients then.
+        """
         module = intent.module
         if not intent.serves:
             # If all nodes are unavailable, clients stay where they are. Weight 0 sends them away even then.
@@ -194,16 +201,19 @@ class ModuleShares(Controller):
 async def own_group(
     engine: EngineSupervisor, config: FarmConfig, report: EngineReport, group: int, serves: bool, weight: int = _WHOLE
 ) -> None:
-    """Ask for the weights of `owner_weights`. All requests go out at once, so that one view can hold them all."""
+    """Make this node the only owner of `group` if it `serves`, or give its weight up. See `owner_weights`.
+
+    All requests go out at once, so that one view can hold them all.
+    """
     wanted = owner_weights(config, report, group, serves=serves, own=weight).items()
-    asked = (engine.request(SetWeight(member, weight, group)) for member, weight in wanted)
-    await asyncio.gather(*asked)
+    requests = (engine.request(SetWeight(member, weight, group)) for member, weight in wanted)
+    await asyncio.gather(*requests)
 
 
 def owner_weights(
     config: FarmConfig, report: EngineReport, group: int, *, serves: bool, own: int = _WHOLE
 ) -> dict[NodeId, int]:
-    """The weights to ask for, by member, in a group that one node serves alone.
+    """Return the weights to request, by node, in a `group` that one node serves alone.
 
     If this node `serves`, it takes the weight from all others. Otherwise it only gives up its own weight. Without a
     lease it asks for nothing: its view may be old, and another node may have taken over. If the engine doubts the
@@ -213,11 +223,11 @@ def owner_weights(
     if view is None or me not in view.members or not report.has_lease:
         return {}
     wanted = {node.id: 0 for node in config.nodes if serves and node.id != me} | {me: own if serves else 0}
-    again = {me: own} if serves and _is_doubted(config, report, group) else {}
-    return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight} | again
+    vouched = {me: own} if serves and _is_doubted(config, report, group) else {}
+    return {member: weight for member, weight in wanted.items() if view.weights[group][member] != weight} | vouched
 
 
 def _is_doubted(config: FarmConfig, report: EngineReport, group: int) -> bool:
-    """The started view gives this node the clients of a mirror, and the engine does not let them in."""
+    """Return whether the started view gives this node a mirror's clients, but the engine does not let them in."""
     is_ours = report.view is not None and report.started and bool(report.view.share(group, config.me.id))
     return is_ours and group in config.replicas and not report.bitmaps[group].own

@@ -52,7 +52,7 @@ _DECISIONS = 50
 
 
 def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> ModuleData:
-    """The module as its keeper sees it now."""
+    """Return the API's status of the module of `supervisor`, with `decided`, the recent decisions about it."""
     machine, config = supervisor.machine, supervisor.config
     state, readiness = supervisor.standing
     checks, seen = supervisor.checks, supervisor.checks.seen()
@@ -94,23 +94,28 @@ def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> Module
 def module_findings(
     module: ModuleData, *, is_in_force: bool = True, serves_unwell: bool = False, weighted: Collection[str] = ()
 ) -> Iterator[Finding]:
-    """`is_in_force`: the farm uses the module's VIPs and rules as this node's files have them.
+    """Yield the problems and warnings of the module whose status is `module`.
+
+    `is_in_force` says that the cluster uses the module's VIPs and rules as this node's files have them.
 
     `weighted`: the checks that only shift the node's priority.
     """
     name = module["name"]
     if module.get("paused"):
         yield CHECKS_PAUSED(module=name)
-    if found := _gravest(module, weighted, is_in_force=is_in_force):
-        yield MODULE_SERVES_UNWELL(**found.values) if serves_unwell and found.kind is MODULE_NOT_SERVING else found
-    if found := _of_backup(module):
-        yield found
+    if finding := _gravest(module, weighted, is_in_force=is_in_force):
+        yield (
+            MODULE_SERVES_UNWELL(**finding.values) if serves_unwell and finding.kind is MODULE_NOT_SERVING else finding
+        )
+    if finding := _of_backup(module):
+        yield finding
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])
 
 
 def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool) -> Finding | None:
+    """Return the gravest problem in the status `module`, or None if it has none."""
     name, remedy = module["name"], module.get("way_out", "")
     if module["trouble"]:
         return (MODULE_FAILED_WITH_REMEDY if remedy else MODULE_FAILED)(
@@ -125,16 +130,19 @@ def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool
         return STANDBY_STOPPED(module=name)
     if module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
         return _not_serving(module)
-    if module["state"] == ModuleState.SECOND and "trial" in module and (found := _of_trial(name, module["trial"])):
-        return found
+    if module["state"] == ModuleState.SECOND and "trial" in module and (finding := _of_trial(name, module["trial"])):
+        return finding
     failing = [check for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
-    if module["wanted"] and (cause := next((one["text"] for one in failing if one["resource"] in weighted), "")):
+    if module["wanted"] and (cause := next((check["text"] for check in failing if check["resource"] in weighted), "")):
         return (OWNER_CHECK_FAILS if module["serving"] else STANDBY_CHECK_FAILS)(module=name, cause=cause)
     return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
 
 
 def _of_backup(module: ModuleData) -> Finding | None:
-    """The primary reports it, because the standby may be gone."""
+    """Return a finding if the module's backup is held, has failed or is overdue; else None.
+
+    Only the primary reports it, because the standby may be gone.
+    """
     name, backup = module["name"], module.get("backup")
     if backup is None or module["state"] not in (ModuleState.PRIM, ModuleState.ALONE):
         return None
@@ -153,7 +161,10 @@ def _of_backup(module: ModuleData) -> Finding | None:
 
 
 def _of_trial(module: str, trial: TrialData) -> Finding | None:
-    """Only automatic trials keep their result current, so only theirs makes the cluster unhealthy."""
+    """Return a finding if the last standby drill of `module` failed, or an automatic one could not be run.
+
+    Only automatic drills keep their result current, so only their failure makes the cluster unhealthy.
+    """
     if failure := failure_of(trial):
         kind = STANDBY_WOULD_NOT_SERVE if trial.get("automatic") else STANDBY_TEST_FAILED
         return kind(module=module, result=failure)
@@ -163,6 +174,7 @@ def _of_trial(module: str, trial: TrialData) -> Finding | None:
 
 
 def _not_serving(module: ModuleData) -> Finding:
+    """Return the finding for a module that should run here but does not serve: it is starting, or a check fails."""
     name, state, readiness = module["name"], module["state"], module["readiness"]
     checks = [check for check in module["checks"] if not check.get("untried")]
     cause = next((check["text"] for check in checks if check["state"] != "up"), f"{state_word(state)} ({readiness})")
@@ -182,28 +194,28 @@ class DecisionLog:
         self._last_id = 0
 
     def of(self, module: str) -> list[DecisionData]:
-        """The decisions about `module`, oldest first."""
+        """Return the recent decisions about `module`, oldest first."""
         if self._last_id != self._events.last_id:
             self._known, self._last_id = decisions(self._events.since(0, KEEP)), self._events.last_id
         return self._known.get(module, [])
 
 
 def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
-    """By module, what was decided about it, and what its mirror did to it; oldest first, as `events` are."""
-    found: defaultdict[str, list[DecisionData]] = defaultdict(list)
+    """Extract from `events` the failures, commands and mirror failures of each module, by name, oldest first."""
+    by_module: defaultdict[str, list[DecisionData]] = defaultdict(list)
     for event in events:
         data, kind = event["data"], event["type"]
         name = data.get("mirror") if kind in MIRROR_ENDS else data.get("module")
         is_command = kind.startswith("module.") and kind.endswith("_requested")
-        said = f"{data.get('by', 'somebody')} ordered it" if is_command else event["text"]
+        default_cause = f"{data.get('by', 'somebody')} ordered it" if is_command else event["text"]
         if name and (kind in (*FAILURES, *MIRROR_ENDS) or is_command):
-            found[name].append(
+            by_module[name].append(
                 DecisionData(
                     at=event["at"],
                     rule=data.get("failover_rule", ""),
                     action=re.sub("[._-]", " ", kind.removeprefix("module.").removesuffix("_requested")),
-                    cause=data.get("cause", said),
+                    cause=data.get("cause", default_cause),
                     resources=data.get("resources", {}),
                 )
             )
-    return {name: each[-_DECISIONS:] for name, each in found.items()}
+    return {name: module_decisions[-_DECISIONS:] for name, module_decisions in by_module.items()}

@@ -22,8 +22,8 @@ async def unsynced_settings(services: Sequence[str]) -> list[str] | None:
     # It always succeeds, or the journal would show a failed unit.
     argv = ["sh", "-c", f'timeout {_ASK_S} sh -c "$0" 2>/dev/null && echo {_COMPLETE}; true', script]
     with suppress(FarmError, TimeoutError):
-        end = await systemd.run_unconfined(argv, "farmd reads a database's settings", timeout_s=2 * _ASK_S)
-        lines = end.output.strip().splitlines()
+        result = await systemd.run_unconfined(argv, "farmd reads a database's settings", timeout_s=2 * _ASK_S)
+        lines = result.output.strip().splitlines()
         if lines[-1:] == [_COMPLETE]:
             return lines[:-1]
     return None

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the standby of a module works: on its node the application starts on a clone of the replica, and answers.
+"""Standby drills: the application starts on a clone of the standby's replica, and must answer there.
 
 Users know such a *trial* as a standby drill. `farmd.mirror.node.trial` does it, as a process of its own. This
 controller starts that when somebody asks or a trial is due, stops it when the standby is needed, and keeps the result.
@@ -60,15 +60,15 @@ _SETTLE_S = 15.0
 _STAMP_S = 10.0
 _LONGEST_STAMP_S = 120.0
 _STAMP_REST_FACTOR = 50
-"""Stamps that take long, as in a huge directory, are taken less often."""
+"""Fingerprints that take long, as in a huge directory, are taken less often."""
 _ASK_S = 2.0
 _FOOTPRINT_S = 15.0
 _DATA_STAMP = "unreplicated"
-"""The stamp that says whether the primary has data outside the mirror."""
+"""The key of the fingerprint that says whether the primary has data outside the mirror."""
 
 
 class StandbyTrial(Controller):
-    """The trials of one module on this node."""
+    """Runs the standby drills and backups of one mirror module on this node."""
 
     name = "trial"
     every_s = 5.0
@@ -84,7 +84,7 @@ class StandbyTrial(Controller):
         cluster: FarmConfig,
         emit: EmitWithCause,
     ) -> None:
-        """`folder` is that of `mirror`."""
+        """Load the record of earlier drills from `folder`, the folder of `mirror`, and set up the module's backups."""
         super().__init__()
         config = supervisor.config
         assert config.pair is not None
@@ -95,7 +95,7 @@ class StandbyTrial(Controller):
         self._nodes = nodes
         self._reached = cluster.reached
         self._emit_about = emit
-        self._replicas = [(one.path, replica_path(folder, one)) for one in mirror.directories]
+        self._replicas = [(directory.path, replica_path(folder, directory)) for directory in mirror.directories]
         foreign = [shared.path for module in cluster.modules if module.name != config.name for shared in module.shared]
         self._stamps = StampReader(config, ControlGroup(f"{supervisor.identity}-checks/stamps"), foreign)
         unit = f"farm-trial@{config.name}.service"
@@ -104,9 +104,9 @@ class StandbyTrial(Controller):
         self._record = self._file.read()
         self._is_running = self._goes_on() or (folder / TRIAL_RESULT).exists()
         self._is_asked = False
-        """Somebody wants a trial that has not begun yet."""
+        """Whether somebody has asked for a drill that has not begun yet."""
         self.siblings: Iterable[StandbyTrial] = ()
-        """The trials of all modules on this node. Automatic ones take turns."""
+        """The drill controllers of all modules on this node. Automatic drills run one at a time."""
         self._stamps_due_s = time.monotonic() + _SETTLE_S
         self._nightly_s = math.inf
         self._settled_s = self._stamps_due_s
@@ -122,7 +122,7 @@ class StandbyTrial(Controller):
 
     @property
     def last(self) -> TrialData:
-        """The result of the last trial, and whether a trial runs now."""
+        """The result of the last standby drill, and whether one runs now."""
         record = self._record
         name = self._supervisor.config.name
         return TrialData(
@@ -138,7 +138,10 @@ class StandbyTrial(Controller):
         )
 
     async def begin(self) -> None:
-        """Start a trial, in place of an automatic one, which may predate a repair. Raises FarmError."""
+        """Start a standby drill on request. Raises FarmError if this node is no ready standby, or one is running.
+
+        It replaces a running automatic drill, which may predate a repair.
+        """
         name = self._supervisor.config.name
         if self._supervisor.standing != _STANDBY:
             raise NOT_A_STANDBY.error(module=name, state=self._supervisor.state)
@@ -150,7 +153,7 @@ class StandbyTrial(Controller):
         self.wake()
 
     async def known_failure(self) -> str:
-        """Return why the last trial failed, if nothing has changed since; else ""."""
+        """Return why the last standby drill failed, if nothing has changed since; else ""."""
         with suppress(TimeoutError):
             async with asyncio.timeout(_ASK_S):
                 record = self._record
@@ -162,14 +165,14 @@ class StandbyTrial(Controller):
         return ""
 
     async def primary_stamp(self) -> dict[str, str]:
-        """Return the stamp that this primary contributes; none unless it serves."""
+        """Return this primary's fingerprint for the standby's drills under the key "stamp"; empty unless it serves."""
         with suppress(OSError):
             if self._supervisor.serving:
                 return {"stamp": await self._stamps.of_primary()}
         return {}
 
     async def step(self) -> StepResult:
-        """Carry out a trial that was asked for, is due, or was left by the last farmd."""
+        """Carry out a standby drill or backup that was asked for, is due, or was left by the previous farmd."""
         if self.backups:
             await self.backups.share()
         if not self._is_running:
@@ -178,11 +181,12 @@ class StandbyTrial(Controller):
             await self._finish()
             if self.backups:
                 await self.backups.share()
-            # The first stamp is slow, and its long rest must not delay the trial after a repair.
+            # The first fingerprint is slow, and its long rest must not delay the drill after a repair.
             self._stamps_due_s = min(self._stamps_due_s, time.monotonic() + _SETTLE_S)
         return StepResult(again_s=_POLL_S if self._is_asked else None)
 
     async def _request_what_is_due(self) -> None:
+        """Request a standby drill if one is wanted or due, and a backup if one is due, together if possible."""
         is_drill = self._is_asked or await self._is_due()
         backup = None
         if self.backups and (is_drill or (time.monotonic() >= self._settled_s and not self._does_another_run())):
@@ -193,10 +197,14 @@ class StandbyTrial(Controller):
             await self._request(replace(bare_job(self._supervisor), backup=backup))
 
     def _is_free(self) -> bool:
+        """Return whether this node is a ready standby whose application is not being updated."""
         return self._supervisor.standing == _STANDBY and not self._supervisor.placement.is_updated()
 
     def _follow_role(self) -> None:
-        """Stop a trial before the real application starts: that needs the memory, and may look for its processes."""
+        """Stop a drill before the real application starts, which needs the memory and may look for its processes.
+
+        Also records when the real application serves on this node.
+        """
         if self._supervisor.machine.runs:
             self._stamps_due_s = time.monotonic() + _SETTLE_S
             if self._is_running:
@@ -205,10 +213,15 @@ class StandbyTrial(Controller):
             self._keep(self._record.served())
 
     def _stop(self) -> None:
+        """Tell the drill's process to stop, through its pipe. Does nothing if none runs."""
         with suppress(OSError), scoped(os.open(self._folder / STOP_PIPE, os.O_WRONLY | os.O_NONBLOCK)) as pipe:
             os.write(pipe, b"\n")
 
     async def _is_due(self) -> bool:
+        """Return whether an automatic drill should start now: at its time of day, or because the record calls for one.
+
+        That may take new fingerprints. No drill is due while another module's drill runs.
+        """
         now_s = time.monotonic()
         if not self._is_free():
             self._stamps_due_s = self._settled_s = now_s + _SETTLE_S
@@ -221,33 +234,41 @@ class StandbyTrial(Controller):
             self._nightly_s = min(self._nightly_s, now_s + left_s + 1.0)  # Make sure that the minute has begun.
         if not self._pair.tries_standby or now_s < self._stamps_due_s:
             return False
-        stamps = await self._take_stamps()
+        fingerprints = await self._take_stamps()
         rest_s = _STAMP_REST_FACTOR * (time.monotonic() - now_s)
         self._stamps_due_s = now_s + min(max(_STAMP_S, rest_s), _LONGEST_STAMP_S)
-        if self._record.is_due(time.time(), stamps, is_daily=not self._pair.trial_at):
+        if self._record.is_due(time.time(), fingerprints, is_daily=not self._pair.trial_at):
             return not self._does_another_run()
         if self._record.stamps:  # Fill in those that could not be taken before the trial.
-            self._keep(replace(self._record, stamps={**stamps, **self._record.stamps}))
+            self._keep(replace(self._record, stamps={**fingerprints, **self._record.stamps}))
         return False
 
     def _does_another_run(self) -> bool:
-        return any(one.last["running"] for one in self.siblings)
+        """Return whether a drill of any module runs on this node."""
+        return any(sibling.last["running"] for sibling in self.siblings)
 
     async def _take_stamps(self) -> dict[str, str]:
-        stamps = {"role": "standby"}
+        """Return the fingerprints of what a drill depends on, on this standby and on the primary, by kind.
+
+        Those that cannot be taken are left out.
+        """
+        fingerprints = {"role": "standby"}
         with suppress(FarmError, OSError):
-            stamps["standby"] = await self._stamps.of_standby(self._replicas)
-            stamps["files"] = await self._stamps.of_files(self._record.paths)
+            fingerprints["standby"] = await self._stamps.of_standby(self._replicas)
+            fingerprints["files"] = await self._stamps.of_files(self._record.paths)
         path = f"{module_path(self._supervisor.config.name)}/stamp"
         for peer in set(self._pair.nodes).intersection(self._nodes.others):
             with suppress(FarmError, KeyError):
                 answer = await self._nodes.call(peer, "GET", path, within_s=_ASK_S)
-                stamps["primary"] = answer.data["stamp"]
-                stamps[_DATA_STAMP] = str(answer.data["has_unreplicated"])
-        return stamps
+                fingerprints["primary"] = answer.data["stamp"]
+                fingerprints[_DATA_STAMP] = str(answer.data["has_unreplicated"])
+        return fingerprints
 
     async def _has_primary_unreplicated_data(self) -> bool:
-        """Have the primary check now for data outside the mirror. Without an answer, its last stamp counts."""
+        """Have the primary check now whether it has data outside the mirror.
+
+        Without an answer, its fingerprint from before the drill counts.
+        """
         path = f"{module_path(self._supervisor.config.name)}/footprint"
         for peer in set(self._pair.nodes).intersection(self._nodes.others):
             with suppress(FarmError, KeyError):  # A primary of release 43bfc5d9 lacks the key.
@@ -255,13 +276,17 @@ class StandbyTrial(Controller):
         return self._record.trying.get(_DATA_STAMP) == str(True)
 
     async def _request_drill(self, backup: BackupJob | None) -> None:
+        """Record the start of a standby drill and hand its job, with `backup`, to the drill's process.
+
+        If the job cannot be worked out, the drill ends with that error.
+        """
         record = replace(self._record, makes_backup=False, is_drill=True)
         self._keep(replace(record, began_s=time.time(), is_automatic=not self._is_asked))
         self._is_running = True
         self._is_asked = False
         self._nightly_s = math.inf
-        stamps = await self._take_stamps() if self._pair.tries_standby else {}
-        self._keep(replace(self._record, trying=stamps))
+        fingerprints = await self._take_stamps() if self._pair.tries_standby else {}
+        self._keep(replace(self._record, trying=fingerprints))
         try:
             job = await job_of(self._supervisor, self._reached)
         except FarmError as error:
@@ -273,7 +298,7 @@ class StandbyTrial(Controller):
             await self._request(replace(job, backup=backup))
 
     async def _request(self, job: SandboxJob) -> None:
-        """Leave the job for the trial's process."""
+        """Write `job` into the file from which the drill's process reads it."""
         self._is_running = True
         is_automatic = self._record.is_automatic or not job.is_drill
         self._keep(
@@ -285,7 +310,9 @@ class StandbyTrial(Controller):
             await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
 
     async def _finish(self) -> None:
-        """Start the trial's process, and wait for its result. After a kill, a start only removes the clone."""
+        """Start the drill's process, wait for its result, and record it. After a kill, a start only
+        removes the clone.
+        """
         try:
             if self._goes_on():
                 await self._launcher.start(self._program)
@@ -307,17 +334,19 @@ class StandbyTrial(Controller):
         (self._folder / TRIAL_RESULT).unlink(missing_ok=True)
 
     def _goes_on(self) -> bool:
+        """Return whether the files of the drill's process show a job that is waiting or running."""
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
 
     def _read_result(self) -> tuple[TrialOutcome | FarmError, float]:
+        """Return the outcome or error that the drill's process has left, and the time at which it ended."""
         with suppress(OSError, ValueError, KeyError):
             file = self._folder / TRIAL_RESULT
-            found = opened(json.loads(file.read_text()))
-            return found if isinstance(found, FarmError) else from_json(TrialOutcome, found), file.stat().st_mtime
+            outcome = opened(json.loads(file.read_text()))
+            return outcome if isinstance(outcome, FarmError) else from_json(TrialOutcome, outcome), file.stat().st_mtime
         return STANDBY_TEST_INTERRUPTED.error(), time.time()
 
     async def _conclude(self, found: TrialOutcome | FarmError, ended_s: float) -> None:
-        """Keep a result, and log it if it is news."""
+        """Record the `outcome` of a drill or backup that ended at `ended_s`, and log it if it is news."""
         if self._record.makes_backup and self.backups:
             # The drills' rest does not grow with the backup's time.
             began_s = self._record.began_s + self.backups.conclude(found if isinstance(found, FarmError) else None)
@@ -325,36 +354,41 @@ class StandbyTrial(Controller):
         if not self._record.is_drill:
             self._is_running = False
             return
-        stamps = dict(self._record.trying)
-        if isinstance(found, TrialOutcome) and stamps.pop("files", None) is not None:
+        fingerprints = dict(self._record.trying)
+        if isinstance(found, TrialOutcome) and fingerprints.pop("files", None) is not None:
             with suppress(FarmError, OSError):
-                stamps["files"] = await self._stamps.of_files(found.paths)
+                fingerprints["files"] = await self._stamps.of_files(found.paths)
         lacks_data = isinstance(found, TrialOutcome) and found.good and await self._has_primary_unreplicated_data()
-        if stamps and isinstance(found, TrialOutcome) and found.good:
-            stamps[_DATA_STAMP] = str(lacks_data)
+        if fingerprints and isinstance(found, TrialOutcome) and found.good:
+            fingerprints[_DATA_STAMP] = str(lacks_data)
         self._is_running = False
         before = self._record
         if before.is_automatic and isinstance(found, FarmError) and TRIAL_GAVE_WAY.matches(found):
             self._keep(replace(before.charged(ended_s), stamps={}))
             return
         if before.is_automatic and isinstance(found, FarmError) and NO_STANDBY_TEST.matches(found):
-            self._keep(TrialRecord(began_s=ended_s, stamps=stamps, impossible=found.cause))
+            self._keep(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=found.cause))
             return
-        record = _judged(replace(before.charged(ended_s), stamps=stamps), found, ended_s, lacks_data=lacks_data)
+        record = _judged(replace(before.charged(ended_s), stamps=fingerprints), found, ended_s, lacks_data=lacks_data)
         self._keep(record)
-        about = {"automatic": record.is_automatic}
+        event_data = {"automatic": record.is_automatic}
         if not record.misses:
-            self._emit_about(PASSED, record.text, "", about)
+            self._emit_about(PASSED, record.text, "", event_data)
         elif not (record.is_automatic and self._pair.tries_standby) or (record.failure and not before.failure):
-            self._emit_about(FAILED, record.text, f"it {record.text}", about)
+            self._emit_about(FAILED, record.text, f"it {record.text}", event_data)
 
     def _keep(self, record: TrialRecord) -> None:
+        """Make `record` the record of drills, and save it if it has changed."""
         if record != self._record:
             self._record = record
             self._file.try_write(record)
 
 
 def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool) -> TrialRecord:
+    """Return `record` updated with a drill's `outcome`: passed, failed, or without a verdict.
+
+    `lacks_data` says that the primary has data outside the mirror, so an answer does not count as a pass.
+    """
     if isinstance(found, FarmError):
         text = f"could not be tried on its standby: {found.subject}: {found.cause}. {found.next_step}"
         return record.missed(now_s, text, is_failure=False)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Works out what a trial of a module starts in its sandbox, and how it asks the application."""
+"""Works out what a standby drill of a module starts in its sandbox, and how it queries the application."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _Properties = dict[str, list[str]]
 
 
 def bare_job(supervisor: ModuleSupervisor) -> SandboxJob:
-    """Return a trial that only makes the clones."""
+    """Return a sandbox job for the module of `supervisor` that only clones its replicas and starts nothing."""
     config, environment = supervisor.config, supervisor.scripts.environment
     assert config.pair is not None
     request = TrialRequest("", config.guard.script_s, environment, config.pair.user_ids, config.pair.group_ids)
@@ -38,7 +38,10 @@ def bare_job(supervisor: ModuleSupervisor) -> SandboxJob:
 
 
 async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxJob:
-    """Return the module's trial. Raises NO_STANDBY_TEST if it can have none, FarmError, OSError."""
+    """Return the sandbox job of a module's standby drill: its own script, or its services and a query.
+
+    Raises NO_STANDBY_TEST if the module cannot have a drill, and other FarmErrors or OSError.
+    """
     config = supervisor.config
     scripts = supervisor.scripts
     request = bare_job(supervisor).request
@@ -55,6 +58,10 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
 
 
 async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxApplication:
+    """Return the units, ports and checks with which the sandbox runs the module's application.
+
+    Raises FarmError if the module has no services, or they run containers or virtual machines.
+    """
     config = supervisor.config
     about = {"module": config.name, "script": config.scripts / WHOLE_SCRIPT}
     # The scripts of a SafeKit package start its units.
@@ -62,20 +69,24 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
     if not names or not systemd.present():
         raise NO_STANDBY_TEST.error(**about)
     services = [await _properties(unit) for unit in names]
-    found = await _with_dependencies(services)
-    for name, unit in found.items():
+    units = await _with_dependencies(services)
+    for name, unit in units.items():
         if _RUNS_GUESTS.search(" ".join(unit["ExecStart"])) or name.startswith("farm-vm@"):
             raise NO_STANDBY_TEST_OF_GUESTS.error(unit=name, **about)
-    absent = [one for unit in found.values() for key in _NEEDS for one in _programs(unit[key]) if one not in found]
+    absent = [
+        needed for unit in units.values() for key in _NEEDS for needed in _programs(unit[key]) if needed not in units
+    ]
     absent += [f"module {check.target}" for check in config.checks if check.kind is CheckKind.MODULE]
     absent += [f"bin/{script}" for script in _START_SCRIPTS if supervisor.scripts.has(script)]
     absent += [agent.agent for agent in config.application_agents]
     hosts = {host: reached(host) for host in (*map(str, config.vips), THIS_NODE)}
     return SandboxApplication(
         services=tuple(unit["Id"][0] for unit in services),
-        units={name: _for_sandbox(unit, list(found)) for name, unit in found.items() if unit["FragmentPath"]},
+        units={name: _for_sandbox(unit, list(units)) for name, unit in units.items() if unit["FragmentPath"]},
         # The application need not listen on every port of a range.
-        ports=tuple((one.protocol, hosts[str(one.vip)], one.ports[0]) for one in config.rules if len(one.ports) == 1),
+        ports=tuple(
+            (rule.protocol, hosts[str(rule.vip)], rule.ports[0]) for rule in config.rules if len(rule.ports) == 1
+        ),
         checks=tuple(
             replace(check, slow_s=None)  # A trial has less of the server than the real application.
             for check in config.checks
@@ -90,11 +101,11 @@ async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], st
 
 async def _with_dependencies(services: Sequence[_Properties]) -> dict[str, _Properties]:
     """Return `services`, their sockets, and the services that a real start would start with them, by name."""
-    found = {unit["Id"][0]: unit for unit in services}
+    by_name = {unit["Id"][0]: unit for unit in services}
     waiting = list(services)
     for unit in waiting:
-        for name in _programs([one for key in (*_NEEDS, "Wants", "TriggeredBy") for one in unit[key]]):
-            if name in found:
+        for name in _programs([dependency for key in (*_NEEDS, "Wants", "TriggeredBy") for dependency in unit[key]]):
+            if name in by_name:
                 continue
             other = await _properties(name)
             is_own_socket = name in unit["TriggeredBy"]
@@ -102,26 +113,30 @@ async def _with_dependencies(services: Sequence[_Properties]) -> dict[str, _Prop
             if is_own_socket and runs:
                 unit["Wants"].append(name)
             if is_own_socket or not (runs or other["Triggers"]):
-                found[name] = other
+                by_name[name] = other
                 waiting.append(other)
-    return found
+    return by_name
 
 
 def _programs(units: Sequence[str]) -> list[str]:
     """Return the services and sockets among `units`, without those of systemd and farmd."""
-    return [one for one in units if one.endswith((".service", ".socket")) and not one.startswith(("systemd-", "farm"))]
+    return [
+        unit for unit in units if unit.endswith((".service", ".socket")) and not unit.startswith(("systemd-", "farm"))
+    ]
 
 
 def _for_sandbox(unit: _Properties, present: Sequence[str]) -> SandboxUnit:
-    dependencies = {key: tuple(one for one in unit[key] if one in present) for key in _DEPENDENCIES}
+    """Return the files of `unit` and its dependencies for the sandbox, keeping only those on the units `present`."""
+    dependencies = {key: tuple(name for name in unit[key] if name in present) for key in _DEPENDENCIES}
     return SandboxUnit((*unit["FragmentPath"], *unit["DropInPaths"]), dependencies)
 
 
 async def _properties(unit: str) -> _Properties:
+    """Return the properties `_SHOWN` of the systemd `unit`, each as a list of words."""
     argv = ["systemctl", "show", f"--property={','.join(_SHOWN)}", "--", unit]
-    found: _Properties = {key: [] for key in _SHOWN}
+    properties: _Properties = {key: [] for key in _SHOWN}
     for line in (await command.run(argv, "Install systemd", _ASK_S)).checked().splitlines():
         key, _, value = line.partition("=")
         # systemctl quotes a list's item that has a backslash, as an escaped instance does.
-        found.setdefault(key, []).extend(word.strip('"').replace("\\\\", "\\") for word in value.split())
-    return found
+        properties.setdefault(key, []).extend(word.strip('"').replace("\\\\", "\\") for word in value.split())
+    return properties

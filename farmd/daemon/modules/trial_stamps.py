@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Cheap digests, *stamps*, of what a trial depends on. A changed stamp calls for a new trial.
+"""Cheap fingerprints (*stamps*) of what a standby drill depends on. A changed one calls for a new drill.
 
-They decide only how soon a fault shows. What they miss, the daily trial finds.
+They decide only how soon a fault shows. What they miss, the daily drill finds.
 """
 
 from __future__ import annotations
@@ -32,36 +32,44 @@ _WITHIN_S = 20.0
 
 
 class StampReader:
-    """Takes the stamps of one module. Each method raises FarmError and OSError."""
+    """Takes the fingerprints of one module. Each method may raise FarmError or OSError."""
 
     def __init__(self, config: ModuleConfig, group: ControlGroup, foreign: Iterable[str]) -> None:
-        """`foreign`: the shared paths of other modules, whose changes do not concern this one."""
+        """Prepare the fingerprints. `foreign` are the shared paths of other modules, whose changes are ignored."""
         self._config = config
         self._skipped = [*_RESTLESS, *(glob.escape(os.path.normpath(path)) for path in foreign)]
         self._group = group
 
     async def of_standby(self, replicas: Iterable[tuple[str, Path]]) -> str:
-        """Stamp this boot, the packages and all settings. `replicas`: each directory, and where it can be read."""
+        """Return a fingerprint of this boot, the installed packages, and the server's and the module's settings.
+
+        `replicas` lists each mirrored directory with the path at which it can be read.
+        """
         config = self._config
         skipped = " -o ".join(f"-path {shlex.quote(pattern)}" for pattern in self._skipped)
         commands = [f"find {shlex.join(_OF_THE_SERVER)} -xdev \\( {skipped} \\) -prune -o ! -type d {_LIST}"]
         commands.append(f"cat {shlex.quote(str(config.scripts))}/trial*")
-        commands += [_list_settings(*one) for one in replicas]
+        commands += [_list_settings(*replica) for replica in replicas]
         module = (config.services, config.unit_settings, config.environment, config.rules, config.checks, config.pair)
         return _digest(boot_id(), _packages(), module, await self._checksum(commands))
 
     async def of_primary(self) -> str:
-        """Stamp what the standby cannot see: the primary's packages, and the settings inside an image."""
+        """Return a fingerprint of what the standby cannot see: the primary's packages, and the settings in an image."""
         pair = self._config.pair
         in_image = pair.directories[:1] if pair and pair.image_bytes else ()
-        return _digest(_packages(), await self._checksum([_list_settings(one, Path(one)) for one in in_image]))
+        return _digest(
+            _packages(), await self._checksum([_list_settings(directory, Path(directory)) for directory in in_image])
+        )
 
     async def of_files(self, paths: Sequence[str]) -> str:
-        """Stamp single files by their absolute paths, whether they exist or not."""
-        return await self._checksum([f"find -H {shlex.quote(one)} -maxdepth 0 {_LIST}" for one in paths])
+        """Return a fingerprint of the files at the absolute `paths`, whether they exist or not."""
+        return await self._checksum([f"find -H {shlex.quote(path)} -maxdepth 0 {_LIST}" for path in paths])
 
     async def _checksum(self, commands: Sequence[str]) -> str:
-        """Run `commands` outside farmd's sandbox, in which other users' folders are closed."""
+        """Run the shell `commands` and return a checksum of their sorted output; "" if there are none.
+
+        They run outside farmd's sandbox, in which other users' folders are closed.
+        """
         if not commands:
             return ""
         argv = self._group.command(["/bin/sh", "-c", f"({'; '.join(commands)}) 2>/dev/null | sort | cksum"])
@@ -75,6 +83,9 @@ class StampReader:
 
 
 def _list_settings(directory: str, place: Path) -> str:
+    """Return a shell command that lists the settings files of the mirrored `directory`, which is
+    readable at `place`.
+    """
     top = shlex.quote(str(place))
     if Path(directory).is_relative_to("/etc"):
         return f"find {top} ! -type d ! -name '.*' {_LIST}"
@@ -84,8 +95,10 @@ def _list_settings(directory: str, place: Path) -> str:
 
 
 def _packages() -> list[int]:
+    """Return the modification times of the package databases, which change with each installation."""
     return [os.stat(file).st_mtime_ns for file in _PACKAGE_LISTS if os.path.exists(file)]
 
 
 def _digest(*parts: object) -> str:
+    """Return a short hash of the `repr` of `parts`."""
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:16]

@@ -20,7 +20,7 @@ from farmd.modules.supervisor import ModuleSupervisor
 
 
 class ApplicationUpdate:
-    """The updates of one module of mode `mirror` on this node."""
+    """Follows a package manager's updates of one mirror module's application on this node."""
 
     def __init__(self, supervisor: ModuleSupervisor, mirror_folder: Path, emit: EmitWithCause) -> None:
         self._supervisor, self._folder, self._emit = supervisor, mirror_folder, emit
@@ -28,7 +28,10 @@ class ApplicationUpdate:
         """The package manager's process, until farmd has taken the application back; else 0."""
 
     def is_under_way(self) -> bool:
-        """This reads the mark itself: a check may see the application stop before the next `follow`."""
+        """Return whether a package manager is updating the application.
+
+        This reads the marker file itself, because a check may see the application stop before the next `follow`.
+        """
         return bool(self.manager_pid or package_update.manager(self._folder))
 
     async def follow(self) -> None:
@@ -42,6 +45,9 @@ class ApplicationUpdate:
                 await self._take_back()
 
     async def _take_back(self) -> None:
+        """Resume managing the application after an update: stop stray services, and tell the
+        supervisor if it is down.
+        """
         supervisor = self._supervisor
         if not supervisor.machine.runs:
             await supervisor.stop_strays()
@@ -55,7 +61,10 @@ class ApplicationUpdate:
         supervisor.after_update(is_stopped=is_stopped)
 
     async def refuse_move(self, standby: InstallationData | None, peer: str) -> None:
-        """Raises Refused if the module should be updated here, instead of moving to `peer` unasked."""
+        """Raise Refused if the module should be updated in place, instead of being switched over to `peer` unasked.
+
+        `standby` describes the installation on `peer`; None if it is unknown.
+        """
         config = self._supervisor.config
         if self._supervisor.is_paused:
             cause = "its checks are paused"

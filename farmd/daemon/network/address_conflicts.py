@@ -38,7 +38,7 @@ _BELIEVED_S = 60.0
 
 
 class AddressConflicts(Controller):
-    """Hosts that say that they have a VIP."""
+    """Detects and contradicts other hosts that claim a VIP or this node's own address."""
 
     name = "address conflicts"
     first_s = _HEAR_S  # Lets the host's controller see the interfaces first.
@@ -47,7 +47,7 @@ class AddressConflicts(Controller):
     def __init__(
         self, config: FarmConfig, links: Iterable[InterfaceFacts], engine: EngineSupervisor, emit: EmitEvent
     ) -> None:
-        """`config` has the usual virtual MAC."""
+        """Prepare to listen on the interfaces `links`. `config` has the usual virtual MAC, not the spare one."""
         super().__init__(emit)
         self.config = config
         """The configuration. The host's controller replaces it, so that it has the virtual MAC that is in use now."""
@@ -66,7 +66,10 @@ class AddressConflicts(Controller):
         """When all nodes will have followed the last move."""
 
     def move(self, config: FarmConfig) -> None:
-        """The VIPs are at the virtual MAC of `config` now. Around a move, the nodes themselves announce both MACs."""
+        """Record that the VIPs have moved to the virtual MAC of `config`.
+
+        Around a move, the nodes themselves announce both MACs.
+        """
         self.config, self._settled_s = config, monotonic() + _MOVE_S
         self._doubtful.clear()
         for vip in config.vips:  # A peer that moved first has made these claims, and they are true now.
@@ -95,30 +98,31 @@ class AddressConflicts(Controller):
             await super().run()
 
     async def _hear(self) -> None:
+        """Read address claims as they come, contradict them with announcements, and report the rivals. Runs forever."""
         while self.config.filters:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_RIVALS_S):  # Wake without a new claim, too: `_believe` judges old ones.
                     await readable(self._claims)
             await asyncio.sleep(_HEAR_S)  # The pause keeps a flood of claims from occupying farmd.
             config = self.config
-            own = {link.mac for link in self._links}
-            found, stolen = claims.heard(self._claim_sockets, config, own)
+            own_macs = {link.mac for link in self._links}
+            vip_claims, stolen = claims.heard(self._claim_sockets, config, own_macs)
             self._defend(stolen)
-            if found and config.delivery is Delivery.DIRECTED:  # Every node rightly has the VIPs at its own MAC.
-                nodes = own | peer_macs(config)
-                found = {(vip, mac) for vip, mac in found if mac not in nodes}
-            if found:
+            if vip_claims and config.delivery is Delivery.DIRECTED:  # Every node rightly has the VIPs at its own MAC.
+                nodes = own_macs | peer_macs(config)
+                vip_claims = {(vip, mac) for vip, mac in vip_claims if mac not in nodes}
+            if vip_claims:
                 # A claim for the spare MAC may be a peer's that has moved there. If every node that has not moved
                 # contradicted it, neighbours would be sent back to an address that does not reach that peer.
-                may_be_a_move = all(mac == self._spare_mac for _, mac in found)
+                may_be_a_move = all(mac == self._spare_mac for _, mac in vip_claims)
                 with suppress(FarmError):
                     await self._engine.call(AnnounceVips(is_claimed=True, spokesman_only=may_be_a_move))
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             if config.delivery is not Delivery.DIRECTED:
-                await self._name_rivals(self._believe(found))
+                await self._name_rivals(self._believe(vip_claims))
 
     async def step(self) -> StepResult:
-        """Ask the network who has the VIPs."""
+        """Ask the network which hosts have the VIPs, and report those that are not nodes of the cluster."""
         if not self.config.filters:
             return StepResult()
         config, again_at_s = self.config, monotonic() + _RIVALS_S
@@ -136,7 +140,7 @@ class AddressConflicts(Controller):
         return StepResult(again_s=max(again_at_s - monotonic(), 0.0))
 
     def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
-        """Announce this server's own address again: another host claims it and gets its packets, heartbeats too."""
+        """Announce this node's own addresses again, because the claims `stolen` take its packets, heartbeats too."""
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
                 self._emit("address.claimed", self.finding(claim).text)
@@ -146,7 +150,7 @@ class AddressConflicts(Controller):
                     wire.sendto(frame, (name, 0))
 
     def _believe(self, found: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
-        """The claims that come from outside the farm.
+        """Return those of the claims `heard`, and of earlier doubtful ones, that come from outside the cluster.
 
         A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
         """
@@ -160,6 +164,7 @@ class AddressConflicts(Controller):
         return {claim for claim in found if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
     async def _name_rivals(self, found: set[claims.AddressClaim]) -> None:
+        """Record each of `rival_claims` as a problem, and emit an event for those that are new."""
         with suppress(FarmError):
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.
             if found and self._engine.goes_by_our_config(await self._engine.report()):
@@ -169,12 +174,15 @@ class AddressConflicts(Controller):
                         self._emit("vip.claimed", self.finding(claim).text)
 
     def finding(self, claim: claims.AddressClaim) -> Finding:
-        """The finding about `claim`."""
+        """Return the finding that another host makes `claim` on a VIP or on this node's address."""
         address, mac = claim
         kind = VIP_CLAIMED if address in self.config.vips else ADDRESS_CLAIMED
         return (VIP_CLAIMED_AT_SPARE_MAC if self._is_for_unused_mac(claim) else kind)(address=address, mac=mac.hex(":"))
 
     def _is_for_unused_mac(self, claim: claims.AddressClaim) -> bool:
-        """Such a claim may be a node's: while its farmd is away, its engine does not learn that the VIPs have moved."""
+        """Return whether `claim` puts a VIP at the virtual MAC that is not in use now.
+
+        Such a claim may be a node's: while its farmd is down, its engine does not learn that the VIPs have moved.
+        """
         address, mac = claim
         return address in self.config.vips and mac == self.config.spare_mac

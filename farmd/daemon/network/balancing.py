@@ -93,7 +93,7 @@ class LoadBalancing(Controller):
         self._is_busy = False
         self._busy_s = -inf
         self._requests = 0
-        """Those since the last exchange."""
+        """The number of requests since the last exchange with the peers."""
         self._is_stale = False
         self._restarted: set[int] = set()
         self.trial: dict[int, TrialClients] = {}
@@ -102,7 +102,10 @@ class LoadBalancing(Controller):
             eligibility.tolerate(group, TRAFFIC, True)
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Note new views and recovered applications. A busy node steps at its time, so that samples are equal."""
+        """Record new views, peers' requests for reports, and recovered applications.
+
+        A busy node is not woken but steps at its time, so that its samples are equally long.
+        """
         self._has_moved |= kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
         if kind == TRAFFIC_WANTED:
             self._is_asked = True
@@ -115,7 +118,7 @@ class LoadBalancing(Controller):
             self._restarted |= {rule.group for rule in self._config.rules if rule.name == data["rule"]}
 
     def measure(self, groups: Collection[int]) -> None:
-        """Begin a new `trial` of these groups. Without any, end it."""
+        """Begin to measure the clients of `groups` for a canary. With no groups, end the measurement."""
         self.trial = {group: TrialClients() for group in groups}
         if groups and not self._groups:
             self._is_stale = True
@@ -150,17 +153,17 @@ class LoadBalancing(Controller):
         return leave_reason(symptom, boot_ns() / 1e9 - self._sampler.late_answer_s[group])
 
     def forget(self, groups: Collection[int]) -> None:
-        """Give these groups their whole share: what is known of them was another release's."""
+        """Reset the balancing of `groups` to their whole share, because their history was another release's."""
         self._restarted.update(groups)
 
     async def run(self) -> None:
-        """Take steps until cancelled."""
+        """Open the filter's traffic meter, and take steps until cancelled."""
         with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
             self._is_stale = True
             await super().run()
 
     async def step(self) -> StepResult:
-        """Sample, and compare with the peers if that is due."""
+        """Sample how this node's clients fare, and compare that with the peers if it is due."""
         now_s = boot_ns() / 1e9
         if self._is_stale:
             self._is_stale = False
@@ -201,23 +204,27 @@ class LoadBalancing(Controller):
         if (view := self._view) is None or group not in self._groups:
             return []
         state = self._groups[group].state
-        found = {self._config.me.id: (state.percent, state.symptom)}
+        shares = {self._config.me.id: (state.percent, state.symptom)}
         with suppress(FarmError):
             heard = await self._exchange(view, _ONLY_LISTEN)
             peers = _peers(view, group, heard, self._config)
-            found |= {NodeId(one.node): (one.percent, one.symptom) for one in peers}
+            shares |= {NodeId(report.node): (report.percent, report.symptom) for report in peers}
         sentences = []
         for node in self._config.nodes:
-            percent, symptom = found.get(node.id, (FULL, None))
+            percent, symptom = shares.get(node.id, (FULL, None))
             if percent < FULL and symptom is not None:
                 sentences.append(f"{node.name} takes {percent} % of its weight, because its clients {symptom.text}")
         return sentences
 
     def _is_alert(self) -> bool:
+        """Return whether the balancer of any group is on alert, and so wants the peers' reports at once."""
         return any(balancer.is_alert for balancer in self._groups.values())
 
     async def _compare(self, now_s: float, view: View, *, is_alert: bool) -> None:
-        """Report and decide, in the groups that have clients or something to give back."""
+        """Send this node's reports to the peers, and decide on its shares from theirs.
+
+        Only the groups that have clients, or weight to take back, are included.
+        """
         has_many_requests = self._requests >= _BUSY_REQUESTS * (now_s - self._exchanged_s)
         is_asked = self._is_asked
         self._exchanged_s = now_s
@@ -240,6 +247,7 @@ class LoadBalancing(Controller):
                 self._decide(group, own, _peers(view, group, heard, self._config))
 
     async def _read_view(self) -> None:
+        """Fetch the engine's view and this node's buckets in it. The view stays None under another configuration."""
         self._has_moved = False
         self._view = None
         report = await self._engine.report()
@@ -249,17 +257,26 @@ class LoadBalancing(Controller):
             await self._exchange(report.view, _ONLY_LISTEN)  # From now on the engine says when a peer asks.
 
     async def _exchange(self, view: View, call: ExchangeTraffic) -> dict[NodeId, dict[int, NodeReport]]:
+        """Send `call` to the engine, and return the peers' fresh traffic reports, by node and group."""
         heard = await self._engine.call(call)
-        fresh = (one for one in heard if boot_ns() - one.at_ns < _FRESH_S * 1e9)
-        return {one.node: unpack_reports(view.config_id, one.node, one.at_ns / 1e9, one.packed) for one in fresh}
+        fresh = (entry for entry in heard if boot_ns() - entry.at_ns < _FRESH_S * 1e9)
+        return {
+            entry.node: unpack_reports(view.config_id, entry.node, entry.at_ns / 1e9, entry.packed) for entry in fresh
+        }
 
     def _decide(self, group: int, own: NodeReport, peers: list[NodeReport]) -> None:
+        """Let the balancer of `group` compare this node's report `own` with those of `peers`, and
+        apply its decision.
+        """
         balancer = self._groups[group]
         before = balancer.state
         balancer.decide(own, peers)
         self._act(group, before, _cause(before, balancer.state))
 
     def _act(self, group: int, before: ShareState, cause: str) -> None:
+        """Apply and log the share of `group` that its balancer wants, if that differs from
+        `before`. `cause` says why.
+        """
         state = self._groups[group].state
         if state.percent == before.percent:
             return
@@ -272,6 +289,7 @@ class LoadBalancing(Controller):
         self._emit(EventType.SHARE_ADJUSTED, text, data)
 
     def _finding(self, group: int) -> Finding:
+        """Return the finding that says why this node has a lowered or untested share in `group`."""
         state = self._groups[group].state
         values = {
             "server": self._config.me.name,
@@ -292,6 +310,7 @@ class LoadBalancing(Controller):
         )
 
     def _findings(self) -> Iterator[Finding]:
+        """Yield the findings of all groups whose clients fare badly on this node, and those of the sampler."""
         for group, balancer in self._groups.items():
             if balancer.state.evidence:
                 yield self._finding(group)
@@ -301,9 +320,10 @@ class LoadBalancing(Controller):
         yield from self._sampler.findings
 
     def _data(self) -> Iterator[BalancingData]:
-        for group, one in self._groups.items():
-            cause = one.state.evidence.text if one.state.evidence else ""
-            yield {"group": self._config.groups[group].name, "percent": one.state.percent, "cause": cause}
+        """Yield for each balanced group the percentage of its weight that this node takes, and why."""
+        for group, balancer in self._groups.items():
+            cause = balancer.state.evidence.text if balancer.state.evidence else ""
+            yield {"group": self._config.groups[group].name, "percent": balancer.state.percent, "cause": cause}
 
 
 def _peers(
@@ -320,6 +340,7 @@ def _peers(
 
 
 def _cause(before: ShareState, state: ShareState) -> str:
+    """Return in words why this node's share has changed from `before` to `state`."""
     if state.evidence is not None and state.percent < before.percent:
         return state.evidence.text
     if state.blames_clients and not before.blames_clients:

@@ -40,14 +40,17 @@ class BgpAnnouncer(Controller):
     def __init__(
         self, config: FarmConfig, engine: EngineSupervisor, served: Callable[[], Collection[Listener]], emit: EmitEvent
     ) -> None:
-        """`served` returns the ports that are served here, and may block."""
+        """Set up the announcements. `served` returns the ports that are served on this node, and may block."""
         super().__init__(emit)
         self._config, self._engine, self._served = config, engine, served
         self._stranded_s: dict[Address, float] = {}
         """The VIPs that a drain has withdrawn, and when."""
 
     async def step(self) -> StepResult:
-        """Announce and withdraw. Then tell the engine, which goes on with that if farmd falls silent."""
+        """Announce the VIPs that this node serves, and withdraw the others.
+
+        Then tell the engine, which goes on with that if farmd falls silent.
+        """
         config = self._config
         served = await asyncio.to_thread(self._served) if config.delivery is Delivery.EXTERNAL else ()
         report = await self._engine.report()
@@ -71,21 +74,25 @@ class BgpAnnouncer(Controller):
         return StepResult()
 
     async def _end_stranded(self, withdrawn: Collection[Address], announced: Collection[Address]) -> None:
-        """Without a filter nobody passes their packets on. A drain would wait for these connections in vain."""
+        """Reset the connections to VIPs that a drain has `withdrawn`, once the routers have converged.
+
+        Without a filter nobody passes their packets on, so a drain would wait for them in vain.
+        """
         now_s = monotonic()
         since_s = self._stranded_s | dict.fromkeys(withdrawn, now_s)
         due = [vip for vip, at_s in since_s.items() if now_s - at_s > _CONVERGED_S and vip not in announced]
         self._stranded_s = {vip: at_s for vip, at_s in since_s.items() if vip not in due and vip not in announced}
 
         def end() -> None:
+            """Reset the connections of outside clients to the VIPs that are due."""
             is_outside = link_state.is_behind(interfaces.for_clients(self._config))
-            sockets.end([one for one in sockets.connections(due) if is_outside(one.client)])
+            sockets.end([connection for connection in sockets.connections(due) if is_outside(connection.client)])
 
         if due:
             await asyncio.to_thread(end)
 
     def _announce(self, vips: Collection[Address]) -> set[Address]:
-        """Returns those that were announced before."""
+        """Announce exactly `vips` through the routing daemon, and return those that were announced before."""
         if not announcing.has_interfaces():
             talk("interfaces for BGP", announcing.make_interfaces)
         before = announcing.announced()
@@ -93,12 +100,13 @@ class BgpAnnouncer(Controller):
         return before
 
     def _emit_vips(self, kind: str, verb: str, vips: Collection[Address]) -> None:
+        """Emit an event of `kind` that this node announces or withdraws (`verb`) the `vips`, if there are any."""
         if names := sorted(map(str, vips)):
             self._emit(kind, f"{self._config.me.name} {verb} {some_of(names)} by BGP", {"vips": names})
 
 
 class BgpMonitor(Controller):
-    """Apart from `BgpAnnouncer`, so that a routing daemon that hangs delays no renewal."""
+    """Checks what the routing daemon exports. Separate from `BgpAnnouncer`, so that a hang delays no renewal."""
 
     name = "bgp"
     every_s = 2.0

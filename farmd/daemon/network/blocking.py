@@ -39,7 +39,10 @@ _DISK_S = 5.0
 
 
 class ClientBlocks(Controller):
-    """A node fetches from a peer when that tells it to, when either was away, and now and then."""
+    """Answers the API for blocked clients, and exchanges the block list with the other nodes.
+
+    A node fetches from a peer when that peer announces a change, after either was down, and now and then.
+    """
 
     name = "blocks"
     wakes_on = (EventType.VIEW_STARTED,)
@@ -75,7 +78,7 @@ class ClientBlocks(Controller):
         self._retry_s = _RETRY_S
 
     async def step(self) -> StepResult:
-        """End what has expired, exchange changes with the peers that are due, and save."""
+        """Drop expired blocks, exchange changes with the peers that are due, cut off new blocked clients, and save."""
         self._note_own_addresses()
         findings = []
         try:
@@ -94,6 +97,7 @@ class ClientBlocks(Controller):
         return StepResult(findings, again_s=min(pause_s, self._retry_s if self._unasked or self._untold else _ROUND_S))
 
     def _note_own_addresses(self) -> None:
+        """Give the block list this node's current addresses and networks."""
         serving = {facts.ifindex for facts in self._interfaces()}
         own = addresses.with_networks()
         self.replica.own_addresses = frozenset(host_network(address.ip) for address, index in own if index in serving)
@@ -102,7 +106,9 @@ class ClientBlocks(Controller):
         )
 
     async def _exchange(self) -> bool:
-        """Returns whether all peers that are there have answered."""
+        """Fetch changes from the peers that are due, and notify those that lack ours. Return whether all live ones
+        answered.
+        """
         now_s = asyncio.get_running_loop().time()
         if self._nodes.others and now_s >= self._round_s:
             self._round_s = now_s + _ROUND_S
@@ -115,11 +121,15 @@ class ClientBlocks(Controller):
         return self._unasked | self._untold <= away
 
     async def _away(self) -> set[str]:
+        """Return the names of the other nodes that send no heartbeats; none while the engine restarts."""
         heard = await self._heard()  # Nobody, while the engine restarts.
         silent = {member.name for member in self._config.members if heard and member.id not in heard}
         return silent.intersection(self._nodes.others)
 
     async def _fetch(self, peer: str) -> None:
+        """Fetch and merge all changes of the block list that `peer` has and this node has not read.
+        Raises FarmError.
+        """
         while True:
             serial = await asyncio.to_thread(self.replica.serial_of, peer)
             page = (await self._nodes.call(peer, "GET", f"/v1/blocks/changes?after={serial}", within_s=_PEER_S)).data
@@ -128,11 +138,13 @@ class ClientBlocks(Controller):
                 return
 
     async def _try_fetch(self, peer: str) -> None:
+        """Fetch the block list's changes from `peer`. After a failure, the peer stays due."""
         with suppress(FarmError):
             await self._fetch(peer)
             self._unasked.discard(peer)
 
     async def _tell(self, peer: str) -> None:
+        """Notify `peer` that the block list has changed, so that it fetches it. After a failure, the peer stays due."""
         self._untold.discard(peer)
         try:
             await self._nodes.call(peer, "POST", "/v1/blocks/news", {"node": self._config.me.name}, within_s=_PEER_S)
@@ -153,7 +165,7 @@ class ClientBlocks(Controller):
     # -- the API ----------------------------------------------------------------------------------------------------
 
     async def _list(self, request: Request) -> BlockList:
-        """All blocks that this node knows, and the networks that pass in spite of them."""
+        """Return all blocks that this node knows, and the networks that pass in spite of them."""
         Query(request, set())
         holds = await asyncio.to_thread(self.replica.blocks)
         return BlockList(
@@ -162,7 +174,7 @@ class ClientBlocks(Controller):
         )
 
     async def _change(self, request: Request, body: BlockBody) -> BlockResult:
-        """Block or unblock networks, and answer when the nodes that are there have done so."""
+        """Block or unblock networks, and answer when the reachable nodes have done so."""
         if self._config.delivery is Delivery.EXTERNAL and not body.remove:
             raise found.BLOCKS_NEED_FILTER.error()
         try:
@@ -179,15 +191,16 @@ class ClientBlocks(Controller):
         return result
 
     async def _try_save(self) -> None:
+        """Save the block list, giving up on an error or after `_DISK_S`."""
         with suppress(OSError):  # A full disk must not keep a block from acting. The next step reports it.
             await asyncio.wait_for(asyncio.to_thread(self.replica.save), _DISK_S)
 
     async def _page(self, request: Request) -> ChangesPage:
-        """For another node: the changes that this one has learned of since the serial `after`."""
+        """Return for another node the changes of the block list since the serial `after`."""
         return await asyncio.to_thread(self.replica.page_after, Query(request, {"after"}).number("after", int, 0))
 
     async def _take_news(self, *, node: str) -> Operation:
-        """Fetch from the node that calls."""
+        """Fetch the block list from a peer that has announced a change."""
         await self._fetch(node)
         self.wake()
         return Operation(accepted=True, text=f"{self._config.me.name} has the blocks of {node}")

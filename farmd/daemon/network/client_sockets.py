@@ -33,7 +33,7 @@ class ClientSocket:
 
     @property
     def ends(self) -> ClientConnection:
-        """As the filter knows it."""
+        """The connection's addresses and ports, in the form in which the filter knows it."""
         return ClientConnection(self.connection.client, self.connection.cport, self.rule.vip, self.connection.vport)
 
 
@@ -47,7 +47,7 @@ def tcp_rules(config: FarmConfig) -> list[Rule]:
 
 
 class ClientSockets:
-    """Its methods block, and raise KernelError."""
+    """Lists, counts and resets the clients' TCP connections on this node. Its methods block, and raise KernelError."""
 
     def __init__(self, config: FarmConfig, hash_key: bytes) -> None:
         self._config = config
@@ -56,15 +56,15 @@ class ClientSockets:
         self._routes: tuple[float, Callable[[Address], bool]] | None = None
 
     def sockets(self, groups: Collection[int], *, only_unread: bool = False) -> list[ClientSocket]:
-        """Return the connections of these groups that the application has. See `activities`."""
-        found = []
+        """Return the sockets that the application has with outside clients of `groups`. See `activities`."""
+        client_sockets = []
         book = self._book(groups)
         for connection, activity in activities(self._vips(groups), only_unread=only_unread).items():
             rule = book.find(connection.vip, Protocol.TCP, connection.vport)
             if rule is not None and self._is_outside(connection.client, connection.vip):
                 bucket = bucket_of(self._hash_key, rule.affinity, connection.client, connection.cport)
-                found.append(ClientSocket(connection, activity, rule, bucket))
-        return found
+                client_sockets.append(ClientSocket(connection, activity, rule, bucket))
+        return client_sockets
 
     def count(self, groups: Collection[int]) -> int:
         """Return how many connections of these groups there are, with those that NAT passes on."""
@@ -74,38 +74,44 @@ class ClientSockets:
         """Return how many connections have a request without an answer, by client and group."""
         groups = range(len(self._config.groups))
         book = self._book(groups)
-        found = Counter[tuple[Address, int]]()
+        counts = Counter[tuple[Address, int]]()
         with closing(TrafficMeter(self._config.pin_dir)) as meter:
             for ends in (*(socket.ends for socket in self.sockets(groups)), *self._passed_on(groups)):
                 # After a very late answer, the meter is not sure of a connection's requests any more.
                 is_waiting = meter.wait_of(self._hash_key, ends) in (ClientWait.SURE, ClientWait.MAYBE)
                 if is_waiting and (rule := book.find(ends.vip, Protocol.TCP, ends.vip_port)):
-                    found[ends.client, rule.group] += 1
-        return found
+                    counts[ends.client, rule.group] += 1
+        return counts
 
     def end_all(self, groups: Collection[int]) -> None:
-        """Reset all that `count` counts."""
+        """Reset all connections of outside clients of `groups`, including those that NAT passes on."""
         sockets.end(socket.connection for socket in self.sockets(groups))
         for tracked in self._passed_on(groups):
             conntrack.forget(tracked)
 
     def _book(self, groups: Collection[int]) -> RuleBook:
+        """Return a rule book with the TCP rules of `groups`."""
         return RuleBook(rule for rule in self._rules if rule.group in groups)
 
     def _vips(self, groups: Collection[int]) -> set[Address]:
+        """Return the addresses at which the TCP rules of `groups` have sockets."""
         return {rule.vip for rule in self._rules if rule.group in groups}
 
     def _passed_on(self, groups: Collection[int]) -> list[ClientConnection]:
-        found = []
+        """Return the connections of outside clients of `groups` that NAT passes on, such as to a container."""
+        connections = []
         book = self._book(groups)
         for tracked in conntrack.passed_on(self._vips(groups)):
             rule = book.find(tracked.vip, Protocol.TCP, tracked.vip_port)
             if rule is not None and self._is_outside(tracked.client, tracked.vip):
-                found.append(tracked)
-        return found
+                connections.append(tracked)
+        return connections
 
     def _is_outside(self, client: Address, vip: Address) -> bool:
-        """Checks, programs and containers on this server bypass the filter, so no other node takes them."""
+        """Return whether `client` reaches `vip` through the filtered interfaces.
+
+        Checks, programs and containers on this node bypass the filter, so no other node takes them.
+        """
         if client == vip:
             return False
         if self._routes is None or monotonic() - self._routes[0] > _ROUTES_S:

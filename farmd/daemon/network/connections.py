@@ -72,7 +72,7 @@ def take_census(
     *,
     heard_all: bool = True,
 ) -> Census:
-    """Add the connections without a socket to the TCP sockets, and find the held buckets that have neither.
+    """Return the census of the TCP sockets plus the connections without a socket, with the held buckets that are empty.
 
     `sessions` has the group and the bucket of each recent UDP session, and of each connection that NAT passes on.
     `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
@@ -98,7 +98,7 @@ def choose_sessions(
     rules: Sequence[Rule],
     bitmaps: Sequence[Bitmaps],
 ) -> list[tuple[int, int]]:
-    """Choose for each bucket which list a census counts: what the filter has `noted`, or the kernel has `tracked`.
+    """Return the sessions that a census counts: by bucket, those the filter has `noted` or the kernel has `tracked`.
 
     The filter notes the SYN of each connection that NAT passes on, but not its end. So `tracked` counts, except in two
     cases. For a held bucket `noted` counts, so that the node does not give the bucket up too early. For a group with
@@ -107,13 +107,18 @@ def choose_sessions(
     with_udp = {rule.group for rule in rules if rule.has_sessions}
 
     def needs_notes(group: int, bucket: int) -> bool:
+        """Return whether the filter's notes count for `bucket` of `group`: it is held, or the group
+        has UDP sessions.
+        """
         return group in with_udp or (group < len(bitmaps) and bool(bitmaps[group].held >> bucket & 1))
 
-    return [one for one in noted if needs_notes(*one)] + [one for one in tracked if not needs_notes(*one)]
+    return [session for session in noted if needs_notes(*session)] + [
+        session for session in tracked if not needs_notes(*session)
+    ]
 
 
 def counter_behind_balancer(config: FarmConfig) -> PortCounter:
-    """Counts where an outside balancer places the connections, so that buckets mean nothing.
+    """Return the connection counter for a node behind an external load balancer, where buckets mean nothing.
 
     A connection counts by its port alone, because the balancer may have rewritten the VIP to an address of the node.
     But a rule for all ports counts only its VIP's: the node's own connections have some port, too.
@@ -139,12 +144,14 @@ class OldConnections:
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
 
     def begin(self, epoch: int) -> None:
-        """This node has lost its lease, in view `epoch`."""
+        """Record that this node has lost its lease in the view `epoch`."""
         if self._config.delivery is not Delivery.EXTERNAL:
             self._lost, self._had = (epoch, boot_ns()), None
 
     def regained(self, epoch: int) -> None:
-        """This node has its lease back, in view `epoch`. The next `poll` may come several views later."""
+        """Record that this node has its lease back in the view `epoch`. The next `poll` may come
+        several views later.
+        """
         if (lost := self._lost) is not None and epoch <= lost[0] + 1:
             self._lost = None
 
@@ -167,14 +174,15 @@ class OldConnections:
             self._lost = None
 
     def is_drain_over(self, report: EngineReport) -> bool:
-        """Whether this node is drained and holds nothing any more."""
+        """Return whether this node is drained and holds no bucket any more, according to `report`."""
         is_drained = report.view is not None and self._config.me.id in report.view.drained
         return is_drained and report.started and report.has_lease and not _holds(report)
 
     def end_overdue(self, found: list[Connection], report: EngineReport, hash_key: bytes) -> int:
-        """End the connections that a drain has left over, so that no idle client hangs. Returns how many.
+        """Reset those of `connections` that a drain has left over, so that no idle client hangs. Return how many.
 
-        `report` must be newer than `found`, or the new clients after an undrain would be reset. Raises KernelError.
+        `report` must be newer than `connections`, or the new clients after an undrain would be reset. Raises
+        KernelError.
         """
         if report.view is None or not self.is_drain_over(report):
             return 0
@@ -182,6 +190,7 @@ class OldConnections:
         shares = report.view.shares(self._config.me.id)  # A drained node serves what no other can.
 
         def is_cut(one: Connection) -> bool:
+            """Return whether `connection` is open, and in a bucket that this node no longer serves."""
             rule = book.find(one.vip, Protocol.TCP, one.vport)
             if rule is None or one.lingering:
                 return False
@@ -200,9 +209,9 @@ class OldConnections:
             return set()
         floating = {module.name for module in config.modules if module.floating}
         left = (
-            one.index
-            for one, bits in zip(config.groups, report.bitmaps, strict=False)
-            if one.name in floating and bits.held and not bits.own
+            group_config.index
+            for group_config, bits in zip(config.groups, report.bitmaps, strict=False)
+            if group_config.name in floating and bits.held and not bits.own
         )
         return {group for group in left if any(view.weights[group][node] for node in view.members - {config.me.id})}
 
@@ -211,23 +220,31 @@ class OldConnections:
         self._end(sockets.connections(tuple({rule.vip for rule in self._config.rules if rule.group in groups})), [])
 
     def end_all(self) -> None:
-        """This node has left the farm. A client that only waits would not notice that. Raises KernelError."""
+        """Reset all client connections after this node has left the cluster. Raises KernelError.
+
+        A client that only waits would not notice otherwise.
+        """
         if self._config.filters:
             self._end(*self._listed())
 
     def _listed(self) -> tuple[list[sockets.Connection], list[ClientConnection]]:
+        """Return the connections at the VIPs: those with a socket here, and those that NAT passes on."""
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
     def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
-        """End these connections, except those of fenced modules: this node may have the only replica of their data.
+        """Reset `connections` and `passed_on`, and return the number of sockets that were reset.
 
-        Returns the number of sockets.
+        Those of fenced modules are spared, because this node may have the only replica of their data.
         """
         config = self._config
         book = RuleBook([rule for rule in config.placing_rules() if rule.group not in config.fenced])
         # Spare programs and containers on this server: they bypass the filter, so no other node took them over.
         is_outside = link_state.is_behind(interfaces.for_clients(config))
-        ours = [one for one in found if book.find(one.vip, Protocol.TCP, one.vport) and is_outside(one.client)]
+        ours = [
+            connection
+            for connection in found
+            if book.find(connection.vip, Protocol.TCP, connection.vport) and is_outside(connection.client)
+        ]
         sockets.end(ours)
         for tracked in passed_on:
             if book.find(tracked.vip, Protocol.TCP, tracked.vip_port) and is_outside(tracked.client):
@@ -271,7 +288,10 @@ class SocketCensus(Controller):
         """Returns the number of the proxies' requests for which a drain waits, beside the connections."""
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Without the lease, other nodes may take this node's clients and reset their connections."""
+        """Track the loss and return of the lease, and new views.
+
+        Without the lease, other nodes may take this node's clients and reset their connections.
+        """
         if kind == EventType.LEASE_LOST:
             self._old.begin(int(data["epoch"]))
         elif kind == EventType.LEASE_REGAINED:
@@ -280,7 +300,10 @@ class SocketCensus(Controller):
         super().on_event(kind, data)
 
     async def step(self) -> StepResult:
-        """Count if that is due. While buckets are in transition, look at NAT between counts: its clients wait."""
+        """Count this node's connections if that is due.
+
+        While buckets are in transition, also poll NAT between counts, because its clients wait.
+        """
         clock = asyncio.get_running_loop().time
         if self._has_moved or clock() >= self._report_due_s:
             has_moved = self._has_moved
@@ -297,7 +320,10 @@ class SocketCensus(Controller):
         return StepResult(again_s=max(0.0, min(to_next(_QUICK_S), self._report_due_s - clock())))
 
     async def _follow(self, report: EngineReport) -> float:
-        """Act on a new report, and count unless the last count was too dear. Returns the seconds between reports."""
+        """End the connections that `report` shows to be lost, and count the rest unless the last count was too costly.
+
+        Returns the seconds until the next report is due.
+        """
         clock = asyncio.get_running_loop().time
         self._note_release(report)
         is_drained = self._is_drained(report)
@@ -314,7 +340,10 @@ class SocketCensus(Controller):
         return _AFTER_MOVE_S if rest_s > 0 or (_holds(report) and not self._has_heard_all(report)) else self.every_s
 
     def _note_release(self, report: EngineReport) -> None:
-        """Views that take nothing from this node must not prolong the wait for UDP sessions."""
+        """Store `report`, and record the time if this node has given buckets away since the last one.
+
+        Views that take nothing from this node must not prolong the wait for UDP sessions.
+        """
         before = self._report
         self._report = report
         if before is None or before.view is None or report.view is None:
@@ -325,24 +354,31 @@ class SocketCensus(Controller):
             self._released_ns = report.at_ns
 
     def _is_drained(self, report: EngineReport) -> bool:
+        """Return whether the view in `report` drains this node."""
         return report.view is not None and self._config.me.id in report.view.drained
 
     def _has_heard_all(self, report: EngineReport) -> bool:
+        """Return whether buckets were given away so long ago that every live UDP session has been seen since."""
         return report.at_ns - self._released_ns > _SESSION_NS
 
     def _transition(self, report: EngineReport) -> Ballot | None:
-        """The view, if the filter has buckets in transition and goes by our rules."""
+        """Return the ballot of the view in `report` if the filter has buckets in transition under
+        our rules; else None.
+        """
         if report.view is None or self._behind_balancer is not None or not self._engine.goes_by_our_config(report):
             return None
         return report.view.ballot if any(bitmap.held | bitmap.fresh for bitmap in report.bitmaps) else None
 
     async def take(self, report: EngineReport) -> Census:
-        """Count now. `report` must be under our configuration. Raises FarmError, OSError, RuntimeError."""
+        """Count this node's connections now. `report` must be under our configuration.
+
+        Raises FarmError, OSError or RuntimeError.
+        """
         async with self._counting:
             return await asyncio.to_thread(self._take, report)
 
     async def update_filter(self, config: FarmConfig, hash_key: bytes) -> None:
-        """`config` has come into force, and buckets may move: tell the filter which connections NAT passes on here.
+        """Tell the filter which connections NAT passes on here, because `config` is in force and buckets may move.
 
         Otherwise they would stall until the next farmd has started and counted.
         """
@@ -354,6 +390,7 @@ class SocketCensus(Controller):
                     await asyncio.to_thread(watch.under(config, hash_key).poll, None, boot_ns())
 
     async def _count(self, report: EngineReport) -> None:
+        """Count the connections, report the number to the engine, and release the held buckets that are empty."""
         census = await self.take(report)
         proxied = await self.count_proxied(report) if self.count_proxied else 0
         self._has_connections = census.established + proxied > 0
@@ -374,19 +411,21 @@ class SocketCensus(Controller):
             await self._engine.call(ForgetHeld(list(empty), ballot))
 
     async def _end_stranded(self, report: EngineReport) -> None:
+        """Release the held buckets of floating VIPs that have moved to another node, and reset their connections."""
         if report.view and (groups := self._old.stranded_groups(report)) and self._engine.goes_by_our_config(report):
-            held = [one.held if group in groups else 0 for group, one in enumerate(report.bitmaps)]
+            held = [bitmap.held if group in groups else 0 for group, bitmap in enumerate(report.bitmaps)]
             await self._engine.call(ForgetHeld(held, str(report.view.ballot)))
             await asyncio.to_thread(self._old.end_groups, groups)
 
     async def _end_overdue(self, report: EngineReport) -> None:
+        """Reset the connections that are left after a drain's deadline, and log how many."""
         if report.view is None or report.view.ballot == self._swept_in:
             return
-        found = await asyncio.to_thread(sockets.connections, self._config.vips)
+        connections = await asyncio.to_thread(sockets.connections, self._config.vips)
         later = await self._engine.report()
         if not self._engine.goes_by_our_config(later):
             return
-        if count := await asyncio.to_thread(self._old.end_overdue, found, later, self._hash_key):
+        if count := await asyncio.to_thread(self._old.end_overdue, connections, later, self._hash_key):
             why = f"they were left at the end of its drain (drain_deadline_s = {self._config.drain_deadline_s:g})"
             text = f"{self._config.me.name} has cut {counted(count, 'connection')}: {why}"
             self._emit(CONNECTIONS_CUT, text, {"count": count})
@@ -394,6 +433,7 @@ class SocketCensus(Controller):
             self._swept_in = report.view.ballot
 
     def _take(self, report: EngineReport) -> Census:
+        """Count the sockets, UDP sessions and NAT connections for the buckets in `report`. Blocks."""
         if self._behind_balancer is not None:
             with self._costing():
                 return Census(self._behind_balancer.count(), 0, tuple(bitmap.held for bitmap in report.bitmaps))
@@ -405,15 +445,17 @@ class SocketCensus(Controller):
                 noted = sessions_since(self._config.pin_dir, report.at_ns - _SESSION_NS)
                 heard = choose_sessions(noted, self._nat.found, self._rules, report.bitmaps)
         with self._costing():
-            found = self._sockets.count(report.bitmaps)
-            return take_census(found, self._rules, report.bitmaps, heard, heard_all=self._has_heard_all(report))
+            socket_count = self._sockets.count(report.bitmaps)
+            return take_census(socket_count, self._rules, report.bitmaps, heard, heard_all=self._has_heard_all(report))
 
     @contextmanager
     def _costing(self) -> Iterator[None]:
+        """Add the processor time of the `with` block to the cost of the present count."""
         began_s = thread_time()
         yield
         self._cost_s += thread_time() - began_s
 
 
 def _holds(report: EngineReport) -> bool:
+    """Return whether this node still holds any bucket that has moved to another node."""
     return any(bitmap.held for bitmap in report.bitmaps)
