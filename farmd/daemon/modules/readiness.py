@@ -127,13 +127,13 @@ class PairReadiness(Controller):
             await self._check(role)
         return StepResult()
 
-    def unwilling_peer(self, said: Unavailability, *, is_paused: bool = False) -> Finding:
+    def unwilling_peer(self, unavailability: Unavailability, *, is_paused: bool = False) -> Finding:
         """Return the finding that the primary shows while the peer would not run the module.
 
         `unavailability` is the reason in the peer's heartbeats.
         """
-        kind = PEER_WITHOUT_FARMD if said is Unavailability.UNATTENDED else OLD_APPLICATION_RUNS
-        if said is Unavailability.NOT_WELL:
+        kind = PEER_WITHOUT_FARMD if unavailability is Unavailability.UNATTENDED else OLD_APPLICATION_RUNS
+        if unavailability is Unavailability.NOT_WELL:
             kind = PEER_STOPPED_FOR_RESTORE if is_paused else PEER_STOPPED
         return kind(module=self._config.name, peer=self._peer)
 
@@ -259,16 +259,16 @@ class PairReadiness(Controller):
         finding = outside or self._validation_error or await self._outdated()
         self._show(finding or (await self._unsynced() if self._serves() else None))
 
-    def _show(self, found: Finding | None, lead: str = "") -> None:
+    def _show(self, problem: Finding | None, lead: str = "") -> None:
         """Show `problem` in the status after the words `lead`, and emit an event if it is new. None
         clears the problem.
         """
         before, self.finding = self.finding, None
-        if found is not None:
-            kind = found.kind.variant(text=f"module {{module}} {lead}{found.kind.text}")
-            self.finding = Finding(kind, {**found.values, "module": self._config.name})
+        if problem is not None:
+            kind = problem.kind.variant(text=f"module {{module}} {lead}{problem.kind.text}")
+            self.finding = Finding(kind, {**problem.values, "module": self._config.name})
             if self.finding != before:
-                self._emit_about("module.unfit", lead + found.text, f"it {lead}{found.text}", found.as_event())
+                self._emit_about("module.unfit", lead + problem.text, f"it {lead}{problem.text}", problem.as_event())
 
     def _not_here(self, lacking: list[str]) -> Finding | None:
         """Return a finding if links lead to the folders `lacking`, which the application needs and this node lacks."""

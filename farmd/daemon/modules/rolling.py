@@ -32,7 +32,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue import rolling as rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Finding
@@ -241,7 +241,7 @@ class RollingNode(Controller):
     def _held(self, request: Request) -> RollLease:
         """Return the lease of the operation that `request` names. Raises FarmError if it has lapsed."""
         if request.path_params["roll"] != self._lease.ident or not self._lease.until_ns:
-            raise found.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
+            raise rolling.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
         return self._lease
 
     async def _begin(self, request: Request, body: RollBody) -> RollData:
@@ -251,7 +251,7 @@ class RollingNode(Controller):
         """
         ident = str(request.path_params["roll"])
         if (other := self._lease).ident not in ("", ident):
-            raise found.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
+            raise rolling.ROLL_BUSY.error(me=self._config.me.name, what=other.what, by=other.by, lease_s=ROLL_LEASE_S)
         paths = [str(path) for path in (body.path, *(body.paths or ())) if path]
         names = concerned(self._config, body.module, "").union(*(concerned(self._config, "", path) for path in paths))
         if body.whole_node:
@@ -304,7 +304,7 @@ class RollingNode(Controller):
     async def _enter(self, request: Request, body: StageBody) -> Operation:
         """Put this node into a stage of a rolling operation: drain it, make it a canary, or let it serve again."""
         if body.stage not in tuple(RollStage):
-            raise found.NO_SUCH_ROLL_STAGE.error(stage=repr(body.stage), known=RollStage)
+            raise rolling.NO_SUCH_ROLL_STAGE.error(stage=repr(body.stage), known=RollStage)
         if not 0 <= (share := body.share_percent) < 100:
             raise OUT_OF_RANGE.error(name="share_percent", text=share, span="whole number from 0 to 99")
         now = await self._snapshot()
@@ -339,10 +339,10 @@ class RollingNode(Controller):
         self._held(request)
         supervisor = self._modules.supervisors[body.module]
         if supervisor.config.has_one_owner:
-            raise found.ROLL_NEEDS_ALL_NODES.error(module=body.module)
+            raise rolling.ROLL_NEEDS_ALL_NODES.error(module=body.module)
         folder = supervisor.config.scripts
         if not await asyncio.to_thread(_is_script, supervisor, body.script):
-            raise found.NO_SUCH_SCRIPT.error(script=repr(body.script), folder=folder, me=self._config.me.name)
+            raise rolling.NO_SUCH_SCRIPT.error(script=repr(body.script), folder=folder, me=self._config.me.name)
         if body.dry_run:
             return Operation(accepted=True, text=f"{body.module} is about to run its script {body.script}")
         if self._script is None:
@@ -356,7 +356,7 @@ class RollingNode(Controller):
         if self._balancing is not None:
             self._balancing.measure(groups)
         elif not self._is_all_proxied():
-            raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
+            raise rolling.CANARY_UNMEASURED.error(me=self._config.me.name)
         self._proxied.measure(groups)
         return Operation(accepted=True, text="the traffic is measured")
 
@@ -364,7 +364,7 @@ class RollingNode(Controller):
         """Return, by group and symptom, how many of this node's measured clients have had it, of how many."""
         self._held(request)
         if self._balancing is None or not self._balancing.trial:
-            raise found.CANARY_UNMEASURED.error(me=self._config.me.name)
+            raise rolling.CANARY_UNMEASURED.error(me=self._config.me.name)
         return {self._config.groups[group].name: measured.votes() for group, measured in self._balancing.trial.items()}
 
     async def _judge(self, request: Request) -> CanaryData:

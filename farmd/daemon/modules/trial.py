@@ -345,31 +345,31 @@ class StandbyTrial(Controller):
             return outcome if isinstance(outcome, FarmError) else from_json(TrialOutcome, outcome), file.stat().st_mtime
         return STANDBY_TEST_INTERRUPTED.error(), time.time()
 
-    async def _conclude(self, found: TrialOutcome | FarmError, ended_s: float) -> None:
+    async def _conclude(self, outcome: TrialOutcome | FarmError, ended_s: float) -> None:
         """Record the `outcome` of a drill or backup that ended at `ended_s`, and log it if it is news."""
         if self._record.makes_backup and self.backups:
             # The drills' rest does not grow with the backup's time.
-            began_s = self._record.began_s + self.backups.conclude(found if isinstance(found, FarmError) else None)
+            began_s = self._record.began_s + self.backups.conclude(outcome if isinstance(outcome, FarmError) else None)
             self._keep(replace(self._record, makes_backup=False, began_s=began_s))
         if not self._record.is_drill:
             self._is_running = False
             return
         fingerprints = dict(self._record.trying)
-        if isinstance(found, TrialOutcome) and fingerprints.pop("files", None) is not None:
+        if isinstance(outcome, TrialOutcome) and fingerprints.pop("files", None) is not None:
             with suppress(FarmError, OSError):
-                fingerprints["files"] = await self._stamps.of_files(found.paths)
-        lacks_data = isinstance(found, TrialOutcome) and found.good and await self._has_primary_unreplicated_data()
-        if fingerprints and isinstance(found, TrialOutcome) and found.good:
+                fingerprints["files"] = await self._stamps.of_files(outcome.paths)
+        lacks_data = isinstance(outcome, TrialOutcome) and outcome.good and await self._has_primary_unreplicated_data()
+        if fingerprints and isinstance(outcome, TrialOutcome) and outcome.good:
             fingerprints[_DATA_STAMP] = str(lacks_data)
         self._is_running = False
         before = self._record
-        if before.is_automatic and isinstance(found, FarmError) and TRIAL_GAVE_WAY.matches(found):
+        if before.is_automatic and isinstance(outcome, FarmError) and TRIAL_GAVE_WAY.matches(outcome):
             self._keep(replace(before.charged(ended_s), stamps={}))
             return
-        if before.is_automatic and isinstance(found, FarmError) and NO_STANDBY_TEST.matches(found):
-            self._keep(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=found.cause))
+        if before.is_automatic and isinstance(outcome, FarmError) and NO_STANDBY_TEST.matches(outcome):
+            self._keep(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=outcome.cause))
             return
-        record = _judged(replace(before.charged(ended_s), stamps=fingerprints), found, ended_s, lacks_data=lacks_data)
+        record = _judged(replace(before.charged(ended_s), stamps=fingerprints), outcome, ended_s, lacks_data=lacks_data)
         self._keep(record)
         event_data = {"automatic": record.is_automatic}
         if not record.misses:
@@ -384,22 +384,22 @@ class StandbyTrial(Controller):
             self._file.try_write(record)
 
 
-def _judged(record: TrialRecord, found: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool) -> TrialRecord:
+def _judged(record: TrialRecord, outcome: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool) -> TrialRecord:
     """Return `record` updated with a drill's `outcome`: passed, failed, or without a verdict.
 
     `lacks_data` says that the primary has data outside the mirror, so an answer does not count as a pass.
     """
-    if isinstance(found, FarmError):
-        text = f"could not be tried on its standby: {found.subject}: {found.cause}. {found.next_step}"
+    if isinstance(outcome, FarmError):
+        text = f"could not be tried on its standby: {outcome.subject}: {outcome.cause}. {outcome.next_step}"
         return record.missed(now_s, text, is_failure=False)
     if lacks_data:
         text = "has not passed its drill: it started on its standby, but without the data that lie outside its mirror"
         return record.answered_without_data(now_s, text)
-    if found.good:
-        text = f"started on a clone of its standby's replica and answered after {found.seconds:.1f} s: {found.said}"
+    if outcome.good:
+        text = f"started on a clone of its standby's replica and answered after {outcome.seconds:.1f} s: {outcome.said}"
         return record.passed(now_s, text)
-    record = replace(record, paths=found.paths)
-    if found.doubt and not record.passed_s:  # One pass has shown that the sandbox suits the application.
-        text = f"could not be tried on its standby: {found.doubt}. In the drill, {found.said}"
+    record = replace(record, paths=outcome.paths)
+    if outcome.doubt and not record.passed_s:  # One pass has shown that the sandbox suits the application.
+        text = f"could not be tried on its standby: {outcome.doubt}. In the drill, {outcome.said}"
         return record.missed(now_s, text, is_failure=False)
-    return record.missed(now_s, f"did not work on a clone of its standby's replica: {found.said}", is_failure=True)
+    return record.missed(now_s, f"did not work on a clone of its standby's replica: {outcome.said}", is_failure=True)

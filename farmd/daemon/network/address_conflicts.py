@@ -149,26 +149,26 @@ class AddressConflicts(Controller):
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
                     wire.sendto(frame, (name, 0))
 
-    def _believe(self, found: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
+    def _believe(self, heard: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
         """Return those of the claims `heard`, and of earlier doubtful ones, that come from outside the cluster.
 
         A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
         """
         now_s, other = monotonic(), self.config.spare_mac
-        for claim in found:
+        for claim in heard:
             if claim[1] == other and now_s >= self._settled_s:
                 self._doubtful.setdefault(claim, now_s)
         ripe = {claim for claim, at_s in self._doubtful.items() if now_s - at_s > _MOVE_S}
         for claim in ripe:
             del self._doubtful[claim]
-        return {claim for claim in found if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
+        return {claim for claim in heard if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
-    async def _name_rivals(self, found: set[claims.AddressClaim]) -> None:
+    async def _name_rivals(self, rival_claims: set[claims.AddressClaim]) -> None:
         """Record each of `rival_claims` as a problem, and emit an event for those that are new."""
         with suppress(FarmError):
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.
-            if found and self._engine.goes_by_our_config(await self._engine.report()):
-                for claim in sorted(found, key=str):
+            if rival_claims and self._engine.goes_by_our_config(await self._engine.report()):
+                for claim in sorted(rival_claims, key=str):
                     # The VIPs may have moved to the claim's MAC while this node waited for the engine.
                     if claim[1] != self.config.virtual_mac and self.seen.see(claim):
                         self._emit("vip.claimed", self.finding(claim).text)

@@ -21,7 +21,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue import blocking as found
+from farmd.findings.catalogue import blocking as blocking
 from farmd.host.net import addresses, sockets
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
@@ -93,7 +93,7 @@ class ClientBlocks(Controller):
             pause_s = _RETRY_S
             if self.replica.has_changes:
                 cause = error.cause if isinstance(error, FarmError) else reason(error)
-                findings.append(found.BLOCKS_NOT_KEPT(cause=cause, folder=self._config.state_dir))
+                findings.append(blocking.BLOCKS_NOT_KEPT(cause=cause, folder=self._config.state_dir))
         return StepResult(findings, again_s=min(pause_s, self._retry_s if self._unasked or self._untold else _ROUND_S))
 
     def _note_own_addresses(self) -> None:
@@ -176,7 +176,7 @@ class ClientBlocks(Controller):
     async def _change(self, request: Request, body: BlockBody) -> BlockResult:
         """Block or unblock networks, and answer when the reachable nodes have done so."""
         if self._config.delivery is Delivery.EXTERNAL and not body.remove:
-            raise found.BLOCKS_NEED_FILTER.error()
+            raise blocking.BLOCKS_NEED_FILTER.error()
         try:
             if body.file_entries:
                 self._note_own_addresses()

@@ -65,7 +65,7 @@ class Census:
 
 
 def take_census(
-    found: SocketCount,
+    socket_count: SocketCount,
     rules: Sequence[Rule],
     bitmaps: Sequence[Bitmaps],
     sessions: Iterable[tuple[int, int]] = (),
@@ -78,10 +78,10 @@ def take_census(
     `heard_all` says that the buckets moved so long ago that no UDP session is missing there.
     Without `heard_all`, no bucket is forgettable in a group whose rules allow UDP sessions.
     """
-    needed = list(found.used)
+    needed = list(socket_count.used)
     claims = [bitmap.claims for bitmap in bitmaps]
-    established = found.own + found.held
-    held = found.held
+    established = socket_count.own + socket_count.held
+    held = socket_count.held
     for (group, bucket), count in Counter(sessions).items():
         if group < len(bitmaps) and claims[group] >> bucket & 1:
             needed[group] |= 1 << bucket
@@ -89,7 +89,7 @@ def take_census(
             held += count * (bitmaps[group].held >> bucket & 1)
     silent = set() if heard_all else {rule.group for rule in rules if rule.has_sessions and bitmaps[rule.group].held}
     forgettable = tuple(0 if group in silent else bitmap.held & ~needed[group] for group, bitmap in enumerate(bitmaps))
-    return Census(established, held, forgettable, not silent, found.unclaimed)
+    return Census(established, held, forgettable, not silent, socket_count.unclaimed)
 
 
 def choose_sessions(
@@ -178,7 +178,7 @@ class OldConnections:
         is_drained = report.view is not None and self._config.me.id in report.view.drained
         return is_drained and report.started and report.has_lease and not _holds(report)
 
-    def end_overdue(self, found: list[Connection], report: EngineReport, hash_key: bytes) -> int:
+    def end_overdue(self, connections: list[Connection], report: EngineReport, hash_key: bytes) -> int:
         """Reset those of `connections` that a drain has left over, so that no idle client hangs. Return how many.
 
         `report` must be newer than `connections`, or the new clients after an undrain would be reset. Raises
@@ -189,14 +189,14 @@ class OldConnections:
         book = RuleBook(self._config.placing_rules())
         shares = report.view.shares(self._config.me.id)  # A drained node serves what no other can.
 
-        def is_cut(one: Connection) -> bool:
+        def is_cut(connection: Connection) -> bool:
             """Return whether `connection` is open, and in a bucket that this node no longer serves."""
-            rule = book.find(one.vip, Protocol.TCP, one.vport)
-            if rule is None or one.lingering:
+            rule = book.find(connection.vip, Protocol.TCP, connection.vport)
+            if rule is None or connection.lingering:
                 return False
-            return not shares[rule.group] >> bucket_of(hash_key, rule.affinity, one.client, one.cport) & 1
+            return not shares[rule.group] >> bucket_of(hash_key, rule.affinity, connection.client, connection.cport) & 1
 
-        return self._end(list(filter(is_cut, found)), [])
+        return self._end(list(filter(is_cut, connections)), [])
 
     def stranded_groups(self, report: EngineReport) -> set[int]:
         """Return the groups of floating VIPs that this node still holds, though their packets go to the new owner.
@@ -231,7 +231,7 @@ class OldConnections:
         """Return the connections at the VIPs: those with a socket here, and those that NAT passes on."""
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
-    def _end(self, found: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
+    def _end(self, connections: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
         """Reset `connections` and `passed_on`, and return the number of sockets that were reset.
 
         Those of fenced modules are spared, because this node may have the only replica of their data.
@@ -242,7 +242,7 @@ class OldConnections:
         is_outside = link_state.is_behind(interfaces.for_clients(config))
         ours = [
             connection
-            for connection in found
+            for connection in connections
             if book.find(connection.vip, Protocol.TCP, connection.vport) and is_outside(connection.client)
         ]
         sockets.end(ours)
