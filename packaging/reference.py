@@ -413,3 +413,4 @@ def _capacities() -> Iterator[str]:
         "Directories of a mirror": mirror_schema.MAX_DIRECTORIES,
     }
     yield _table(("What", "At most"), ((what, f"{count:,}") for what, count in most.items()))
+    yield _WORDS["capacities"]["files"].strip()
