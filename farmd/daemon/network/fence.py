@@ -29,7 +29,7 @@ class BalancerFence(Controller):
     tolerates = ()
 
     def __init__(self, config: FarmConfig) -> None:
-        """Loads the fence, or removes what an earlier farmd has left in the kernel."""
+        """Load the fence if this node has a database; otherwise remove what an earlier farmd has left in the kernel."""
         super().__init__()
         self._config = config
         self._ifindexes: set[int] = set()
@@ -49,19 +49,20 @@ class BalancerFence(Controller):
                 purge(config.pin_dir)
 
     async def step(self) -> StepResult:
-        """Fence interfaces that were made again, or that a new route uses."""
+        """Attach the fence to interfaces that were recreated, or that a new route uses."""
         if self.fence is None:
             return StepResult(again_s=UNTIL_WOKEN)
-        if (now := self._present()) != self._ifindexes:
-            self.fence.follow(now)
-            self._ifindexes = now
+        if (ifindexes := self._present()) != self._ifindexes:
+            self.fence.follow(ifindexes)
+            self._ifindexes = ifindexes
         return StepResult()
 
     async def show(self) -> ControllerStatus:
-        """A warning if the fence could not be loaded."""
+        """Return a warning if the fence could not be loaded."""
         return ControllerStatus(findings=self._findings)
 
     def _present(self) -> set[int]:
+        """Return the indexes of the interfaces to fence: those towards clients, and fenced ones that still exist."""
         # An interface stays fenced when its route goes: the route may come back while farmd hangs.
         return client_interfaces(self._config) | (self._ifindexes & dict(socket.if_nameindex()).keys())
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the firewall of another server lets clients in.
+"""Checks whether the firewall of another node lets clients in.
 
 This covers what `service_probes` cannot: the ports of a database on its standby, and nodes that nobody probes, such as
 those of release 80bd2e1d. Each server connects to the next server's own address, to find ports whose packets are
@@ -81,12 +81,12 @@ class _Refusal(ServiceData):
 
 
 class FirewallMonitor(Controller):
-    """Runs on each serving node, and looks at the next one in the view."""
+    """Tests from each serving node whether a firewall closes the ports of the next node in the view."""
 
     name = "ports"
     every_s = 30.0
     first_s = 3.0
-    """Early, because farmd restarts at each change of the configuration, which may have a new port."""
+    """The first step comes early, because farmd restarts at each change of the configuration, which may add a port."""
 
     def __init__(
         self,
@@ -98,7 +98,9 @@ class FirewallMonitor(Controller):
         is_probed: Callable[[NodeId], bool] = lambda _: False,
         is_link_full: Callable[[], bool] = lambda: False,
     ) -> None:
-        """`by_nat` returns the ports that only NAT serves on this server. `is_probed`: see `ServiceProbes`."""
+        """Declare the route. `by_nat` returns the ports that only NAT serves here. For `is_probed`, see
+        `ServiceProbes`.
+        """
         super().__init__(emit)
         self.routes = (ApiRoute("/v1/firewall", "Firewall", self._examine_firewall, "POST", is_command=False),)
         self._by_nat, self._is_probed = by_nat, is_probed
@@ -116,21 +118,24 @@ class FirewallMonitor(Controller):
         """Ports that accept this server but refuse the previous one, each with `at_ns` of its first refusal."""
 
     async def step(self) -> StepResult:
-        """Try all ports. The whole pause follows: a service needs time to start between two refusals."""
+        """Test the next node's ports and the mirrors' ports.
+
+        A whole pause follows, because a service needs time to start between two refusals.
+        """
         await self._check_ports()
-        self._mirror_ports = [one for module in self._config.modules if (one := await self._try_mirror(module))]
+        self._mirror_ports = [finding for module in self._config.modules if (finding := await self._try_mirror(module))]
         return StepResult(again_s=self.every_s)
 
     async def show(self) -> ControllerStatus:
-        """Ports that clients may not reach, here and on the next server."""
-        found, me = [*self._found, *self._heard], self._config.me
+        """Report the ports that clients may not reach, on this node and on the next one."""
+        closed, me = [*self._found, *self._heard], self._config.me
         untested = (PORT_UNTESTED(me=me.name, port=port, address=me.addresses[0]) for port in self._untested)
         return ControllerStatus(
-            [*found, *self._refusals], findings=[*map(_finding, found), *untested, *self._mirror_ports]
+            [*closed, *self._refusals], findings=[*map(_finding, closed), *untested, *self._mirror_ports]
         )
 
     async def _examine_firewall(self, request: Request, body: FirewallBody) -> Mapping[str, Any]:
-        """Which of the ports this server's firewall closes to clients, or to `peer`. With `open`, open those."""
+        """Return which of the ports this node's firewall closes to clients, or to `peer`. With `open`, open those."""
         vips = request.query_params.get("vips", "").split(",")
         openings = await asyncio.to_thread(_openings, self._config, body.ports, body.peer, vips)
         data = await control.ask(openings, opens=body.open)
@@ -140,24 +145,29 @@ class FirewallMonitor(Controller):
         return data
 
     async def _check_ports(self) -> None:
+        """Test the next node's ports, fetch the previous node's results about this one, and find
+        untestable NAT ports.
+        """
         ring = others_in_turn(self._config, await self._engine.report())
         self._heard = await self._ask(ring[-1]) if ring else []
         closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
-        before = {found["port"] for found in self._found}
+        before = {earlier["port"] for earlier in self._found}
         self._found = [_closed_port(ring[0].name, port) for port in closed]
-        for port, found in zip(closed, self._found, strict=True):
+        for port, closed_port in zip(closed, self._found, strict=True):
             if port not in before:
-                self._emit("port.closed", found["why"], {"member": ring[0].name, "port": port})
-        own = self._config.me.addresses[0]
+                self._emit("port.closed", closed_port["why"], {"member": ring[0].name, "port": port})
+        own_address = self._config.me.addresses[0]
         by_nat = self._by_nat() if ring and not self._is_probed(self._config.me.id) else ()
-        ports = sorted({one.port for one in by_nat if one.address.version == own.version})
-        errors = {port: await refusal(own, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
+        ports = sorted({listener.port for listener in by_nat if listener.address.version == own_address.version})
+        errors = {port: await refusal(own_address, port, _ANSWER_S) for port in ports[:_MOST_PORTS]}
         self._untested = [port for port, error in errors.items() if isinstance(error, ConnectionRefusedError)]
 
     async def _try_mirror(self, module: ModuleConfig) -> Finding | None:
-        """A problem if this server has a replica of `module`, and the mirror's port is blocked on the other server."""
+        """Return a finding if this node has a replica of `module`, and the mirror's port is blocked
+        on the other node.
+        """
         me, pair = self._config.me, module.pair
-        peer = next((one for one in self._config.nodes if pair and {me.name, one.name} == set(pair.nodes)), None)
+        peer = next((node for node in self._config.nodes if pair and {me.name, node.name} == set(pair.nodes)), None)
         if pair is None or peer is None:
             return None
         for _ in range(2):  # The server may just be busy. One that has died is not heard any more.
@@ -168,22 +178,29 @@ class FirewallMonitor(Controller):
         return MIRROR_PORT_CLOSED(module=module.name, me=me.name, port=pair.port, peer=peer.name)
 
     async def _ask(self, member: Member) -> list[_ClosedPort]:
-        """This server's ports that `member` found closed. Empty if it cannot be asked, as in a hand-made cluster."""
-        me, said = self._config.me, []
+        """Return this node's ports that `member` has found closed, or that reject it although they accept this node.
+
+        Empty if `member` cannot be asked, as in a cluster that was set up by hand.
+        """
+        me, results = self._config.me, []
         with suppress(FarmError):
-            said = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data.get("ports", [])
-        refused = {one["port"]: one["at_ns"] for one in said if one.get("refused_by") == me.name}
+            results = (await self._nodes.call(member.name, "GET", "/v1/status", within_s=_ANSWER_S)).data.get(
+                "ports", []
+            )
+        refused = {result["port"]: result["at_ns"] for result in results if result.get("refused_by") == me.name}
         accepting = [port for port in refused if await refusal(me.addresses[0], port, _ANSWER_S) is None]
         self._doubted = {port: self._doubted.get(port, refused[port]) for port in accepting}
         # Only a second refusal counts: the service may have started just after the first.
         rejecting = (port for port, first_ns in self._doubted.items() if refused[port] != first_ns)
         return [
-            *(one for one in said if one.get("node") == me.name),
-            *(_closed_port(me.name, one, rejects=True) for one in rejecting),
+            *(result for result in results if result.get("node") == me.name),
+            *(_closed_port(me.name, port, rejects=True) for port in rejecting),
         ]
 
     async def _try_ports(self, member: Member) -> tuple[list[int], list[_Refusal]]:
-        """The served ports of `member` that drop this server's packets, and those that refuse it."""
+        """Connect to the served ports of `member`. Return those that drop this node's packets, and
+        those that refuse.
+        """
         report, is_probed = await self._engine.report(), self._is_probed(member.id)
         ports = served_ports(self._config, report, member, standby_only=is_probed)[:_MOST_PORTS]
         errors = {port: await refusal(member.addresses[0], port, _ANSWER_S) for port in ports}
@@ -202,9 +219,12 @@ class FirewallMonitor(Controller):
 
 
 async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Member) -> ProblemData | None:
-    """Try the ports of `module` on `member` now. What `FirewallMonitor` has found may be a minute old."""
+    """Try the ports of `module` on `member` now, and return the problem if a firewall drops one; else None.
+
+    What `FirewallMonitor` has found may be a minute old.
+    """
     rules = module.rules if config.filters else ()
-    ports = sorted({one.ports.start for one in rules if one.protocol is Protocol.TCP and len(one.ports) == 1})
+    ports = sorted({rule.ports.start for rule in rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1})
     for port in ports[:_MOST_PORTS]:
         if await _is_dropped(member, port):
             return PORT_CLOSED(server=member.name, port=port).as_problem()
@@ -212,7 +232,7 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
 
 
 def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
-    """The other live nodes as a ring that begins after this node. Each node checks the next one."""
+    """Return the other live nodes in the order of a ring that begins after this node. Each node checks the next."""
     if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []
     heard = report.heard & report.view.members
@@ -223,7 +243,9 @@ def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]
 def served_ports(
     config: FarmConfig, report: EngineReport, member: Member, *, standby_only: bool = False
 ) -> Sequence[int]:
-    """TCP ports on which `member` serves clients of the farm now, as far as it says, or would after a failover.
+    """Return the TCP ports on which `member` serves clients now, as far as it says, or would after a failover.
+
+    With `standby_only`, only the latter.
 
     Nothing listens on a mirror module's standby. But it refuses a connection, where a firewall would drop it.
     """
@@ -232,6 +254,7 @@ def served_ports(
     mirrored = {module.name for module in config.modules if module.pair and member.name in module.pair.nodes}
 
     def counts(group: int) -> bool:
+        """Return whether the ports of `group` should be open on `member`."""
         is_mirrored = config.groups[group].name in mirrored
         if not view.weight(group, member.id):
             return is_mirrored
@@ -242,26 +265,32 @@ def served_ports(
 
 
 async def _is_dropped(member: Member, port: int) -> bool:
+    """Return whether a connection to `port` on `member` fails in a way that shows a firewall."""
     return is_silence(await refusal(member.addresses[0], port, _ANSWER_S))
 
 
 def is_silence(error: OSError | None) -> bool:
-    """Whether the outcome of a `refusal` shows a firewall."""
+    """Return whether `error`, the result of `refusal`, shows a firewall: a timeout, or an unreachable host."""
     return error is not None and (isinstance(error, TimeoutError) or error.errno in _SILENT)
 
 
 def _closed_port(node: str, port: int, *, rejects: bool = False) -> _ClosedPort:
+    """Return the status entry that says that a firewall on `node` drops, or `rejects`, connections to `port`."""
     why = (PORT_REJECTS if rejects else PORT_CLOSED)(server=node, port=port).text
     return _ClosedPort(rule=f"tcp port {port}", served=False, why=why, node=node, port=port, rejects=rejects)
 
 
 def _finding(found: _ClosedPort) -> Finding:
+    """Return the finding for `closed_port`, which a firewall drops or rejects."""
     return (PORT_REJECTS if found["rejects"] else PORT_CLOSED)(server=found["node"], port=found["port"])
 
 
 def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str]) -> list[Opening]:
-    """For the `ports` of a request, such as `80/tcp` or `8000-8010/udp6`. Raises BadRequest."""
-    found = []
+    """Return the firewall openings for a request's `ports`, such as `80/tcp` or `8000-8010/udp6`. Raises BadRequest.
+
+    They are for the node `peer` if that is given, and otherwise for clients of `vips`, one VIP for each port.
+    """
+    openings = []
     for text, vip in zip_longest(ports, vips[: len(ports)]):
         match = _PORTS.fullmatch(str(text))
         if match is None or not (numbers := port_range(match[1])) or not 0 < numbers[0] <= numbers[-1] < 65536:
@@ -272,7 +301,7 @@ def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequ
         except ValueError as error:
             raise NOT_A_PORT_RANGE.error(port=f"{text!r} at {vip!r}") from error
         if peer:
-            found += needs.for_peer(config, peer, numbers[0])
+            openings += needs.for_peer(config, peer, numbers[0])
         else:
-            found += needs.for_clients(config, match[2], numbers, version, address)
-    return found
+            openings += needs.for_clients(config, match[2], numbers, version, address)
+    return openings

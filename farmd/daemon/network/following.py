@@ -15,7 +15,10 @@ from farmd.model.events import EventType
 
 
 class InterfaceFollower(Controller):
-    """Has farmd start again, which moves filter, fence and sockets. The engine serves on meanwhile."""
+    """Restarts farmd when its address moves to another interface, which moves filter, fence and sockets.
+
+    The engine serves on meanwhile.
+    """
 
     name = "interface follower"
     every_s = 1.0
@@ -23,13 +26,17 @@ class InterfaceFollower(Controller):
     def __init__(
         self, written: ClusterConfig, used: tuple[str, ...], start_again: Callable[[], None], emit: EmitEvent
     ) -> None:
-        """`written`: the configuration with the interfaces that farm.toml names, if any."""
+        """Remember the interfaces `used` now. `written` is the configuration with those that
+        farm.toml names, if any.
+        """
         super().__init__(emit)
         self._written, self._used, self._start_again = written, used, start_again
         self._seen = used
 
     async def step(self) -> StepResult:
-        """Follow what two steps in a row have found: a network manager makes such a change in several moves.
+        """Restart farmd if two steps in a row have found the same new client interfaces.
+
+        A network manager makes such a change in several moves, so one step is not enough.
 
         While there is nothing to follow, a step lasts until the kernel reports a change of links or addresses.
         """

@@ -42,15 +42,17 @@ _AT_ONCE = 1024
 
 
 class LoneProbes:
-    """Whose plain probes come alone on one interface. A peer is known by its own MAC address. Pure."""
+    """Tracks on one interface which peers' plain probes arrive without the marked one. Peers go by their MAC. Pure."""
 
     def __init__(self) -> None:
         self._round = 0
         self._alone: dict[bytes, list[int]] = {}
-        """The last rounds in which that happened."""
+        """By peer, the last rounds in which its plain probe came alone."""
 
     def end_round(self, plain: Set[bytes], marked: Set[bytes]) -> set[bytes]:
-        """Take the peers whose probes came in this round, and return those whose marked frames are dropped."""
+        """Record the peers whose `plain` and `marked` probes came in this round. Return those whose marked ones are
+        lost.
+        """
         self._round += 1
         for peer in plain:
             self._alone[peer] = [*self._alone.get(peer, ()), self._round][-_ALONE:]
@@ -63,10 +65,10 @@ class LoneProbes:
 
 
 class ForwardingProbes:
-    """Sends and hears the probes on the interfaces for clients."""
+    """Sends and receives the forwarding probes on the interfaces for clients."""
 
     def __init__(self, config: FarmConfig, key: bytes) -> None:
-        """`key` is a secret of the nodes."""
+        """Prepare the probes, which are authenticated with `key`, a secret of the nodes."""
         self._config = config
         self._marker = marker(config.farm)
         self._seals = Seals(key)
@@ -76,7 +78,7 @@ class ForwardingProbes:
         """For each interface, the names of the peers whose marked frames do not arrive."""
 
     def listen(self, links: Iterable[InterfaceFacts]) -> None:
-        """Use `links` instead of the former ones. Raises KernelError."""
+        """Open probe sockets on `links`, in place of the former ones. Raises KernelError."""
         self.close()
         for link in links:
             self._wires.append(
@@ -84,7 +86,7 @@ class ForwardingProbes:
             )
 
     def poll(self) -> None:
-        """End a round and begin the next one, if it is time."""
+        """Evaluate the probes that have arrived and send the next ones, at most every `_ROUND_S`."""
         if not self._wires or monotonic() < self._due_s:
             return
         config, self._due_s, self._dropped = self._config, monotonic() + _ROUND_S, {}
@@ -102,7 +104,7 @@ class ForwardingProbes:
                     self._send(wire, mac, [link.mac, self._marked(config.me.id)] if mac in older else [link.mac])
 
     def findings(self) -> list[Finding]:
-        """The interfaces on which marked frames do not arrive."""
+        """Return a finding for each interface on which peers' marked frames do not arrive."""
         me, prefix = self._config.me.name, self._marker.hex(":")
         return [
             FORWARDED_FRAMES_DROPPED(peers=names, me=me, interface=interface, prefix=prefix)
@@ -110,21 +112,25 @@ class ForwardingProbes:
         ]
 
     def close(self) -> None:
-        """Send and hear no more."""
+        """Close the probe sockets, and forget the results."""
         for _, wire, _ in self._wires:
             wire.close()
         self._wires, self._dropped = [], {}
 
     def _marked(self, node: NodeId) -> bytes:
-        """The source of a client's frame after its first hop. So the probe costs the switch no further address."""
+        """Return the marked source MAC that a client's frame has after `node` has forwarded it once.
+
+        Probes use the same address, so that they cost the switch no further table entry.
+        """
         return self._marker + bytes((node, 1))
 
     def _send(self, wire: socket.socket, to: bytes, sources: list[bytes]) -> None:
+        """Send on `wire` one sealed probe to the MAC `to` from each of the MACs `sources`."""
         # In random order: a queue that has room for only one probe must not always drop the marked one.
         for source in random.sample(sources, len(sources)):
             with suppress(OSError):  # The interface is down or full: the next round comes.
                 wire.send(self._seals.frame(to, source))
 
     def _read(self, wire: socket.socket) -> set[bytes]:
-        """The source addresses of the probes that have come."""
+        """Return the source MACs of the valid probes that are queued on `wire`."""
         return {heard[1] for frame in queued(wire, _AT_ONCE, FRAME_BYTES) if (heard := self._seals.open(frame))}

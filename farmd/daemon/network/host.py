@@ -64,7 +64,7 @@ _SHOWN_S = 300.0
 
 
 class HostController(Controller):
-    """Runs on every node that serves."""
+    """Checks and repairs this host's filter, VIPs and interfaces, and tells the engine whether it can serve."""
 
     name = "services"
     every_s = 1.0
@@ -79,13 +79,15 @@ class HostController(Controller):
         listeners: Callable[[], Collection[Listener]],
         emit: EmitEvent,
     ) -> None:
-        """`facts` describe the interfaces that the filter is attached to; without a filter, those that exist."""
+        """Set up the checks. `facts` describe the interfaces that have the filter; without a
+        filter, those that exist.
+        """
         super().__init__(emit)
         emit_unreadable = partial(emit, "host.unreadable")
         self._config = reach.recall(config, emit_unreadable)
         self._hash_key = hash_key
         self._filter = filter_
-        self._facts = {one.name: one for one in facts}
+        self._facts = {link.name: link for link in facts}
         self._engine = engine
         self._conflicts = AddressConflicts(config, facts, engine, emit)
         self._conflicts.config = self._config
@@ -109,12 +111,14 @@ class HostController(Controller):
         self._bridges: Sequence[tuple[str, str]] = ()
         self._answers = AnswerWatch(config.run_dir, emit_unreadable)
         self._is_needed = False
-        """No other node could take this node's clients.
+        """Whether no other node could take this node's clients.
 
         Stays True while the fault lasts. Otherwise faulty nodes would hand the clients to each other by turns.
         """
         self._engine_knows = False
-        """The engine was told that this host can serve. False at first: the last farmd may have said otherwise."""
+        """Whether the engine was told that this host can serve. False at first: the last farmd may
+        have said otherwise.
+        """
         self._impostors = Offenders[str](_SHOWN_S)
         self._logged_impostors = Offenders[str](_SHOWN_S)
         self._moves = Offenders[str](_SHOWN_S)
@@ -124,6 +128,7 @@ class HostController(Controller):
         news, loop = watch.subscribe(), asyncio.get_running_loop()
 
         def changed() -> None:
+            """Wake the controller if the kernel has reported a relevant change of the network."""
             if watch.forget(news):
                 self.wake()
 
@@ -140,23 +145,25 @@ class HostController(Controller):
             self._good = None  # The next run must open those sockets again.
 
     async def show(self) -> ControllerStatus:
-        """Every rule and whether its clients are served here; all that is wrong with this host."""
+        """Return for every rule whether its clients are served on this node, and all problems of this host."""
         return ControllerStatus([self._service(rule) for rule in self._config.rules], findings=list(self._findings()))
 
     def _service(self, rule: Rule) -> ServiceData:
+        """Return whether the clients of `rule` are served on this node, and if not, the first reason."""
         if rule in self._unserved.silent:
-            found = [self._nothing_on(self._unserved.silent)]
+            problems = [self._nothing_on(self._unserved.silent)]
         elif self._is_deaf:
-            found = [self._deafness()]
+            problems = [self._deafness()]
         else:
-            found = [] if self._has_moved else self._thefts()
-            found += [self._conflicts.finding(one) for one in self._conflicts.seen.now() if one[0] == rule.vip]
-        return ServiceData(rule=rule.name, served=not found, why=found[0].text if found else "")
+            problems = [] if self._has_moved else self._thefts()
+            problems += [self._conflicts.finding(claim) for claim in self._conflicts.seen.now() if claim[0] == rule.vip]
+        return ServiceData(rule=rule.name, served=not problems, why=problems[0].text if problems else "")
 
     def _findings(self) -> Iterator[Finding]:
+        """Yield all problems of this host's network, filter, VIPs and listeners."""
         if self._isolation:
             yield HOST_ISOLATED(cause=self._isolation, remedy=self._remedy)
-        for mac, nodes in duplicate_macs(self._config, {name: one.mac for name, one in self._facts.items()}).items():
+        for mac, nodes in duplicate_macs(self._config, {name: link.mac for name, link in self._facts.items()}).items():
             yield DUPLICATE_MAC(nodes=nodes, mac=mac.hex(":"))
         yield from (HOST_CANNOT_ANSWER(cause=fault.text, remedy=fault.remedy) for fault in self._answers.faults)
         yield from self._safeguards.findings
@@ -172,18 +179,23 @@ class HostController(Controller):
         yield from (INTERFACE_IN_BRIDGE(interface=name, bridge=bridge) for name, bridge in self._bridges)
 
     def interfaces(self) -> Sequence[InterfaceFacts]:
-        """The interfaces for clients, as the last check has found them."""
+        """Return the interfaces for clients, as the last check has found them."""
         return tuple(self._facts.values())
 
     def served_by_nat(self) -> list[Listener]:
-        """The ports that NAT leads to a service. Empty behind a balancer: another server may have answered the test."""
+        """Return the ports that NAT leads to a service on this node.
+
+        Empty behind a load balancer, where another server may have answered the test.
+        """
         led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
         return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
 
     def _nothing_on(self, rules: Sequence[Rule]) -> Finding:
+        """Return the finding that nothing listens on this node for `rules`."""
         return NO_LISTENER_YET(me=self._config.me.name, rules=named(rules))
 
     def _deafness(self) -> Finding:
+        """Return the finding that frames for the virtual MAC no longer reach this node."""
         *head, last = self._usual_mac
         return VIRTUAL_MAC_UNHEARD(other_mac=bytes((*head, last ^ 2)).hex(":"))
 
@@ -211,12 +223,12 @@ class HostController(Controller):
         if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
             self._impostors = Offenders[str](_SHOWN_S)
         reach.note(config)
-        text = next((one.text for one in self._thefts()), "VIPs are at the usual virtual MAC again")
+        text = next((finding.text for finding in self._thefts()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._emit("virtual-mac.moved", text)
 
     async def _others_live(self) -> bool:
-        """Whether the engine hears two or more peers that have a farmd: only a farmd sends the frames.
+        """Return whether the engine hears two or more peers that have a farmd: only a farmd sends the test frames.
 
         One is too few: a peer's engine reports a missing farmd only after 30 s.
         """
@@ -230,10 +242,11 @@ class HostController(Controller):
 
     @property
     def _has_moved(self) -> bool:
+        """Whether the VIPs are at the spare virtual MAC now."""
         return self._config.virtual_mac != self._usual_mac
 
     def _thefts(self) -> list[Finding]:
-        """The hosts that send from the virtual MAC."""
+        """Return a finding for each foreign host that sends from the cluster's virtual MAC."""
         hosts, mac = self._impostors.now(), self._usual_mac.hex(":")
         if not self._has_moved:
             return [VIRTUAL_MAC_TAKEN(host=host, mac=mac) for host in hosts]
@@ -245,10 +258,10 @@ class HostController(Controller):
         """Check this host, repair it, and tell the engine whether it can serve."""
         await self._stay_reachable()
         self._probes.poll()
-        for who in {str(sender) for capture in self._capture_sockets for sender in impostor.senders(capture)}:
-            self._impostors.see(who)
-            if self._logged_impostors.see(who):
-                self._emit("virtual-mac.abused", f"{who} sends from the cluster's virtual MAC")
+        for sender_text in {str(sender) for capture in self._capture_sockets for sender in impostor.senders(capture)}:
+            self._impostors.see(sender_text)
+            if self._logged_impostors.see(sender_text):
+                self._emit("virtual-mac.abused", f"{sender_text} sends from the cluster's virtual MAC")
         is_stirred = self._changes.may_have_happened(monotonic())
         for _ in range(_TRIES):
             known, self._seen = None if is_stirred else self._seen, None
@@ -270,6 +283,7 @@ class HostController(Controller):
         return StepResult()
 
     async def _prove_safeguards(self) -> None:
+        """Verify that filter and fence still act, repair them if possible, and log repairs and new problems."""
         before = self._safeguards.findings
         if changes := await asyncio.to_thread(self._safeguards.prove, self._config, self.interfaces()):
             self._emit(EventType.HOST_MENDED, f"something else had changed this host: {'; '.join(changes)}")
@@ -278,6 +292,7 @@ class HostController(Controller):
                 self._emit(EventType.HOST_TROUBLE, finding.text, finding.as_event())
 
     async def _keep_answering(self) -> None:
+        """Check and repair the kernel settings that this host needs to answer clients, and log what has changed."""
         before = self._answers.faults
         if changes := await asyncio.to_thread(self._answers.poll, self._config, monotonic()):
             self._emit(EventType.HOST_MENDED, f"something else had changed this host: {'; '.join(changes)}")
@@ -288,18 +303,24 @@ class HostController(Controller):
             self._emit(EventType.HOST_MENDED, "this host can answer its clients again")
 
     def _picture(self, known: HostPicture | None = None) -> HostPicture:
-        """`known`: the kernel has reported no change since this was seen. It does not report all of its settings."""
+        """Return the present state of this host's interfaces and VIPs. Blocks.
+
+        `known` is an earlier state since which the kernel has reported no change. It is reused if the kernel settings
+        are still right, because changes of those are not all reported.
+        """
         config, me = self._config, self._config.me
         if known is not None and setup.has_settings(config.interfaces, config.host_vips):
             return known
-        others = {address: one.name for one in config.members if one != me for address in one.addresses}
-        found = watch.poll(config.interfaces, config.host_vips, me.addresses, others)
-        self._isolation, self._remedy, self._bridges = found.isolation, found.remedy, found.bridges
+        others = {address: member.name for member in config.members if member != me for address in member.addresses}
+        observed = watch.poll(config.interfaces, config.host_vips, me.addresses, others)
+        self._isolation, self._remedy, self._bridges = observed.isolation, observed.remedy, observed.bridges
         # Where a balancer outside decides, a VIP may be on any interface.
-        return replace(found, astray=found.astray.difference(config.floating_vips) if config.filters else frozenset())
+        return replace(
+            observed, astray=observed.astray.difference(config.floating_vips) if config.filters else frozenset()
+        )
 
     async def _repair(self, picture: HostPicture) -> bool:
-        """Set the host up again; whether that went well."""
+        """Set up filter and VIPs again on the host that `picture` shows, and return whether that succeeded."""
         before = self._facts
         try:
             changes = await asyncio.to_thread(self._set_up, picture)
@@ -319,31 +340,31 @@ class HostController(Controller):
         return True
 
     def _set_up(self, picture: HostPicture) -> list[str]:
-        """Set up the filter, then the VIPs, as at the start. Returns what had been wrong."""
-        config, there = self._config, [name for name, ifindex, _ in picture.links if ifindex]
-        facts = self._facts | {one.name: one for one in interfaces.facts(there)}
+        """Set up the filter, then the VIPs, as at the start. Return in words what had been wrong."""
+        config, present = self._config, [name for name, ifindex, _ in picture.links if ifindex]
+        facts = self._facts | {link.name: link for link in interfaces.facts(present)}
         bare = []
         if self._filter is not None:
-            filtered = {one.interface for one in self._filter.attachments}
-            bare = [name for name in there if name in self._facts and name not in filtered]
+            filtered = {attachment.interface for attachment in self._filter.attachments}
+            bare = [name for name in present if name in self._facts and name not in filtered]
             if bare or facts != self._facts:
                 self._filter.follow(config, self._hash_key, tuple(facts.values()))
         before, self._facts = self._facts, facts
         changes = [f"{name} had lost its filter" for name in bare]
-        changes += [f"{name} is there now" for name in there if name not in before]
-        changes += [f"{name} was made again" for name, one in before.items() if facts[name].ifindex != one.ifindex]
-        changes += [f"{name} has a different MAC address" for name, one in before.items() if facts[name].mac != one.mac]
+        changes += [f"{name} is there now" for name in present if name not in before]
+        changes += [f"{name} was made again" for name, old in before.items() if facts[name].ifindex != old.ifindex]
+        changes += [f"{name} has a different MAC address" for name, old in before.items() if facts[name].mac != old.mac]
         try:
-            changes += setup.apply(config, [facts[name] for name in there])
+            changes += setup.apply(config, [facts[name] for name in present])
         finally:
-            self._listen(there)
+            self._listen(present)
         interfaces.facts(config.interfaces)  # Raises an error that names a missing interface.
         return changes
 
     async def _notify_engine(self, picture: HostPicture) -> None:
         """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
-        filtered = self._filter is None or present <= {one.ifindex for one in self._filter.attachments}
+        filtered = self._filter is None or present <= {attachment.ifindex for attachment in self._filter.attachments}
         serves = self._error is None or (picture.serves and filtered)
         serves = serves and not self._safeguards.findings and not await self._gives_way()
         if serves and self._engine_knows:
@@ -353,7 +374,7 @@ class HostController(Controller):
         self._engine_knows = serves
 
     async def _gives_way(self) -> bool:
-        """Whether this node should hand its buckets over because some of its clients get no answer.
+        """Return whether this node should hand its buckets over because some of its clients get no answer.
 
         The node keeps them if no other node serves one of its groups: its other clients would lose their last node.
         """
@@ -363,11 +384,11 @@ class HostController(Controller):
         report, me = await self._engine.report(), self._config.me.id
         if (view := report.view) is not None:
             others = report.heard & (view.members - {me})
-            self._is_needed |= any(table[me] and not any(table[one] for one in others) for table in view.weights)
+            self._is_needed |= any(table[me] and not any(table[node] for node in others) for table in view.weights)
         return not self._is_needed
 
     def _listen(self, names: Sequence[str]) -> None:
-        """On these interfaces, join the VIPs' multicast groups and listen for other users of the virtual MAC."""
+        """On the interfaces `names`, join the VIPs' multicast groups, and listen for claims, probes and impostors."""
         config = self._config
         self._stop_listening()
         if not config.filters:
@@ -384,9 +405,10 @@ class HostController(Controller):
             self._reach.listen([(facts.name, facts.mac) for facts in links])
 
     def _stop_listening(self) -> None:
-        for one in (self._groups, *self._capture_sockets):
-            if one is not None:
-                one.close()
+        """Close all sockets that `_listen` has opened, and the one for the kernel's changes."""
+        for open_socket in (self._groups, *self._capture_sockets):
+            if open_socket is not None:
+                open_socket.close()
         self._groups, self._capture_sockets = None, []
         self._changes.close()
         self._conflicts.close()
@@ -396,8 +418,9 @@ class HostController(Controller):
 
 
 def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:
-    known = list(facts)
-    links = tuple((one.name, one.ifindex, one.mac) for one in known)
+    """Return the picture of a host that has the interfaces `facts` and nothing wrong with it."""
+    all_facts = list(facts)
+    links = tuple((link.name, link.ifindex, link.mac) for link in all_facts)
     return HostPicture(
-        links, frozenset(), frozenset(), jumbo=frozenset(one.name for one in known if one.has_jumbo_frames)
+        links, frozenset(), frozenset(), jumbo=frozenset(link.name for link in all_facts if link.has_jumbo_frames)
     )

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Makes kept connections follow their buckets when this node is ejected, sheds clients, is drained or has its turn.
+"""Moves keep-alive connections off this node when it is ejected, sheds clients, is drained or is rolled.
 
-The web server is asked first to say goodbye itself. `farmd.balancing.leaving` decides on resets.
+First the web server is reloaded gracefully, so that it closes them itself. `farmd.balancing.leaving` decides on resets.
 """
 
 from __future__ import annotations
@@ -35,9 +35,9 @@ from farmd.model.unavailability import Unavailability
 _GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy", "farm-proxy"})
 """At a reload these finish their requests, close idle connections, and send GOAWAY in HTTP/2."""
 _GOODBYE_S = 1.0
-"""The time that a goodbye gets before any reset, and before the next goodbye."""
+"""The time that a graceful reload gets before any reset, and before the next reload."""
 _STREAM_S = 10.0
-"""What rests in a connection so long after the goodbye is a stream, which may never end."""
+"""A connection that is still open and at rest this long after the reload is a stream, which may never end."""
 _HURRY_S = 2.0
 _HURRIED_STEP_S = 0.02
 """A proxy's connection is idle only for moments, and fails a request between any two of them."""
@@ -49,23 +49,23 @@ _CALM_REST = 50
 
 @dataclass(slots=True)
 class _Departure:
-    """What has been done for the connections of one group since they should go."""
+    """The progress of moving the keep-alive connections of one group off this node."""
 
     told_s: dict[bytes, float] = field(default_factory=dict)
-    """By cookie, when the web server was asked to say goodbye."""
+    """By socket cookie, when the web server was reloaded for that connection."""
     goodbye_s: float = -inf
     has_said_goodbye: bool = False
     streams: set[bytes] = field(default_factory=set)
     trickles: dict[bytes, Trickle] = field(default_factory=dict)
-    """By cookie, during a roll."""
+    """By socket cookie, the progress of each connection during a rolling operation."""
     has_told_of_streams: bool = False
     failing_since_s: float = inf
     resets: int = 0
-    """Those that no event has told of yet."""
+    """The number of resets that no event has reported yet."""
 
 
 class KeptConnections(Controller):
-    """Works only while this node has connections in buckets that it has lost for one of these reasons."""
+    """Ends keep-alive connections in buckets that this node has lost, so that their clients move to other nodes."""
 
     name = "kept"
     wakes_on = (EventType.VIEW_STARTED, EventType.ENGINE_STARTED)
@@ -92,24 +92,26 @@ class KeptConnections(Controller):
         self._departures: dict[int, _Departure] = {}
 
     def roll(self, groups: Collection[int]) -> None:
-        """Say in which groups a rolling operation waits for the connections to end."""
+        """Set the `groups` in which a rolling operation waits for the connections to end."""
         if groups != self._rolled:
             self._rolled = groups
             self.wake()
 
     def count_streams(self) -> int:
         """Return how many connections of a drained node are streams, for which no drain waits. Blocks."""
-        streams = {group: set(left.streams) for group, left in list(self._departures.items()) if left.streams}
-        found = self._clients.sockets(streams) if streams else ()
-        return sum(socket.connection.cookie in streams[socket.rule.group] for socket in found)
+        streams = {
+            group: set(departure.streams) for group, departure in list(self._departures.items()) if departure.streams
+        }
+        client_sockets = self._clients.sockets(streams) if streams else ()
+        return sum(socket.connection.cookie in streams[socket.rule.group] for socket in client_sockets)
 
     async def run(self) -> None:
-        """Take steps until cancelled."""
+        """Open the filter's traffic meter, and take steps until cancelled."""
         with closing(TrafficMeter(self._config.pin_dir)) as self._meter:
             await super().run()
 
     async def step(self) -> StepResult:
-        """Say goodbye to the connections that should go, and reset those that may be reset."""
+        """Reload the web server for the connections that should leave this node, and reset those that may be reset."""
         report = await self._engine.report()
         reasons = self._reasons(report)
         for group in self._departures.keys() - reasons.keys():
@@ -122,19 +124,21 @@ class KeptConnections(Controller):
             departure = self._departures.setdefault(group, _Departure())
             fails = reason in (LeaveReason.FAILS, LeaveReason.HANGS)
             departure.failing_since_s = min(departure.failing_since_s, now_s) if fails else inf
-        found, cost_s = await asyncio.to_thread(self._list, report, reasons)
+        leaving, cost_s = await asyncio.to_thread(self._list, report, reasons)
         is_hurried = False
         for group, reason in reasons.items():
             departure = self._departures[group]
-            kept = [socket for socket in found if socket.rule.group == group]
-            await self._say_goodbye(group, kept, now_s)
+            group_sockets = [socket for socket in leaving if socket.rule.group == group]
+            await self._say_goodbye(group, group_sockets, now_s)
             if report.view is not None and self._config.me.id in report.view.drained:
-                self._find_streams(group, kept, now_s)
-            for socket in kept if reason is LeaveReason.ROLL else ():
+                self._find_streams(group, group_sockets, now_s)
+            for socket in group_sockets if reason is LeaveReason.ROLL else ():
                 departure.trickles.setdefault(socket.connection.cookie, Trickle(now_s, socket.activity.sent_bytes))
-            if reason is not LeaveReason.PLANNED and kept and now_s - departure.goodbye_s >= _GOODBYE_S:
-                departure.resets += await asyncio.to_thread(self._reset, reason, kept, departure.trickles, now_s)
-            if kept and 0 <= now_s - departure.failing_since_s < _HURRY_S:
+            if reason is not LeaveReason.PLANNED and group_sockets and now_s - departure.goodbye_s >= _GOODBYE_S:
+                departure.resets += await asyncio.to_thread(
+                    self._reset, reason, group_sockets, departure.trickles, now_s
+                )
+            if group_sockets and 0 <= now_s - departure.failing_since_s < _HURRY_S:
                 is_hurried = True
             else:
                 self._tell_of_resets(group)
@@ -142,31 +146,32 @@ class KeptConnections(Controller):
         return StepResult(again_s=pause_s)
 
     def _reasons(self, report: EngineReport) -> dict[int, LeaveReason]:
-        """Return why connections should go, for the groups in which this node has some in other nodes' buckets."""
+        """Return, by group, why the connections that this node has in other nodes' buckets should leave."""
         if report.view is None or not self._engine.goes_by_our_config(report):
             return {}
         me = self._config.me.id
-        found = {}
+        reasons = {}
         for group, bitmaps in enumerate(report.bitmaps):
             if group not in self._modules or not bitmaps.held:
                 continue
             is_well = report.unavailability(me, group) is Unavailability.NONE
             if group in self._rolled:
-                found[group] = LeaveReason.ROLL
+                reasons[group] = LeaveReason.ROLL
             elif self._asked(group) is MoveConnections.NONE:
                 continue
             elif me in report.view.drained:
-                found[group] = LeaveReason.PLANNED
+                reasons[group] = LeaveReason.PLANNED
             elif not is_well or self._balancing.is_lowered(group):
-                found[group] = self._balancing.leave_reason(group)
-        return found
+                reasons[group] = self._balancing.leave_reason(group)
+        return reasons
 
     def _asked(self, group: int) -> MoveConnections:
+        """Return the `move_connections` setting of the module of `group`; HTTP for a group without a module."""
         module = self._modules[group]
         return module.move_connections if module else MoveConnections.HTTP
 
     def _list(self, report: EngineReport, reasons: Mapping[int, LeaveReason]) -> tuple[list[ClientSocket], float]:
-        """Return the connections that should go, and the processor time that it took to find them."""
+        """Return the connections that should leave for `reasons`, and the processor time that it took to find them."""
         began_s = thread_time()
         groups = [group for group, reason in reasons.items() if reason is not LeaveReason.PLANNED or self._units(group)]
         held = []
@@ -183,14 +188,17 @@ class KeptConnections(Controller):
         return [socket for socket in held if socket.rule.index in movable], thread_time() - began_s
 
     def _units(self, group: int) -> list[str]:
-        """Return the services of a group that can say goodbye."""
+        """Return the services of `group` that close their keep-alive connections gracefully at a reload."""
         module = self._modules[group]
         if module is None or module.move_connections is MoveConnections.NONE or not systemd.present():
             return []
         return [unit for unit in module.services if re.split(r"@|\.service$", unit)[0] in _GRACEFUL_SERVERS]
 
     async def _say_goodbye(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
-        """Reload the web server, once for each connection: a reload leaves old workers while they have streams."""
+        """Reload the web server of `group` gracefully if `kept` has a connection that no reload was for yet.
+
+        It is only once for each connection, because a reload leaves old workers while they have streams.
+        """
         departure = self._departures[group]
         is_new = any(socket.connection.cookie not in departure.told_s for socket in kept)
         if not is_new or now_s - departure.goodbye_s < _GOODBYE_S or not (units := self._units(group)):
@@ -206,6 +214,10 @@ class KeptConnections(Controller):
             self._emit(EventType.CONNECTIONS_GOODBYE, text, {"group": name, "count": len(kept)})
 
     def _find_streams(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
+        """Mark as streams those connections in `kept` that are still open and at rest `_STREAM_S` after the reload.
+
+        A drain does not wait for streams. An event says so once.
+        """
         departure = self._departures[group]
         if not departure.has_said_goodbye:
             return
@@ -217,15 +229,19 @@ class KeptConnections(Controller):
         if departure.streams and not departure.has_told_of_streams:
             departure.has_told_of_streams = True
             name = self._config.groups[group].name
-            what = f"streams of {name}, such as WebSockets, stay open on {self._config.me.name}"
-            text = f"{what}. The drain does not wait for them; they end with the application, or at drain_deadline_s"
+            summary = f"streams of {name}, such as WebSockets, stay open on {self._config.me.name}"
+            text = f"{summary}. The drain does not wait for them; they end with the application, or at drain_deadline_s"
             self._emit(EventType.CONNECTIONS_STAY, text, {"group": name, "count": len(kept)})
 
     def _reset(
         self, reason: LeaveReason, kept: list[ClientSocket], trickles: Mapping[bytes, Trickle], now_s: float
     ) -> int:
+        """Reset those connections in `kept` that may be reset for `reason`, and return how many."""
+
         def are_due() -> Iterator[Connection]:
-            """One by one, so that the meter's word is only microseconds old at the reset."""
+            """Yield the connections to reset one by one, so that the meter's data are only microseconds old at the
+            reset.
+            """
             for socket in kept:
                 wait = self._meter.wait_of(self._hash_key, socket.ends)
                 trickle = trickles.get(socket.connection.cookie)
@@ -238,10 +254,11 @@ class KeptConnections(Controller):
         return sockets.end(are_due())
 
     def _tell_of_resets(self, group: int) -> None:
+        """Emit an event for the unreported resets in `group`, if this node fails its clients there."""
         departure = self._departures[group]
         if departure.resets and departure.failing_since_s < inf:
             name = self._config.groups[group].name
-            what = f"{counted(departure.resets, 'kept connection')} of {name}"
-            text = f"{self._config.me.name} has reset {what}, so that their clients go to a node that serves them"
+            summary = f"{counted(departure.resets, 'kept connection')} of {name}"
+            text = f"{self._config.me.name} has reset {summary}, so that their clients go to a node that serves them"
             self._emit(EventType.CONNECTIONS_RESET, text, {"group": name, "count": departure.resets})
         departure.resets = 0

@@ -23,7 +23,7 @@ _SHOWN_S = 10.0
 
 
 class LinkLoad(Controller):
-    """Runs on every node that serves."""
+    """Measures the incoming traffic of a serving node, and warns when its link is full."""
 
     name = "link"
     every_s = 2.0
@@ -39,11 +39,11 @@ class LinkLoad(Controller):
         self._found_s = 0.0
 
     def is_full(self) -> bool:
-        """Whether the link was full lately. A probe without an answer then says nothing about its port."""
+        """Return whether the link was full lately. A probe without an answer then says nothing about its port."""
         return bool(self._findings)
 
     async def step(self) -> StepResult:
-        """Measure what has come in since the last step. The engine is asked only if that is much."""
+        """Measure the traffic since the last step, and warn if it is high while heartbeats are lost."""
         now_s = asyncio.get_running_loop().time()
         if now_s - self._found_s > _SHOWN_S:
             self._findings = []
@@ -55,7 +55,7 @@ class LinkLoad(Controller):
         return StepResult(self._findings)
 
     def _busiest(self, now_s: float) -> tuple[int, str]:
-        """The highest rate of a service interface in Mbit/s, and its name."""
+        """Return the highest receive rate of a client interface since the last call, in Mbit/s, and that interface."""
         received = received_bytes()
         busiest = (0, "")
         for name in received.keys() & self._received.keys() & set(self._config.interfaces):
@@ -66,7 +66,7 @@ class LinkLoad(Controller):
 
 
 def received_bytes() -> dict[str, int]:
-    """By interface of this network namespace. Raises OSError."""
+    """Return the bytes received so far by each interface of this network namespace. Raises OSError."""
     received = {}
     for line in Path("/proc/self/net/dev").read_text(errors="replace").splitlines()[2:]:
         name, _, counters = line.partition(":")

@@ -38,7 +38,7 @@ class ListenerMemory:
     """
 
     def __init__(self, folder: Path, rules: Sequence[Rule], set_listened: Callable[[int, bool], None]) -> None:
-        """Tells the filter what the file says, by `Generations.set_listened`."""
+        """Load the remembered rules from `folder`, and pass them to the filter through `set_listened`."""
         self._file = StateFile[list[str]](folder / "listened.json", [], lambda text: sorted(set(json.loads(text))))
         self._rules = rules
         self._set_listened = set_listened
@@ -48,11 +48,11 @@ class ListenerMemory:
                 set_listened(rule.index, True)
 
     def see(self, silent: Collection[Rule]) -> None:
-        """Note that every rule except those in `silent` has a listener now."""
+        """Record that every rule except those in `silent` has a listener now."""
         self._keep(self._known | {_name(rule) for rule in self._rules if rule not in silent})
 
     def miss(self, rules: Collection[Rule]) -> None:
-        """Note that `rules` should have a listener: neither a socket nor NAT serves them on this node."""
+        """Record that `rules` should have a listener: neither a socket nor NAT serves them on this node."""
         self._keep(self._known | {_name(rule) for rule in rules})
 
     def forget(self, rules: Collection[Rule]) -> None:
@@ -60,6 +60,9 @@ class ListenerMemory:
         self._keep(self._known - {_name(rule) for rule in rules})
 
     def _keep(self, known: set[str]) -> None:
+        """Make `known` the keys of the rules that need a listener, and update the filter and the
+        file if they changed.
+        """
         if known == self._known:
             return
         for rule in self._rules:
@@ -70,7 +73,7 @@ class ListenerMemory:
 
 
 def _name(rule: Rule) -> str:
-    """A key for `rule` that stays the same when rules are renumbered."""
+    """Return a key for `rule` that stays the same when rules are renumbered."""
     udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP has no suffix, as in older files.
     return f"{rule.vip} {rule.ports_text}{udp}"
 
@@ -105,7 +108,9 @@ class UnservedRules:
             self._listener_memory = ListenerMemory(config.state_dir, config.rules, filter_.generations.set_listened)
 
     async def poll(self) -> None:
-        """Report to people and the engine what has changed since the last poll."""
+        """Find the rules that have clients but no service on this node, and report changes as
+        events and to the engine.
+        """
         empty = unserved(self._config, self._config.rules, await asyncio.to_thread(self._listeners))
         if self._listener_memory is not None:
             self._listener_memory.see(empty)
@@ -117,13 +122,13 @@ class UnservedRules:
             empty = await self._without_led(empty, has_clients)
             # When an application ends, the engine learns only of the port that a client tried first. Tell it the rest.
             gone = {rule.group for rule in self._config.rules if rule.index in report.missing} - self._moving
-            known = {
+            silent_indexes = {
                 rule.index
                 for rule in empty
                 if has_clients(rule) or rule.group in gone or self._gets_clients_soon(report, rule)
             }
-            if known - report.missing.keys():  # Do not wait for a client: at night none may come.
-                await self._engine.call(SetSilent(sorted(known)))
+            if silent_indexes - report.missing.keys():  # Do not wait for a client: at night none may come.
+                await self._engine.call(SetSilent(sorted(silent_indexes)))
                 report = await self._engine.report()
             missing = report.missing
         self.led = tuple(rule for rule in without_socket if rule not in empty)
@@ -138,17 +143,20 @@ class UnservedRules:
         self._missed = tuple(rule for rule in empty if rule in self._missed or rule in self.unreported)
 
     def _gets_clients_soon(self, report: EngineReport, rule: Rule) -> bool:
-        """Whether this node waits to be let in and will then get clients of `rule`. Peers must know of a gap before."""
+        """Return whether this node waits to join the view, and will then get clients of `rule`.
+
+        The peers must know of a missing service before that.
+        """
         me = self._config.me.id
         is_in = report.view is not None and me in report.view.members
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
         return not is_in and has_share and report.unavailability(me, rule.group) is Unavailability.NONE
 
     async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
-        """`empty` without the rules that NAT leads to a service. Only a test connection can find those."""
+        """Return the rules `empty` without those that NAT leads to a service. Only a test connection can find those."""
         # Skip a module that runs on another server now: that server would answer.
-        here = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]
-        answers = {rule: await self._answers(rule) for rule in here}
+        testable = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]
+        answers = {rule: await self._answers(rule) for rule in testable}
         led = [rule for rule, answer in answers.items() if answer]
         if self._listener_memory is not None:
             self._listener_memory.forget(led)
@@ -156,7 +164,9 @@ class UnservedRules:
         return tuple(rule for rule in empty if rule not in led)
 
     async def _answers(self, rule: Rule) -> bool | None:
-        """Whether a connection to the rule's VIP is accepted; None: this host cannot tell. Cached for `_TRY_S`."""
+        """Return whether a connection to the VIP of `rule` is accepted; None if that cannot be told. Cached for
+        `_TRY_S`.
+        """
         answered, at_s = self._tried.get(rule, (None, -_TRY_S))
         if monotonic() - at_s >= _TRY_S:
             answered = None
@@ -168,6 +178,8 @@ class UnservedRules:
 
 
 def _has_clients(report: EngineReport, config: FarmConfig) -> Callable[[Rule], bool]:
-    """A test whether this node gets clients of a rule. Without clients, a rule needs no service here."""
+    """Return a predicate for whether this node gets clients of a rule. Without clients, a rule
+    needs no service here.
+    """
     view = report.view if report.has_lease else None
     return lambda rule: view is not None and view.weight(rule.group, config.me.id) > 0

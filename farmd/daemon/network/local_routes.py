@@ -27,7 +27,9 @@ _AGAIN_S = 20.0
 
 
 def before_vips(config: FarmConfig) -> None:
-    """For modules' VIPs that are not on this host yet, as after a boot, route local programs' packets to the network.
+    """Route local programs' packets for modules' VIPs to the network, while these VIPs are not on this host yet.
+
+    That is so after a boot.
 
     No module serves here at such a VIP. Once the VIP is on lo, Linux would otherwise refuse these programs and reset
     their connections, until `LocalRoutes` knows where the module runs.
@@ -42,7 +44,7 @@ def before_vips(config: FarmConfig) -> None:
 
 
 def _rules_of(config: FarmConfig, names: Collection[str]) -> dict[Rule, str]:
-    """The rules of these modules whose VIPs farmd puts on this host, each with its module."""
+    """Return the rules of the modules `names` whose VIPs farmd puts on this host, each with its module's name."""
     groups = {group.index: group.name for group in config.groups}
     return {
         rule: groups[rule.group]
@@ -56,7 +58,7 @@ class LocalRoutes(Controller):
 
     name = "local routes"
     every_s = 1.0
-    """The VIPs may get a different MAC address."""
+    """The pause between steps. They repeat because the VIPs may get a different MAC address."""
     wakes_on = (EventType.VIEW_STARTED,)
 
     def __init__(
@@ -67,7 +69,7 @@ class LocalRoutes(Controller):
         filter_: Filter | None,
         emit: EmitEvent,
     ) -> None:
-        """`names`: modules that run on one server at a time. A module's routes stay until its place is known."""
+        """Manage the routes of `names`, the modules with one owner. A module's routes stay until its place is known."""
         super().__init__(emit)
         self._config, self._engine, self._filter = config, engine, filter_
         self._rules = _rules_of(config, names)
@@ -77,13 +79,13 @@ class LocalRoutes(Controller):
         self._error = ""
 
     def place(self, name: str, is_here: bool) -> None:
-        """Note whether a module runs on this node, or is about to."""
+        """Record whether the module `name` runs on this node, or is about to."""
         if self._is_here.get(name) is not is_here:
             self._is_here[name] = is_here
             self.wake()
 
     def watch(self, name: str, supervisor: ModuleSupervisor | None) -> None:
-        """Follow a module's supervisor to learn whether the module runs here. Without one it never does."""
+        """Follow the `supervisor` of the module `name` to learn whether it runs here. With None, it never does."""
         if supervisor is None:
             self.place(name, False)
         else:
@@ -98,6 +100,10 @@ class LocalRoutes(Controller):
         return StepResult(again_s=None if self._rules else UNTIL_WOKEN)
 
     async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
+        """Route the VIPs of the modules that run elsewhere out by `way`, and log a new failure.
+
+        `is_here` says where each module runs. The routes of modules that it lacks stay as they are.
+        """
         elsewhere = [rule for rule, name in self._rules.items() if is_here.get(name) is False]
         unsure = [rule for rule, name in self._rules.items() if name not in is_here]
         failure = ""
@@ -110,7 +116,10 @@ class LocalRoutes(Controller):
         self._error = failure
 
     async def _mac(self) -> bytes | None:
-        """The MAC address to which packets for VIPs are sent. In a directed farm any peer's will do: it forwards."""
+        """Return the MAC address to which local packets for VIPs are sent, or None if it is unknown.
+
+        With directed forwarding any peer's MAC will do, because the peer forwards them.
+        """
         if self._config.delivery is not Delivery.DIRECTED or self._filter is None or not self._rules:
             return self._engine.vips_at
         with suppress(FarmError):  # Without an engine the kernel keeps its present entry.

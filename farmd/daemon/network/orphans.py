@@ -29,7 +29,7 @@ _AGAIN_S = 0.5
 
 
 class OrphanedClients(Controller):
-    """Runs on every node that has a filter."""
+    """Wakes the clients of a node that has left the view, so that they reconnect. Runs on every node with a filter."""
 
     name = "orphans"
     wakes_on = (EventType.VIEW_STARTED, EventType.LEASE_REGAINED)
@@ -44,12 +44,14 @@ class OrphanedClients(Controller):
         self._rounds = asyncio.TaskGroup()
 
     async def run(self) -> None:
-        """The rounds run beside the steps, because another node may be lost meanwhile."""
+        """Take steps until cancelled. The rounds of waking run beside them, because another node
+        may be lost meanwhile.
+        """
         async with asyncio.TaskGroup() as self._rounds:
             await super().run()
 
     async def step(self) -> StepResult:
-        """Compare the view with the last one under which this node served."""
+        """Begin to wake the clients of any node that has left the view since this node last served."""
         report = await self._engine.report()
         view, before = report.view, self._view
         if view is None or not (report.started and report.has_lease and self._engine.goes_by_our_config(report)):
@@ -62,7 +64,11 @@ class OrphanedClients(Controller):
         return StepResult()
 
     def _is_ours_to_wake(self, before: View, view: View, connection: ClientConnection) -> bool:
-        """A bucket's owner wakes its clients, whichever node had them. In `directed` it may not have seen them."""
+        """Return whether this node must wake the client of `connection` after the change from `before` to `view`.
+
+        A bucket's owner wakes its clients, whichever node had them. In `directed` the owner may not have seen them, so
+        every node wakes those of a lost node.
+        """
         if (place := self._place(connection)) is None:
             return False
         group, bucket = place
@@ -71,20 +77,24 @@ class OrphanedClients(Controller):
         return self._config.delivery is Delivery.DIRECTED and before.owners[group][bucket] not in view.members
 
     def _place(self, connection: ClientConnection) -> tuple[int, int] | None:
-        """Return the group and the bucket, if the connection has a rule."""
+        """Return the group and the bucket of `connection`, or None if no rule covers it."""
         rule = self._book.find(connection.vip, Protocol.TCP, connection.vip_port)
         if rule is None:
             return None
         return rule.group, bucket_of(self._hash_key, rule.affinity, connection.client, connection.client_port)
 
     async def _wake_in_rounds(self, clients: list[ClientConnection]) -> None:
+        """Wake `clients` several times, after each of the pauses `_PAUSES_S`."""
         for pause_s in _PAUSES_S:
             await asyncio.sleep(pause_s)
             with suppress(FarmError):  # The engine restarts. The next round may find it.
                 await asyncio.to_thread(self._wake, clients, await self._engine.report())
 
     def _wake(self, clients: list[ClientConnection], report: EngineReport) -> None:
-        """Leave out fresh buckets. There the filter would take a client's answer as a sign that a holder serves it."""
+        """Wake those of `clients` whose bucket is not fresh in `report`.
+
+        In a fresh bucket the filter would take a client's answer as a sign that the old holder serves it.
+        """
         due = []
         for client in clients:
             if (place := self._place(client)) and not report.bitmaps[place[0]].fresh >> place[1] & 1:

@@ -24,7 +24,7 @@ _REST_FACTOR = 20
 
 
 class OwnerRoutes(Controller):
-    """Puts back what a link flap, a network manager or a person has removed."""
+    """Sets the routes of the modules that this node owns, and restores those that something else has removed."""
 
     name = "routes"
     every_s = 0.5
@@ -36,8 +36,8 @@ class OwnerRoutes(Controller):
         self._config = config
         self._engine = engine
         self._file = StateFile[list[tuple[str, bool]]](config.run_dir / "owner-routes.json", [])
-        """So that the next farmd removes a route that its module no longer has."""
-        self._added = {ModuleRoute(*one) for one in self._file.read()}
+        """The routes that were added, so that the next farmd removes one that its module no longer has."""
+        self._added = {ModuleRoute(*fields) for fields in self._file.read()}
         self._failures: dict[ModuleRoute, str] = {}
         self._changes = KernelChanges()
         self._leased_s = time.monotonic()
@@ -48,7 +48,7 @@ class OwnerRoutes(Controller):
         self._changes.close()
 
     async def step(self) -> StepResult:
-        """Follow the view, and the kernel's news."""
+        """Add the routes of the modules that this node owns, remove the others, and repair after kernel changes."""
         if not (self._added or any(module.routes for module in self._config.modules)):
             return StepResult(again_s=UNTIL_WOKEN)
         report = await self._engine.report()
@@ -59,12 +59,16 @@ class OwnerRoutes(Controller):
         if not (is_out or (report.has_lease and self._engine.goes_by_our_config(report))):
             return StepResult()
         owned = owned_modules(self._config, report)
-        wanted = {ModuleRoute(one.ip, one.is_rule): module.name for module in owned for one in module.routes}
+        wanted = {
+            ModuleRoute(configured.ip, configured.is_rule): module.name
+            for module in owned
+            for configured in module.routes
+        }
         if has_changed := wanted.keys() != self._added:
             for route in self._added - wanted.keys():
                 await owner_routes.remove(route)
             self._added = set(wanted)
-            self._file.try_write([(one.ip, one.is_rule) for one in wanted])
+            self._file.try_write([(added.ip, added.is_rule) for added in wanted])
         if has_changed or (wanted and now_s >= self._rests_until_s and self._changes.may_have_happened(now_s)):
             self._failures = {route: await owner_routes.ensure(route) for route in wanted}
             self._rests_until_s = now_s + _REST_FACTOR * (time.monotonic() - now_s)

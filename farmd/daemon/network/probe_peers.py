@@ -52,7 +52,7 @@ _ANSWER_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class ProbePeer:
-    """What another node has said last on one of this node's interfaces. Subjects: see `probe_verdict`."""
+    """Another node's last announcement on one of this node's interfaces. For subjects, see `probe_verdict`."""
 
     node: NodeId
     interface: str
@@ -63,17 +63,20 @@ class ProbePeer:
     failed: Mapping[int, Outcome]
     heard_s: float
     knows_ports: bool = False
-    """It can probe any port of a rule. Release f4aa1ade cannot."""
+    """Whether the peer can probe any port of a rule. Release f4aa1ade cannot."""
     sources: tuple[Address, ...] = ()
     hosts: tuple[Address, ...] = ()
-    """Its own addresses in all networks with a VIP, and other hosts there. A dead network carries no word itself."""
+    """The peer's addresses in all networks with a VIP, and other hosts there. A dead network cannot carry these."""
 
 
 class ProbePeers:
-    """This node's end of the talk. It carries out the others' requests by itself."""
+    """Exchanges probe requests and results with the other nodes, and carries out their requests by itself."""
 
     def __init__(self, config: FarmConfig, key: bytes, on_news: Callable[[frozenset[int]], None]) -> None:
-        """`key` is a secret of the nodes. `on_news` is called for a new peer, and with a peer's new suspects."""
+        """Derive the frames' key from `key`, a secret of the nodes.
+
+        `on_news` is called for a new peer, and with a peer's new suspects.
+        """
         self._config, self._on_news = config, on_news
         self._rules = {rule.index: rule for rule in config.rules}
         # Messages name rules by index, so a node with other rules must not understand them.
@@ -87,19 +90,19 @@ class ProbePeers:
         self._announced: dict[str, Mapping[str, object]] = {}
         self._peers: dict[tuple[NodeId, str], ProbePeer] = {}
         self._latest: dict[NodeId, tuple[tuple[int, int], ProbePeer]] = {}
-        """With the run and the number of its frame."""
+        """By node, its newest announcement, with the run and the number of that frame."""
         self._waiting: dict[int, asyncio.Future[list[Outcome]]] = {}
         self._tasks = Tasks()
 
     @property
     def heard(self) -> list[ProbePeer]:
-        """The nodes that have spoken lately."""
+        """The recent announcements of the other nodes, one for each node and interface."""
         since_s = time.monotonic() - _FRESH_S * self._config.timing.slack
         return [peer for peer in self._peers.values() if peer.heard_s > since_s]
 
     @property
     def latest(self) -> list[ProbePeer]:
-        """The last word of each node in `heard`, on whichever interface."""
+        """The newest announcement of each node in `heard`, on whichever interface it came."""
         return [self._latest[node][1] for node in sorted({peer.node for peer in self.heard})]
 
     @property
@@ -108,7 +111,7 @@ class ProbePeers:
         return len(self._wires) > 1
 
     def listen(self, links: Sequence[InterfaceFacts]) -> None:
-        """Talk on `links` from now on. Raises KernelError."""
+        """Open the sockets on `links`, and close those on all other interfaces. Raises KernelError."""
         for link in self._wires.keys() - set(links):
             asyncio.get_running_loop().remove_reader(wire := self._wires.pop(link))
             wire.close()
@@ -121,16 +124,19 @@ class ProbePeers:
             asyncio.get_running_loop().add_reader(self._wires[link], self._read, link)
 
     def _open(self, link: InterfaceFacts, first: bytes) -> socket.socket:
+        """Open a socket on `link` that receives this cluster's probe frames whose body begins with the byte `first`."""
         ours = accept_if([(LOAD_WORD, _TAG.start, int.from_bytes(self._tag)), (LOAD_BYTE, _BODY.start, first[0])])
         return hear(link.name, ETH_P_FARM, list(ours))
 
     def close(self) -> None:
-        """Talk no more."""
+        """Cancel the running probes, and close all sockets."""
         self._tasks.cancel()
         self.listen(())
 
     def name_hosts(self, sources: Sequence[Address], hosts: Sequence[Address]) -> None:
-        """Tell all nodes whom they can ask in each network: see `ProbePeer.sources`."""
+        """Broadcast this node's `sources` and the `hosts` that peers can probe in each network: see
+        `ProbePeer.sources`.
+        """
         near = [_some(addresses, _MOST_NEAR) for addresses in (sources, hosts)]
         for link in self._wires if self.has_second_way else ():
             self._send(link, _EVERYBODY, {"near": near}, is_news=False)
@@ -142,8 +148,11 @@ class ProbePeers:
         suspect: Collection[int],
         failed: Mapping[int, Outcome],
     ) -> None:
-        """Tell all nodes how this one fares, and from which `addresses` it can probe on each interface."""
-        said = {
+        """Broadcast which subjects have `passed`, are `suspect` or have `failed` on this node.
+
+        `addresses` are those from which this node can probe, by interface.
+        """
+        results = {
             "passed": _bits(passed),
             "suspect": _bits(suspect),
             "ports": [sorted(filter(is_port, subjects)) for subjects in (passed, suspect)],
@@ -152,34 +161,39 @@ class ProbePeers:
         for link in self._wires:
             self._read(link)
             before = self._announced.get(link.name)
-            now = said | {"addresses": _some(addresses.get(link.name, ()), _MOST_ADDRESSES)}
-            self._announced[link.name] = now
-            self._send(link, _EVERYBODY, now, is_news=now != before)
+            message = results | {"addresses": _some(addresses.get(link.name, ()), _MOST_ADDRESSES)}
+            self._announced[link.name] = message
+            self._send(link, _EVERYBODY, message, is_news=message != before)
 
     async def ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> list[Outcome] | None:
-        """Have `peer` probe each rule here, from `source` and the rule's port in `ports`. None: it has not done so."""
+        """Have `peer` probe each rule in `ports` on this node, from the address `source` and the rule's client port.
+
+        Returns the outcomes in the order of `ports`, or None if `peer` does not answer in time.
+        """
         request = secrets.randbits(48)
         self._waiting[request] = answer = asyncio.get_running_loop().create_future()
         probes = [(rule.index, port) for rule, port in ports.items()]
-        said = {"request": request, "source": str(source), "probes": probes, "at": [rule.port for rule in ports]}
+        message = {"request": request, "source": str(source), "probes": probes, "at": [rule.port for rule in ports]}
         try:
             for link in (link for link in self._wires if link.name == peer.interface):
-                self._send(link, peer.mac, said)
+                self._send(link, peer.mac, message)
             await asyncio.wait([answer], timeout=2 * _ANSWER_S * self._config.timing.slack)
         finally:
             del self._waiting[request]
         return answer.result() if answer.done() else None
 
     def _read(self, link: InterfaceFacts) -> None:
+        """Read the queued frames on `link`, and handle those with a valid seal in the order in which they were sent."""
         frames = []
         for wire in (self._quiet_wires[link], self._wires[link]):
             for frame in queued(wire, _AT_ONCE, _FRAME_BYTES):
                 if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
                     frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
-        for to, mac, said in sorted(frames, key=lambda one: one[2]["n"]):
-            self._hear(link, to, mac, said)
+        for to, mac, message in sorted(frames, key=lambda entry: entry[2]["n"]):
+            self._hear(link, to, mac, message)
 
     def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, said: dict[str, Any]) -> None:
+        """Handle a `message` from the MAC `mac`: a probe request, an answer, hosts, or results. Replays are ignored."""
         node, run = NodeId(said["node"]), (link.name, said["run"])
         if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or said["n"] <= self._newest.get(run, 0):
             return
@@ -196,9 +210,10 @@ class ProbePeers:
             self._hear_results(link, mac, said)
 
     def _hear_results(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+        """Store the probe results in a peer's `message`, and call `on_news` for a new peer or new suspects."""
         node = NodeId(said["node"])
         passed_ports, suspect_ports = said.get("ports", ((), ()))
-        known = self._peers.get((node, link.name))
+        previous = self._peers.get((node, link.name))
         peer = ProbePeer(
             node,
             link.name,
@@ -209,8 +224,8 @@ class ProbePeers:
             failed={subject: Outcome(outcome) for subject, outcome in said["failed"]},
             heard_s=time.monotonic(),
             knows_ports="ports" in said,
-            sources=known.sources if known else (),
-            hosts=known.hosts if known else (),
+            sources=previous.sources if previous else (),
+            hosts=previous.hosts if previous else (),
         )
         self._peers[node, link.name] = peer
         (run, number), before = self._latest.get(node, ((-1, 0), peer))
@@ -221,11 +236,14 @@ class ProbePeers:
         if is_new:
             self._announced.clear()  # To that peer all is news.
         # Networks are tried all the time anyway.
-        news = frozenset(one for one in peer.suspect if one not in NETWORKS and (is_new or one not in before.suspect))
+        news = frozenset(
+            subject for subject in peer.suspect if subject not in NETWORKS and (is_new or subject not in before.suspect)
+        )
         if news or is_new:
             self._on_news(news)
 
     async def _probe(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+        """Carry out the probes that `message` requests against the node at `mac`, and send it the outcomes."""
         source = ip_address(said["source"])
         # Release f4aa1ade names no ports, and does not know the outcome "reset".
         vip_ports = said.get("at") or [self._rules[index].port for index, _ in said["probes"]]
@@ -235,10 +253,11 @@ class ProbePeers:
         ]
         with suppress(OSError):  # Without an answer the other node learns nothing, which is right.
             outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
-            outcomes = outcomes if "at" in said else [one.for_client for one in outcomes]
+            outcomes = outcomes if "at" in said else [outcome.for_client for outcome in outcomes]
             self._send(link, mac, {"request": said["request"], "outcomes": outcomes})
 
     def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object], *, is_news: bool = True) -> None:
+        """Send `message` as a numbered and sealed frame to the MAC `to`. Unless it `is_news`, it wakes no receiver."""
         self._sent += 1
         head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
         body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **said}, separators=(",", ":")).encode()
@@ -247,24 +266,27 @@ class ProbePeers:
             self._wires[link].send(frame)
 
     def _seal(self, macs: bytes, body: bytes) -> bytes:
+        """Return the keyed hash that authenticates a frame with the addresses `macs` and `body`."""
         return hashlib.blake2b(macs + body, digest_size=16, key=self._key).digest()
 
 
 def probe_of(rule: Rule, source: Address, port: int) -> ClientProbe:
-    """The probe of a rule with one port."""
+    """Return the probe of `rule`, which has a single port, from the client address `source` and `port`."""
     return ClientProbe(rule.protocol, ClientConnection(source, port, rule.vip, rule.port))
 
 
 def _some(addresses: Sequence[Address], most: Mapping[int, int]) -> list[str]:
-    """Return the first addresses of each IP version, as texts."""
-    by_version = {version: [str(one) for one in addresses if one.version == version] for version in most}
-    return [one for version, texts in by_version.items() for one in texts[: most[version]]]
+    """Return the first `addresses` of each IP version as texts, at most `most[version]` of each."""
+    by_version = {version: [str(address) for address in addresses if address.version == version] for version in most}
+    return [text for version, texts in by_version.items() for text in texts[: most[version]]]
 
 
 def _bits(subjects: Iterable[int]) -> str:
+    """Encode the `subjects` that are not ports as a bit mask in hex. The inverse of `_subjects`."""
     return f"{sum(1 << subject for subject in subjects if not is_port(subject)):x}"
 
 
 def _subjects(bits: str) -> frozenset[int]:
+    """Decode the hex bit mask `bits` into a set of subjects. The inverse of `_bits`."""
     number = int(bits, 16)
     return frozenset(subject for subject in range(number.bit_length()) if number >> subject & 1)

@@ -68,9 +68,11 @@ class _Retries:
     _due_s: float = -inf
 
     def is_due(self, digest: str) -> bool:
+        """Return whether the files with `digest` may be tried now: they are another version, or the pause is over."""
         return digest != self._digest or monotonic() >= self._due_s
 
     def note_try(self, digest: str) -> None:
+        """Record a try of the files with `digest`, and set a pause that grows with each try of the same version."""
         self._count = self._count + 1 if digest == self._digest else 0
         self._digest = digest
         self._due_s = monotonic() + _RETRY_PAUSES_S[min(self._count, len(_RETRY_PAUSES_S) - 1)]
@@ -109,7 +111,7 @@ class ModuleProxy:
         self._down_since_s: dict[NodeId, float] = {}
 
     def follow(self, view: View | None) -> None:
-        """Take a view, if there is one. Without one, the servers stay as they are."""
+        """Take the servers' weights from a new `view`. With None, the servers stay as they are."""
         if view is None or view == self._view:
             return
         lost = self._view.members - view.members if self._view else frozenset()
@@ -122,7 +124,7 @@ class ModuleProxy:
         self.hangs.lost |= lost & self._names.keys()
 
     async def step(self) -> bool:
-        """Read HAProxy, and tell it what has changed. Returns whether it has requests."""
+        """Read HAProxy's counters, and update its servers and files. Return whether it has requests."""
         is_busy = False
         self._is_running = False
         with suppress(OSError):  # Its module's checks look after a HAProxy that does not answer.
@@ -141,7 +143,7 @@ class ModuleProxy:
         return is_busy
 
     async def install(self) -> None:
-        """Write the files. Raises FarmError and OSError."""
+        """Write all of HAProxy's files anew, for its start. Raises FarmError and OSError."""
         self._route()
         self._certificates_due_s = -inf
         self._installed = None
@@ -154,7 +156,7 @@ class ModuleProxy:
         return [*outdated, *self._expiring]
 
     def data(self) -> ProxyData | None:
-        """Return what it has counted; None if it does not run."""
+        """Return HAProxy's state and request counts for each node behind it; None if it does not run."""
         if self._reading is None or not self._is_running:
             return None
         now_s = monotonic()
@@ -178,13 +180,16 @@ class ModuleProxy:
         return ProxyData(module=self.site.module, application=self.site.settings.module, seconds=seconds, nodes=nodes)
 
     async def _is_frozen(self, node: NodeId) -> bool:
-        """Return whether a node says that one of its services cannot run. If it does not answer, that is unknown."""
+        """Return whether `node` says that one of its services cannot run. False if it does not answer."""
         with suppress(FarmError):
             answer = await self._nodes.call(self._names[node], "GET", "/v1/proxies/stalls", within_s=_PEERS_S)
             return bool(answer.data["groups"])
         return False
 
     def _count(self, reading: ProxyReading) -> bool:
+        """Record the requests since the last `reading` for the outlier and hang detection. Return whether any are
+        active.
+        """
         now_s = monotonic()
         before = self._reading or reading  # What it has counted before farmd began has no time.
         self._reading = reading
@@ -198,6 +203,7 @@ class ModuleProxy:
         return any(server.waiting for server in servers.values()) or any(new.ended for new in news.values())
 
     def _route(self) -> None:
+        """Compute the routing from the view's weights without the ejected nodes, and log each new ejection."""
         before = self._routing
         ejected = dict.fromkeys([*self.hangs.since_s, *self.outliers.ejected(monotonic())])
         draws_canary = self.trial is not None and not self.site.keeps_addresses  # The hash follows the weights.
@@ -209,6 +215,7 @@ class ModuleProxy:
             self._emit("proxy.ejected", text, {"group": application, "member": self._names[node]})
 
     def _state(self, node: NodeId, now_s: float) -> ProxiedState:
+        """Return how this proxy rates `node`: out of the view's shares, unreachable, hanging, failing, flaky or up."""
         if not self._weights[node]:
             return ProxiedState.OUT
         if now_s - self._down_since_s.get(node, now_s) > _TOLD_AFTER_S:
@@ -220,7 +227,7 @@ class ModuleProxy:
         return ProxiedState.UP
 
     async def _find_files(self) -> files.ProxyFiles:
-        """Look at the challenges, and at the certificates if that is due."""
+        """Return the files that HAProxy should have, after a scan for challenges and, if due, for certificates."""
         if (began_s := monotonic()) >= self._certificates_due_s:
             self._certificates = await asyncio.to_thread(files.find_certificates, self.site)
             self._certificates_due_s = began_s + len(self._certificates) / _CERTIFICATES_PER_S
@@ -230,7 +237,7 @@ class ModuleProxy:
         return await asyncio.to_thread(files.find, self.site, self._certificates)
 
     async def _write_files(self, wanted: files.ProxyFiles) -> None:
-        """Write what has changed. Raises FarmError and OSError."""
+        """Write the files `wanted`, or only the routing, as far as they have changed. Raises FarmError and OSError."""
         installed = self._installed[0] if self._installed else None
         routing = self._routing
         if installed is None or (installed.digest, installed.links) != (wanted.digest, wanted.links):
@@ -241,7 +248,9 @@ class ModuleProxy:
         self._installed = (wanted, routing)
 
     async def _keep_files(self, reading: ProxyReading) -> None:
-        """Write what has changed, and have HAProxy load new settings or certificates. What fails is tried again."""
+        """Write the files that have changed, and reload HAProxy if `reading` shows old settings.
+        Failures are retried.
+        """
         assert self._files is not None
         digest = self._files.digest
         if not self._writes.is_due(digest):
@@ -267,7 +276,7 @@ class ModuleProxy:
 
 
 def _taken_port(site: ProxySite, haproxy_pid: int) -> int | None:
-    """Return a port of the proxy on which a program outside HAProxy's control group listens."""
+    """Return a port of `site` on which a program outside HAProxy's control group listens, or None."""
     own_group = (cgroups.mount() / cgroups.group_of(haproxy_pid).strip("/")).stat().st_ino
     for listener in listeners(Protocol.TCP):
         for host, port in site.binds if listener.cgroup not in (0, own_group) else ():
@@ -277,7 +286,7 @@ def _taken_port(site: ProxySite, haproxy_pid: int) -> int | None:
 
 
 class NodeProxies(Controller):
-    """All proxies of this node."""
+    """Keeps all HAProxy instances of this node up to date with the view, and answers the API about them."""
 
     name = "proxies"
     tolerates = (FarmError, OSError, RuntimeError)  # HAProxy restarts, or no thread can be started.
@@ -302,7 +311,7 @@ class NodeProxies(Controller):
                 self._proxies[module.name].hangs.on_change = self.wake
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Follow a new view at once."""
+        """Wake this controller at a new view, so that the proxies follow it at once."""
         if kind in (EventType.VIEW_STARTED, EventType.ENGINE_STARTED):
             self._view_due_s = -inf
             self.wake()
@@ -318,7 +327,7 @@ class NodeProxies(Controller):
         return StepResult([*findings, *self._idle_keys], self._data(), to_next(_BUSY_S if any(are_busy) else 1.0))
 
     def after_run(self) -> None:
-        """End the probes."""
+        """Stop the probes of nodes that seem to hang."""
         for proxy in self._proxies.values():
             proxy.hangs.close()
 
@@ -330,13 +339,16 @@ class NodeProxies(Controller):
                 await self._proxies[module].install()
 
     def measure(self, groups: Collection[int]) -> None:
-        """Begin to count for a canary in these groups, and keep it to its share. Without any, end that."""
+        """Begin to count requests for a canary in `groups`, and keep it to its share. With no groups, end that."""
         for proxy in self._proxies.values():
             proxy.trial = proxy.outliers.totals if proxy.group in groups else None
         self.wake()
 
     async def busy_limit_s(self, group: int, heard: Collection[NodeId]) -> float:
-        """Return the proxies' `timeout` if this node's application may be working on their requests, and else 0."""
+        """Return the proxies' `timeout` if this node's application in `group` may be working on their requests; else 0.
+
+        The proxies of the nodes `heard` are asked.
+        """
         proxies = {name: proxy for name, proxy in self._proxies.items() if proxy.group == group}
         if not proxies or (await self._stalls())["groups"]:
             return 0.0
@@ -360,6 +372,7 @@ class NodeProxies(Controller):
         return requests, errors
 
     async def _follow_view(self) -> None:
+        """Pass the engine's view to each proxy, at most every `_VIEW_S`."""
         if monotonic() < self._view_due_s:
             return
         self._view_due_s = monotonic() + _VIEW_S
@@ -369,7 +382,7 @@ class NodeProxies(Controller):
                 proxy.follow(report.view)
 
     async def _list(self) -> ProxyList:
-        """Each proxy's servers and counts, as they are now."""
+        """Return the current servers and request counts of each proxy on this node."""
         self._view_due_s = -inf
         await self.poll()
         return ProxyList(proxies=self._data())
@@ -379,4 +392,5 @@ class NodeProxies(Controller):
         return StalledGroups(groups=await asyncio.to_thread(stalls.stalled_groups, stalls.SERVICE_GROUPS))
 
     def _data(self) -> list[ProxyData]:
+        """Return the servers and request counts of each proxy that is running."""
         return [data for proxy in self._proxies.values() if (data := proxy.data())]

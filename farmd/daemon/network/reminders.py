@@ -31,7 +31,7 @@ _MOST_EACH_SECOND = 5
 
 
 class VipReminders(Controller):
-    """Gives each VIP one second of a round. With many VIPs the round takes longer."""
+    """Announces this node's VIPs periodically, each in its own second of a round. Many VIPs make the round longer."""
 
     name = "reminders"
     every_s = 1.0
@@ -51,12 +51,15 @@ class VipReminders(Controller):
         self._wire: socket.socket | None = None
 
     async def run(self) -> None:
-        """Announce until cancelled."""
+        """Open a packet socket, and announce the VIPs until cancelled."""
         with PacketSocket() as self._wire:
             await super().run()
 
     async def step(self) -> StepResult:
-        """Announce those VIPs of this second that this node owns. If one is just moving, its new owner speaks last."""
+        """Announce the VIPs whose second has come, if this node owns them.
+
+        If a VIP is just moving, its new owner announces last.
+        """
         if not (due := next(self._turns)) or self._wire is None:
             return StepResult()
         networks = own_networks(self._links())
@@ -67,6 +70,9 @@ class VipReminders(Controller):
         return StepResult()
 
     def _own_vips(self, report: EngineReport) -> set[Address]:
+        """Return the VIPs that this node must announce: its floating ones, and the shared ones if it stands in for a
+        node.
+        """
         if report.view is None or not self._engine.goes_by_our_config(report):
             return set()
         vips = {vip for module in owned_modules(self._config, report) for vip in module.vips}.difference(self._shared)

@@ -43,7 +43,10 @@ NO_NEWS = GroupNews()
 
 
 class ClientSampler:
-    """Logs and sockets are read in threads, because a disk may hang. What they show comes with a later sample."""
+    """Samples how the clients of each group fare on this node.
+
+    Logs and sockets are read in threads, because a disk may hang. What they show comes with a later sample.
+    """
 
     def __init__(self, config: FarmConfig, clients: ClientSockets) -> None:
         self._config = config
@@ -59,7 +62,7 @@ class ClientSampler:
         self._scan_cost_s = 0.0
         self._unscanned: set[int] = set()
         self._unread: set[int] = set()
-        """The groups in which something has waited for the application at the last look."""
+        """The groups in which a request was waiting unread for the application at the last scan."""
         self._totals: dict[int, RuleTraffic] = {}
         self.sessions_s = dict.fromkeys(self._balanced, -inf)
         """When a rule that promises sessions has last had clients, by group."""
@@ -68,7 +71,7 @@ class ClientSampler:
 
     @property
     def findings(self) -> list[Finding]:
-        """What is wrong with the access logs."""
+        """The problems with the access logs."""
         return [log.finding for _, log in self._logs if log.finding]
 
     def logged(self) -> tuple[Counter[str], Counter[str]]:
@@ -81,12 +84,12 @@ class ClientSampler:
         return requests, errors
 
     def skip(self, meter: TrafficMeter) -> None:
-        """Discard what has gathered while nobody took samples, because that is not one moment's."""
+        """Discard what `meter` has gathered while nobody took samples, because it covers more than one interval."""
         meter.sample(())
         self._totals = meter.totals(rule.index for rule in self._config.rules if rule.group in self._balanced)
 
     def take(self, meter: TrafficMeter, now_s: float) -> dict[int, GroupNews]:
-        """Return the news of the groups that have any."""
+        """Take a sample from `meter`, the logs and the sockets, and return the news of each group that has any."""
         samples = meter.sample(self._measured)
         active = (meter.active_groups() | samples.keys()) & self._balanced
         if active:
@@ -111,7 +114,8 @@ class ClientSampler:
         return news
 
     def _take_traffic(self, meter: TrafficMeter, now_s: float, groups: Collection[int]) -> dict[int, RuleTraffic]:
-        found: dict[int, RuleTraffic] = {}
+        """Return the traffic of `groups` since the last sample, and record when they had sessions or late answers."""
+        by_group: dict[int, RuleTraffic] = {}
         rules = [rule for rule in self._config.rules if rule.group in groups] if groups else []
         totals = meter.totals(rule.index for rule in rules) if rules else {}
         for rule in rules:
@@ -119,16 +123,18 @@ class ClientSampler:
             if totals[rule.index] == before:
                 continue
             new = totals[rule.index] - before
-            found[rule.group] = found.get(rule.group, NO_TRAFFIC) + new
+            by_group[rule.group] = by_group.get(rule.group, NO_TRAFFIC) + new
             if new.bytes_in and rule.affinity in WITH_SESSIONS:
                 self.sessions_s[rule.group] = now_s
             if any(new.answers[_FIRST_LATE:]):
                 self.late_answer_s[rule.group] = now_s
         self._totals |= totals
-        return found
+        return by_group
 
     def _take_logged(self, now_s: float) -> dict[int, tuple[Outcomes, Votes]]:
-        """Return what the last reading has found, and begin the next."""
+        """Return the result of the last background read of the access logs, and start the next one if clients are
+        active.
+        """
         if (last := self._reading) is not None and not last.done():
             return {}
         self._reading = None
@@ -137,19 +143,22 @@ class ClientSampler:
         return {} if last is None else last.result()
 
     def _read_logs(self) -> dict[int, tuple[Outcomes, Votes]]:
-        found: dict[int, tuple[Outcomes, Votes]] = {}
+        """Read the new lines of the access logs, and return by group the clients' outcomes and the
+        error count. Blocks.
+        """
+        by_group: dict[int, tuple[Outcomes, Votes]] = {}
         for group, log in self._logs:
             before = Votes(round(log.errors), round(log.requests))
             new = log.read()
             if new.good or new.bad:
-                known, lines = found.get(group, (Outcomes(), Votes()))
+                outcomes, lines = by_group.get(group, (Outcomes(), Votes()))
                 errors = lines.bad + round(log.errors) - before.bad
                 requests = lines.total + round(log.requests) - before.total
-                found[group] = (Outcomes(known.good | new.good, known.bad | new.bad), Votes(errors, requests))
-        return found
+                by_group[group] = (Outcomes(outcomes.good | new.good, outcomes.bad | new.bad), Votes(errors, requests))
+        return by_group
 
     def _take_unread(self, now_s: float, active: Collection[int]) -> dict[int, Outcomes]:
-        """Return what the last look at the sockets has found, and begin the next if that is due."""
+        """Return the result of the last background scan of the sockets, and start the next one if that is due."""
         self._unscanned.update(active)
         if (last := self._scanning) is not None and not last.done():
             return {}
@@ -162,8 +171,11 @@ class ClientSampler:
         return {} if last is None else last.result()
 
     def _scan(self, groups: Collection[int]) -> dict[int, Outcomes]:
+        """Return for each of `groups` the buckets whose requests the application has left unread
+        for a second. Blocks.
+        """
         began_s = thread_time()
-        found = {}
+        by_group = {}
         with suppress(FarmError, OSError):  # Then nothing is known.
             stuck = defaultdict[int, int](int)
             for socket in self._clients.sockets(groups, only_unread=True):
@@ -172,7 +184,7 @@ class ClientSampler:
             for group in groups:
                 # A protocol without answers has no good outcomes, so the lowest bucket votes for the empty queues.
                 # Those that were stuck do not: farmd may have reset their connections.
-                found[group] = Outcomes(int(group not in stuck), stuck.get(group, 0))
+                by_group[group] = Outcomes(int(group not in stuck), stuck.get(group, 0))
             self._unread = set(stuck)
         self._scan_cost_s = thread_time() - began_s
-        return found
+        return by_group

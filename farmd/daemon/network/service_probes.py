@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Finds out whether clients are served on this node, and gives them away if another node does better.
+"""Finds out whether clients are served on this node, and moves them off it if another node does better.
 
 A node's own checks go over loopback, which passes every firewall. So it has another node ask each of its services
 through the VIP, the filter, the firewall and NAT. Clients behind a router also need that router, so it asks the router.
@@ -56,7 +56,9 @@ _INHERITED_S = 20.0
 
 
 class ServiceProbes(Controller):
-    """Runs on every node that has a filter."""
+    """Has peers probe this node's services and routers, and gives up what fails only here. Runs on
+    each filtered node.
+    """
 
     name = "probes"
     every_s = 2.0
@@ -73,7 +75,7 @@ class ServiceProbes(Controller):
         emit: EmitEvent,
         is_link_full: Callable[[], bool],
     ) -> None:
-        """`links` returns the service interfaces; `served` the ports that a socket or NAT serves here.
+        """Set up the probes. `links` returns the client interfaces, and `served` the ports that a socket or NAT serves.
 
         `leave` gets the modules with one owner for which this node should make way, and why.
         """
@@ -98,20 +100,20 @@ class ServiceProbes(Controller):
         self._meanings = ProbeMeanings(config, self._link_probes.names)
         self._file = StateFile[list[str]](config.run_dir / "probes.json", [])
         self._inherited = self._meanings.subjects(self._file.read())
-        self._link_probes.were_cut_off = {NETWORKS.index(one) for one in self._inherited if one in NETWORKS}
+        self._link_probes.were_cut_off = {NETWORKS.index(subject) for subject in self._inherited if subject in NETWORKS}
         self._worse = set(self._inherited)
         """The subjects that fail here and pass elsewhere."""
         self._ports = OwnerPorts(config, self._inherited)
         self._rounds = 0
 
     def is_probed(self, node: NodeId) -> bool:
-        """Whether other nodes probe the rules of `node`, which may be this one."""
+        """Return whether other nodes probe the rules of `node`, which may be this node."""
         if node == self._config.me.id:
             return not self._rules.keys().isdisjoint(self._verdicts.outcomes)
-        return any(self._rules.keys() & (one.passed | one.suspect) for one in self._peers.heard if one.node == node)
+        return any(self._rules.keys() & (peer.passed | peer.suspect) for peer in self._peers.heard if peer.node == node)
 
     async def run(self) -> None:
-        """Probe until cancelled."""
+        """Run the service probes and the link probes until cancelled."""
         try:
             async with asyncio.TaskGroup() as tasks:
                 tasks.create_task(self._link_probes.run(), name="link probes")
@@ -120,16 +122,16 @@ class ServiceProbes(Controller):
             self._peers.close()
 
     async def step(self) -> StepResult:
-        """Probe if that is due, tell the others, and tell the engine."""
+        """Probe this node's rules and routers if that is due, and announce the results to the peers and the engine."""
         verdicts = self._verdicts
         is_due = time.monotonic() >= self._due_s
         self._find_networks(is_due=is_due)
         self._announce()
-        routers = [router for each in self._routers.values() for router in each]
+        routers = [router for of_version in self._routers.values() for router in of_version]
         self._link_probes.follow(self._networks, self._peers.heard, routers)
         self._peers.name_hosts(self._link_probes.sources, self._link_probes.hosts)
         report = await self._engine.report()
-        if is_due or any(one not in NETWORKS for one in verdicts.suspect - verdicts.failed.keys()):
+        if is_due or any(subject not in NETWORKS for subject in verdicts.suspect - verdicts.failed.keys()):
             if self._inherited:  # What the last farmd has found must not wait for the probes.
                 await self._conclude(report)
             self._due_s = time.monotonic() + _ROUND_S
@@ -141,12 +143,18 @@ class ServiceProbes(Controller):
         return StepResult([*self._findings(report), *self._nftables_findings], data)
 
     def _on_news(self, suspect: frozenset[int]) -> None:
+        """Probe again at once, because a peer is new or reports the subjects `suspect`, whose passes here no longer
+        count.
+        """
         self._verdicts.forget(suspect & self._verdicts.passed)
         self._due_s = 0.0
         self.wake()
 
     async def _on_links(self, are_answered: Mapping[int, bool]) -> None:
-        """Take a round of `LinkProbes`. If a node's only interface is dead, its heartbeats stop, which is faster."""
+        """Record a round of `LinkProbes`: by group, whether its networks answer. Then announce it and act on it.
+
+        Ignored on a node with only one interface: if that is dead, its heartbeats stop, which is faster.
+        """
         outcomes = {
             network_subject(group): Outcome.ANSWERED if is_answered else Outcome.SILENT
             for group, is_answered in are_answered.items()
@@ -163,29 +171,46 @@ class ServiceProbes(Controller):
         await self._conclude(report)
 
     def _announce(self) -> None:
-        addresses = {link.name: [one.ip for one in own] for link, own in self._networks.items()}
+        """Broadcast this node's probe results and addresses to the peers."""
+        addresses = {link.name: [interface.ip for interface in own] for link, own in self._networks.items()}
         self._peers.announce(addresses, self._verdicts.passed, self._verdicts.suspect, self._verdicts.failed)
 
     def _find_networks(self, *, is_due: bool) -> None:
-        """Nodes also talk where only heartbeats go, to tell each other of a dead service interface."""
-        found = own_networks(self._links())
+        """Find this node's networks, and listen for peers on them.
+
+        That includes links that carry only heartbeats, so that nodes can tell each other of a dead client interface.
+        Those are looked up only if `is_due`.
+        """
+        networks = own_networks(self._links())
         # While keepalived hands a VIP over, that is on an interface, too.
-        self._networks = {link: [one for one in own if one.ip not in self._vips] for link, own in found.items()}
+        self._networks = {
+            link: [interface for interface in own if interface.ip not in self._vips] for link, own in networks.items()
+        }
         if is_due:
-            elsewhere = set(self._config.me.addresses).difference(one.ip for own in found.values() for one in own)
+            elsewhere = set(self._config.me.addresses).difference(
+                interface.ip for own in networks.values() for interface in own
+            )
             others = own_networks(interfaces.every()) if elsewhere else {}
-            self._heartbeat_links = [link for link, own in others.items() if any(one.ip in elsewhere for one in own)]
-        self._peers.listen([*found, *self._heartbeat_links])
+            self._heartbeat_links = [
+                link for link, own in others.items() if any(interface.ip in elsewhere for interface in own)
+            ]
+        self._peers.listen([*networks, *self._heartbeat_links])
 
     async def _probe_rules(self, report: EngineReport) -> None:
+        """Have peers probe this node's served rules and owner ports through the VIPs, and record the outcomes."""
         now_s = time.monotonic()
         rules, ports = await self._wanted(report)
         subjects = {rule: rule.index for rule in rules}
-        kept = {*subjects.values(), *map(port_subject, ports)} if now_s - self._answered_s <= _STALE_S else set()
-        self._verdicts.forget({one for one in self._verdicts.outcomes if one in self._rules or is_port(one)} - kept)
+        still_valid = {*subjects.values(), *map(port_subject, ports)} if now_s - self._answered_s <= _STALE_S else set()
+        self._verdicts.forget(
+            {subject for subject in self._verdicts.outcomes if subject in self._rules or is_port(subject)} - still_valid
+        )
         subjects = {port: port_subject(port) for port in ports} | subjects
-        known = self._verdicts.passed
-        due = sorted(subjects, key=lambda one: (subjects[one] in known, self._probed_s.get(subjects[one], 0.0)))
+        passed = self._verdicts.passed
+        due = sorted(
+            subjects,
+            key=lambda candidate: (subjects[candidate] in passed, self._probed_s.get(subjects[candidate], 0.0)),
+        )
         self._rounds += 1
         asked: dict[tuple[NodeId, Address], tuple[ProbePeer, dict[Rule, int]]] = {}
         for rule, port in zip(due, random.sample(PROBE_PORTS, MOST_PROBES), strict=False):
@@ -195,11 +220,13 @@ class ServiceProbes(Controller):
         if not asked or not report.has_lease:
             return
         await self._prepare_nftables()
-        found = await asyncio.gather(*(self._ask(peer, source, each) for (_, source), (peer, each) in asked.items()))
+        results = await asyncio.gather(
+            *(self._ask(peer, source, client_ports) for (_, source), (peer, client_ports) in asked.items())
+        )
         after = await self._engine.report()
         if not (after.has_lease and after.boot == report.boot):
             return
-        for rule, outcome in (pair for outcomes in found for pair in outcomes.items()):
+        for rule, outcome in (pair for outcomes in results for pair in outcomes.items()):
             self._answered_s = now_s
             if outcome is Outcome.SILENT and self._is_link_full():
                 continue
@@ -209,7 +236,7 @@ class ServiceProbes(Controller):
                 self._verdicts.note(port_subject(rule), counted.for_client)
 
     async def _wanted(self, report: EngineReport) -> tuple[list[Rule], list[Rule]]:
-        """Return the rules that should get clients here and look served from inside, and the `OwnerPorts`."""
+        """Return the rules that should get clients here and look served from inside, and the `OwnerPorts` to probe."""
         view = report.view
         if view is None or not self._engine.goes_by_our_config(report):
             return [], []
@@ -220,8 +247,12 @@ class ServiceProbes(Controller):
         return rules, self._ports.wanted(served, time.monotonic(), rules)
 
     def _client_of(self, vip: Address) -> tuple[ProbePeer, Address] | None:
-        """A peer and its address, in the VIP's own network if it has one. Peers take turns: one may be banned."""
-        found = [
+        """Choose a peer and its address to probe `vip` from, preferably in the VIP's own network; None if there is
+        none.
+
+        The choice rotates among the peers, because one may be banned.
+        """
+        candidates = [
             (vip in own.network, peer, address)
             for link in links_of(vip, self._networks)
             for peer in self._peers.heard
@@ -230,10 +261,11 @@ class ServiceProbes(Controller):
             for address in peer.addresses
             if address.version == vip.version and address in own.network
         ]
-        best = [one for one in found if one[0]] or found
+        best = [candidate for candidate in candidates if candidate[0]] or candidates
         return best[self._rounds % len(best)][1:] if best else None
 
     async def _prepare_nftables(self) -> None:
+        """Install the nftables rules that detect probes which get no answer (UDP), or record why that failed."""
         try:
             await self._nftables.prepare()
             self._nftables_findings = []
@@ -241,43 +273,51 @@ class ServiceProbes(Controller):
             self._nftables_findings = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
 
     async def _ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[Rule, Outcome]:
-        """The outcomes by rule, as far as they are known."""
+        """Have `peer` probe the rules in `ports` from `source`, and return the outcomes by rule, as far as they are
+        known.
+        """
         probes = {rule: probe_of(rule, source, port) for rule, port in ports.items()}
         probes = {rule: probe for rule, probe in probes.items() if probe.is_answerable or not self._nftables_findings}
-        with admitting(self._config.pin_dir, [(one.protocol, one.ends) for one in probes.values()], boot_ns()):
-            said = await self._peers.ask(peer, source, {rule: ports[rule] for rule in probes}) if probes else None
-        if said is None:
+        with admitting(
+            self._config.pin_dir, [(admitted.protocol, admitted.ends) for admitted in probes.values()], boot_ns()
+        ):
+            results = await self._peers.ask(peer, source, {rule: ports[rule] for rule in probes}) if probes else None
+        if results is None:
             return {}
-        outcomes = dict(zip(probes, said, strict=True))
+        outcomes = dict(zip(probes, results, strict=True))
         if mute := {rule: outcomes.pop(rule) for rule, probe in probes.items() if not probe.is_answerable}:
             with suppress(KernelError):  # A firewall's reload has just removed the table.
                 arrived = await self._nftables.arrived()
-                outcomes |= {rule: Outcome.ANSWERED if ports[rule] in arrived else was for rule, was in mute.items()}
+                outcomes |= {
+                    rule: Outcome.ANSWERED if ports[rule] in arrived else reported for rule, reported in mute.items()
+                }
         return outcomes
 
     async def _probe_routers(self) -> None:
-        """Ask the routers by ARP or Neighbour Discovery. The kernel notices only after half a minute of traffic."""
+        """Probe the routers by ARP or Neighbour Discovery. The kernel notices a dead one only after half a minute."""
         by_index = {link.ifindex: link for link in self._networks}
 
         async def answers(router: Address, link: InterfaceFacts) -> bool:
-            own = next((one.ip for one in self._networks[link] if router in one.network), None)
+            """Return whether `router` answers on `link`."""
+            own = next((interface.ip for interface in self._networks[link] if router in interface.network), None)
             return await reachable(router, link, _ROUTER_S * self._config.timing.slack, own)
 
         for version, subject in ROUTERS.items():
             ends = [(FAR[version], vip) for vip in self._config.vips if vip.version == version and self._peers.heard]
             hops = [(router, by_index[index]) for router, index in next_hops(ends) if index in by_index]
             self._routers[version] = [router for router, _ in hops]
-            if said := await asyncio.gather(*(answers(*hop) for hop in hops)):
-                if all(said) or not self._is_link_full():
-                    self._verdicts.note(subject, Outcome.ANSWERED if all(said) else Outcome.SILENT)
+            if results := await asyncio.gather(*(answers(*hop) for hop in hops)):
+                if all(results) or not self._is_link_full():
+                    self._verdicts.note(subject, Outcome.ANSWERED if all(results) else Outcome.SILENT)
             else:
                 self._verdicts.forget([subject])
 
     def _others(self, report: EngineReport) -> list[ProbePeer]:
+        """Return the newest announcement of each peer that is in the view of `report`."""
         return [peer for peer in self._peers.latest if report.view is not None and peer.node in report.view.members]
 
     async def _conclude(self, report: EngineReport) -> None:
-        """Make way for other nodes in all that fails here and passes there."""
+        """Give up the modules and rules whose probes fail on this node and pass on another."""
         others = self._others(report)
         now_s = time.monotonic()
         is_young = now_s - self._began_s < _INHERITED_S * self._config.timing.slack
@@ -298,17 +338,18 @@ class ServiceProbes(Controller):
             await self._engine.call(SetUnanswered(sorted(rules)))
 
     def _findings(self, report: EngineReport) -> Iterator[Finding]:
+        """Yield the findings from the probes of this node, its peers and the links, and for ended floating services."""
         me = self._config.me
         others = self._others(report)
         passed_elsewhere = {subject for peer in others for subject in peer.passed}
-        found = list(self._meanings.findings(me.id, self._verdicts.failed, self._worse))
+        findings = list(self._meanings.findings(me.id, self._verdicts.failed, self._worse))
         for peer in others:
             worse = peer.failed.keys() & (passed_elsewhere | self._verdicts.passed)
-            found += self._meanings.findings(peer.node, peer.failed, worse)
-        yield from found
-        cut_off = {one.values["peer"] for one in found if one.kind is NETWORK_CUT_OFF}
-        there = {peer.node for peer in others}
-        names = {node.id: node.name for node in self._config.nodes if node.id in there and node.name not in cut_off}
+            findings += self._meanings.findings(peer.node, peer.failed, worse)
+        yield from findings
+        cut_off = {finding.values["peer"] for finding in findings if finding.kind is NETWORK_CUT_OFF}
+        peer_ids = {peer.node for peer in others}
+        names = {node.id: node.name for node in self._config.nodes if node.id in peer_ids and node.name not in cut_off}
         yield from self._link_probes.findings({} if me.name in cut_off else names)
         ended = {self._config.groups[group].name: ports for group, ports in self._ports.ended(passed_elsewhere).items()}
         for module in owned_modules(self._config, report) if ended and self._engine.goes_by_our_config(report) else ():

@@ -35,15 +35,15 @@ def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[Int
     # A full disk may have lost the text that is in force. `waits` is then False although farm.toml differs.
     if configs.waits or configs.serving not in (None, NO_CONFIG, configs.newest.id):
         write_ahead(configs.newest, filter_, facts, config)
-    now = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
-    if now != config:
-        filter_.follow(now, configs.current.ring.hash_key, facts)
+    recalled = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
+    if recalled != config:
+        filter_.follow(recalled, configs.current.ring.hash_key, facts)
     if failure := other_interfaces.close(config):
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {failure}. Install nftables")
-    before_vips(now)
+    before_vips(recalled)
     with suppress(KernelError):  # `HostController` tries again each second, and reports a failure.
-        setup.apply(now, facts)
+        setup.apply(recalled, facts)
     return filter_, facts
 
 
@@ -69,7 +69,7 @@ def clear_host(config: FarmConfig) -> None:
 
 
 def purge_or_log(config: FarmConfig) -> None:
-    """`purge_host`, which only logs a failure."""
+    """Remove the VIPs and the filter from this host, and only log a failure."""
     try:
         purge_host(config)
     except FarmError as error:
@@ -92,11 +92,14 @@ def purge_host(config: FarmConfig) -> None:
 
 
 def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceFacts], current: FarmConfig) -> None:
-    """Have this host ready for `newest`, which a view may put in force at any moment. Raises KernelError."""
+    """Prepare this host and its filter for the configuration `newest`, which a view may put in force at any moment.
+
+    Raises KernelError.
+    """
     config = with_interfaces(newest.config)
     with suppress(KernelError):  # A failure is reported once `newest` is in force.
         setup.prepare(config, facts)
-    there = addresses.places()  # A floating VIP may go back to keepalived, which has put it on an interface.
+    places = addresses.places()  # A floating VIP may go back to keepalived, which has put it on an interface.
     homes = addresses.VIP_HOMES
-    retired = [vip for vip in current.vips if vip in current.shared_vips or homes.issuperset(there.get(vip, ()))]
+    retired = [vip for vip in current.vips if vip in current.shared_vips or homes.issuperset(places.get(vip, ()))]
     filter_.stage(config, newest.ring.hash_key, facts, retired=retired, vips_at=reach.recall(config).virtual_mac)

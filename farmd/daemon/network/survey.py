@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Says what listens at VIPs here, and tries them as a neighbour would. The VIPs need not be the cluster's yet."""
+"""Reports what listens at VIPs on this node, and probes them as a neighbour would. They need not be the cluster's."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ _ANSWER_S = 0.3
 
 @dataclass(frozen=True, slots=True)
 class SurveyBody:
-    """`services` are tried if their VIP is one of `vips`, and is in a network of this node."""
+    """A request to survey `vips`. `services` are probed if their VIP is among those and in a network of this node."""
 
     vips: list[str]
     services: list[str] | None = None
@@ -51,7 +51,7 @@ class _Neighbour:
 
 
 class SurveyRoutes(Controller):
-    """Lets a take-over compare what clients get before and after."""
+    """The API route that surveys VIPs, so that a take-over can compare what clients get before and after."""
 
     name = "survey"
 
@@ -61,70 +61,82 @@ class SurveyRoutes(Controller):
         self._one_at_a_time = asyncio.Lock()
 
     async def _survey(self, _: Request, body: SurveyBody) -> VipSurveyData:
-        """Say what listens at these VIPs on this node, and which of these services answer it from another host."""
+        """Return what listens at the VIPs on this node, and which of the services answer from another host."""
         try:
-            vips = [ip_address(str(one)) for one in body.vips]
-            services = [VipService.parse(str(one)) for one in body.services or ()]
+            vips = [ip_address(str(text)) for text in body.vips]
+            services = [VipService.parse(str(text)) for text in body.services or ()]
             if len(vips) > MAX_VIPS or len(services) > MOST_SERVICES:
                 raise ValueError
         except ValueError:
             raise SURVEY_MALFORMED.error(vips=MAX_VIPS, services=MOST_SERVICES) from None
         async with self._one_at_a_time:
             with refusals("survey of VIPs"):
-                found = await asyncio.to_thread(_here, vips)
-                for host, its in (await asyncio.to_thread(_neighbours, vips)).items():
-                    found["resolved"] |= {str(vip): str(host.source) for vip in its}
-                    found["answered"] += map(str, await _answered(host, [one for one in services if one.vip in its]))
-        return found
+                survey = await asyncio.to_thread(_here, vips)
+                for host, host_vips in (await asyncio.to_thread(_neighbours, vips)).items():
+                    survey["resolved"] |= {str(vip): str(host.source) for vip in host_vips}
+                    survey["answered"] += map(
+                        str, await _answered(host, [service for service in services if service.vip in host_vips])
+                    )
+        return survey
 
 
 def _here(vips: Sequence[Address]) -> VipSurveyData:
-    found = VipSurveyData(held=[], hidden={}, listening=[], ephemeral=[], resolved={}, answered=[])
+    """Return a survey with the `vips` that are on this node's interfaces, and the services that listen at them."""
+    survey = VipSurveyData(held=[], hidden={}, listening=[], ephemeral=[], resolved={}, answered=[])
     holders = places()
     sockets = set(listeners(*Protocol))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as kernel:
         for vip in vips:
             for name in set(holders.get(vip, ())) - VIP_HOMES:
                 if uses_arp(name, kernel):
-                    found["held"].append(str(vip))
+                    survey["held"].append(str(vip))
                 else:
-                    found["hidden"][str(vip)] = name
-            for one in (one for one in sockets if one.takes(one.protocol, vip, ALL_PORTS)):
-                found["listening"].append(service := str(VipService(vip, one.port, one.protocol)))
-                if one.port >= _EPHEMERAL and (one.address.is_unspecified or one.protocol is Protocol.UDP):
-                    found["ephemeral"].append(service)
-    return found
+                    survey["hidden"][str(vip)] = name
+            for listener in (candidate for candidate in sockets if candidate.takes(candidate.protocol, vip, ALL_PORTS)):
+                survey["listening"].append(service := str(VipService(vip, listener.port, listener.protocol)))
+                if listener.port >= _EPHEMERAL and (
+                    listener.address.is_unspecified or listener.protocol is Protocol.UDP
+                ):
+                    survey["ephemeral"].append(service)
+    return survey
 
 
 def _neighbours(vips: Sequence[Address]) -> dict[_Neighbour, set[Address]]:
+    """Ask the network who has `vips`, and return the other hosts that answer, each with its VIPs."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as kernel:
         links = [link for link in interfaces.every() if carrier_of(link.name, kernel) == (True, True)]
-    own = [(link, one) for link, addresses in own_networks(links).items() for one in addresses if one.ip not in vips]
+    own = [
+        (link, interface)
+        for link, addresses in own_networks(links).items()
+        for interface in addresses
+        if interface.ip not in vips
+    ]
     by_source: dict[tuple[InterfaceFacts, Address], list[Address]] = {}
     for vip in vips:
-        if way := next(((link, one.ip) for link, one in own if vip in one.network), None):
+        if way := next(((link, interface.ip) for link, interface in own if vip in interface.network), None):
             by_source.setdefault(way, []).append(vip)
-    found: dict[_Neighbour, set[Address]] = {}
+    vips_by_host: dict[_Neighbour, set[Address]] = {}
     for (link, source), asked in by_source.items():
         for vip, macs in claims(asked, link, source if isinstance(source, IPv6Address) else None).items():
             for mac in macs - {link.mac}:
-                found.setdefault(_Neighbour(link.name, source, mac), set()).add(vip)
-    return found
+                vips_by_host.setdefault(_Neighbour(link.name, source, mac), set()).add(vip)
+    return vips_by_host
 
 
 async def _answered(host: _Neighbour, services: Sequence[VipService]) -> list[VipService]:
+    """Probe `services` at `host` as a client would, and return those that answer."""
     outcomes = dict.fromkeys(services, Outcome.SILENT)
     for _ in range(_TRIES):
-        silent = [one for one in services if outcomes[one] is Outcome.SILENT]
+        silent = [service for service in services if outcomes[service] is Outcome.SILENT]
         for start in range(0, len(silent), _AT_ONCE):
             pairs = zip(silent[start:], random.sample(CLIENT_PORTS, _AT_ONCE), strict=False)
             probes = {
-                one: ClientProbe(one.protocol, ClientConnection(host.source, port, one.vip, one.port))
-                for one, port in pairs
+                service: ClientProbe(service.protocol, ClientConnection(host.source, port, service.vip, service.port))
+                for service, port in pairs
             }
             # Any other datagram would reach an application that does not expect it.
-            if probes := {one: probe for one, probe in probes.items() if probe.is_answerable}:
+            if probes := {service: probe for service, probe in probes.items() if probe.is_answerable}:
                 outcomes.update(
                     zip(probes, await ask([*probes.values()], host.interface, host.mac, _ANSWER_S), strict=True)
                 )
-    return [one for one, outcome in outcomes.items() if outcome is Outcome.ANSWERED]
+    return [service for service, outcome in outcomes.items() if outcome is Outcome.ANSWERED]

@@ -74,7 +74,7 @@ class TrafficMonitor(Controller):
                 self._file.try_write(self._recorders)
 
     async def step(self) -> StepResult:
-        """Take a reading."""
+        """Add the meter's counters, the logs and the proxies' counts to the traffic ledger, and look for overloads."""
         requests, errors = self._proxies.statuses()
         errors += self._balancing.logged_errors()  # First, so that the kernel has counted what the logs show.
         requests += self._balancing.logged_requests()
@@ -92,15 +92,18 @@ class TrafficMonitor(Controller):
         return StepResult(findings, again_s=to_next(1.0, 0.5))  # Readings that are too close give no rate.
 
     async def show(self) -> ControllerStatus:
-        """The last seconds of each service that has clients."""
+        """Return the traffic of the last seconds for each service that has clients, with any slowdown."""
         recent = [traffic | {"clients": self._clients(traffic["service"])} for traffic in self.ledger.recent()]
         for traffic in recent:
-            if (watch := self._overloads.get(traffic["service"])) and (found := watch.slowdown):
-                traffic["slowdown"] = found
+            if (watch := self._overloads.get(traffic["service"])) and (slowdown := watch.slowdown):
+                traffic["slowdown"] = slowdown
         return replace(await super().show(), data=recent)
 
     async def _find_slowdowns(self) -> None:
-        """Not of a database: one busy client and a batch of slow queries are its daily life."""
+        """Detect shared services that have become slow, and search for the clients that cause it.
+
+        Modules with one owner are left out: one busy client and a batch of slow queries are a database's daily life.
+        """
         now_s = boot_ns() / 1e9
         shared = {
             recent["service"]: recent for recent in self.ledger.recent() if recent["service"] not in self._config.single
@@ -115,6 +118,7 @@ class TrafficMonitor(Controller):
                     watch.search(clients, max(tally[Window.MINUTE].total for tally in tallies), now_s)
 
     def _new_watch(self, service: str) -> OverloadWatch:
+        """Create the overload watch of `service`, which never blames nodes, trusted proxies or exempt clients."""
         exempt = {host_network(address) for member in self._config.members for address in member.addresses}
         rules = {rule.name: rule.affinity for rule in self._config.rules if self._services[rule.index] == service}
         for rule, limits in self._config.client_limits:
@@ -126,38 +130,47 @@ class TrafficMonitor(Controller):
         return OverloadWatch(exempt, all(affinity in WITH_SESSIONS for affinity in rules.values()))
 
     def _clients(self, service: str) -> dict[str, list[int]]:
-        """Return how the clients of the last seconds have fared; on a quiet site, those of the last minute."""
+        """Return [affected, total] clients of `service` by symptom, for the last seconds or, if
+        quiet, the last minute.
+        """
         tallies = self._balancing.tallies(self._groups[service])
-        seconds, minute = (max(one[at].total for one in tallies) for at in (Window.SECONDS, Window.MINUTE))
+        seconds, minute = (max(tally[span].total for tally in tallies) for span in (Window.SECONDS, Window.MINUTE))
         window = Window.SECONDS if seconds >= min(PROOF.clients, minute / 2) else Window.MINUTE
         votes = {symptom: tallies[symptom][window] for symptom in Symptom}
         # The meter counts a refused connection as a failure, too. At a floating VIP, every port scan makes those.
         bad, total = votes[Symptom.ERROR]
         refused = max(0, bad - round(self._recorders[0].count(service, boot_ns() / 1e9, CLIENTS_S).errors))
         votes[Symptom.ERROR] = Votes(bad - refused, total - refused)
-        return {symptom.name.lower(): list(one) for symptom, one in votes.items() if one.total}
+        return {
+            symptom.name.lower(): list(symptom_votes) for symptom, symptom_votes in votes.items() if symptom_votes.total
+        }
 
     async def _history(self, request: Request) -> TrafficHistoryData:
-        """The last `seconds` of each service, or of the one `service`."""
+        """Return the traffic of the last `seconds` for each service, or for the one `service`."""
         query = Query(request, {"seconds", "service"})
         seconds = query.number("seconds", int, POINTS * STEPS_S[0], low=1, high=POINTS * STEPS_S[-1])
-        recorder = next(one for one in self._recorders if seconds <= POINTS * one.step_s)
+        recorder = next(candidate for candidate in self._recorders if seconds <= POINTS * candidate.step_s)
         return recorder.as_data(boot_ns() / 1e9, seconds, request.query_params.get("service"))
 
     async def _busiest(self, request: Request) -> BusiestClients:
-        """Sample the packets for a second."""
+        """Sample the packets for a second, and return the busiest clients."""
         Query(request, set())
         return {"clients": (await self._sample.get())[:_SHOWN_CLIENTS]}
 
 
 def logged_https_rules(config: FarmConfig) -> set[int]:
-    """Return the rules whose requests should stand in a log. A proxy's other ports may carry any protocol."""
+    """Return the indexes of the HTTPS rules whose requests should appear in an access log.
+
+    A proxy's other ports may carry any protocol.
+    """
     return {rule.index for rule in config.https_rules if rule.group in config.access_logs}
 
 
 def _decode(text: str) -> list[TrafficRecorder]:
+    """Restore the traffic recorders from the state file's JSON `text`."""
     return [TrafficRecorder(step_s, packed) for step_s, packed in zip(STEPS_S, json.loads(text), strict=True)]
 
 
 def _encode(recorders: list[TrafficRecorder]) -> str:
-    return json.dumps([one.packed() for one in recorders])
+    """Serialize the traffic `recorders` as JSON. The inverse of `_decode`."""
+    return json.dumps([recorder.packed() for recorder in recorders])

@@ -17,24 +17,27 @@ from farmd.model.view import View
 
 
 def to_announce(config: FarmConfig, view: View, served: Collection[Listener]) -> dict[Address, list[str]]:
-    """The VIPs that a member with a lease announces, each with the groups that it must go on serving for that."""
+    """Return the VIPs that this node announces while it has a lease, each with the groups it must serve for that."""
     if config.delivery is Delivery.DIRECTED:
         return {vip: [] for vip in config.host_vips} if _forwards(config, view) else {}
     if config.delivery is not Delivery.EXTERNAL:
         return {}  # A change to one of the two is not in force yet.
-    found = {vip: _groups_here(config, view, vip, served) for vip in config.host_vips}
-    return {vip: [config.groups[group].name for group in groups] for vip, groups in found.items() if groups}
+    groups_by_vip = {vip: _groups_here(config, view, vip, served) for vip in config.host_vips}
+    return {vip: [config.groups[group].name for group in groups] for vip, groups in groups_by_vip.items() if groups}
 
 
 def _forwards(config: FarmConfig, view: View) -> bool:
-    """The filter passes packets on, so any node will do. A drained one should get none, unless it is still needed."""
+    """Return whether this node should attract packets with directed forwarding, where any node can pass them on.
+
+    A drained node should get none, unless it is still needed.
+    """
     groups = range(len(config.groups))
     serving = {node for node in view.members if any(view.weight(group, node) for group in groups)}
     return config.me.id not in view.drained or config.me.id in serving or not serving
 
 
 def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collection[Listener]) -> list[int]:
-    """The groups of `vip` that this node serves; none if another node serves more of them.
+    """Return the groups of `vip` that this node serves; none if another node serves more of them.
 
     A route cannot tell ports apart. So a group with one owner counts before all shared ones, and a service that has
     failed on all nodes takes no VIP away.
@@ -45,19 +48,21 @@ def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collectio
     groups, shared = sorted({rule.group for rule in rules} or {0}), shared_groups(config)
 
     def of(node: NodeId) -> list[int]:
+        """Return the VIP's groups in which `node` has a weight."""
         return [group for group in groups if view.weight(group, node)]
 
     def rank(node: NodeId) -> tuple[int, int]:
+        """Return how many of the VIP's groups `node` serves: those with one owner, then all."""
         return sum(group not in shared for group in of(node)), len(of(node))
 
-    mine = of(config.me.id)
+    own_groups = of(config.me.id)
     if rank(config.me.id) < max(map(rank, view.members)):
         return []
-    return [group for group in mine if group not in shared] or mine
+    return [group for group in own_groups if group not in shared] or own_groups
 
 
 def routing_findings(config: FarmConfig, announced: Set[Address], state: RoutingState) -> Iterator[Finding]:
-    """What keeps the routers from knowing that this node has the VIPs `announced`, and no others."""
+    """Yield what keeps the routers from knowing that this node has the VIPs `announced`, and no others."""
     me, daemon = config.me.name, state.daemon
     if not state.established:
         yield BGP_NO_SESSION(me=me, daemon=daemon.name, command=daemon.show_sessions)

@@ -48,7 +48,7 @@ def unknown(cause: str) -> Condition:
 
 
 class HealthChange(NamedTuple):
-    """What the engine has to be told."""
+    """A change of a group's health flag that the engine has to be told."""
 
     is_eligible: bool
     is_planned: bool = False
@@ -59,20 +59,24 @@ def is_last_resort(conditions: Mapping[str, Condition], tolerated: Collection[st
 
     `is_barred`: so far the node is not even a last resort. An unknown condition leaves that as it is.
     """
-    against = [name for name, one in conditions.items() if one.state is ConditionState.UNMET]
-    is_unsure = is_barred and any(one.state is ConditionState.UNKNOWN for one in conditions.values())
+    against = [name for name, condition in conditions.items() if condition.state is ConditionState.UNMET]
+    is_unsure = is_barred and any(condition.state is ConditionState.UNKNOWN for condition in conditions.values())
     return bool(against) and all(name in tolerated for name in against) and not is_unsure
 
 
 def decide(
     conditions: Collection[Condition], said: Unavailability, *, is_regraded: bool = False
 ) -> HealthChange | None:
-    """Return what to tell an engine that has `said` this of the group; None if nothing.
+    """Return the change to send to an engine that has `reported` this state of the group; None if there is none.
 
     Any unmet condition makes the group unavailable. Otherwise an unknown one leaves it as it is. UNATTENDED hides the
-    engine's flag, so then the engine is told in either case. `is_regraded`: `is_last_resort` has changed.
+    engine's flag, so then the engine is told in either case. `is_regraded` says that `is_last_resort` has changed.
     """
-    if against := [one for one in conditions if one.state is ConditionState.UNMET]:
+    if against := [condition for condition in conditions if condition.state is ConditionState.UNMET]:
         is_known = said is Unavailability.NOT_WELL and not is_regraded
-        return None if is_known else HealthChange(False, any(one.is_planned for one in against))
-    return HealthChange(True) if said >= Unavailability.NOT_WELL and all(one == MET for one in conditions) else None
+        return None if is_known else HealthChange(False, any(condition.is_planned for condition in against))
+    return (
+        HealthChange(True)
+        if said >= Unavailability.NOT_WELL and all(condition == MET for condition in conditions)
+        else None
+    )

@@ -35,9 +35,9 @@ _ANY_PORT = 49152
 _ANY_ID = 0xFA12
 """Stands for the identification of a packet when the question named none."""
 _LOST_ID = 0xFA13
-"""The same for a fragment whose first fragment is lost. It differs, because the filter may remember `_ANY_ID`."""
+"""The identification of a fragment whose first fragment is lost. The filter may remember `_ANY_ID`, so it differs."""
 _REFUSALS = (Reason.DROP_NO_LISTENER, Reason.DROP_BLOCKED, Reason.DROP_OVER_LIMIT)
-"""Why a node drops a client of its own."""
+"""The reasons for which a node drops a client of its own bucket."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,15 +54,19 @@ class _Case:
 
     @property
     def affinity(self) -> Affinity:
+        """The part of the packet that is hashed: the rule's affinity, or the client's address without a rule."""
         return Affinity.CLIENT_IP if self.rule is None else self.rule.affinity
 
     @property
     def group(self) -> int:
+        """The index of the rule's group, or 0 without a rule."""
         return 0 if self.rule is None else self.rule.group
 
     @property
     def extra(self) -> int:
-        """What is hashed beside the address. An ICMP error does not carry the identification of a client's packet."""
+        """The port or packet id that is hashed beside the address. An ICMP error lacks the id of
+        the client's packet.
+        """
         if self.affinity is Affinity.PACKET_ID:
             return 0 if self.packet is PacketKind.ICMP_ERROR else self.identification
         return self.flow.port
@@ -76,7 +80,9 @@ def explain(
     probe: Callable[[bytes], Probe] | None,
     now_ns: int,
 ) -> Explanation:
-    """Answer `question`; `probe` runs the loaded program on a frame, None on a witness.
+    """Explain which node serves the client in `question`, and check that against this node's filter.
+
+    `key` is the bucket hash's key. `probe` runs the loaded filter on a frame; it is None on a witness.
 
     Raises:
         NotFound: no rule serves that VIP and port, or the client's address family has no VIP.
@@ -123,6 +129,7 @@ _LOST = "only the first fragment has the ports, and on this VIP the choice of th
 
 
 def _limits(config: FarmConfig, rule: Rule | None, client: Address) -> ClientLimitsData | None:
+    """Return the client limits of `rule` and whether `client` is exempt from them; None if it has no limits."""
     for limited in config.limited_rules:
         if rule is not None and rule.index in limited.rules:
             limits = limited.limits
@@ -137,6 +144,7 @@ def _limits(config: FarmConfig, rule: Rule | None, client: Address) -> ClientLim
 
 
 def _case(config: FarmConfig, question: Question) -> _Case:
+    """Fill in the defaults for all that `question` leaves open, and find the rule that steers its packet."""
     named = _named_rule(config, question)
     protocol = question.protocol or (named.protocol if named else Protocol.TCP)
     vip = question.vip or (named.vip if named else _any_vip(config, question.client))
@@ -158,7 +166,9 @@ def _case(config: FarmConfig, question: Question) -> _Case:
 
 
 def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
-    """The rule that the question names, else the first that fits. None: no rule is needed. Raises NotFound."""
+    """Return the rule that `question` names, or else the first that fits; None if no rule is
+    needed. Raises NotFound.
+    """
     if question.vip is None:
         fit = (rule for rule in config.rules if rule.vip.version == question.client.version)
         rule = next((rule for rule in fit if question.protocol in (None, rule.protocol)), None)
@@ -183,6 +193,7 @@ def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
 
 
 def _any_vip(config: FarmConfig, client: Address) -> Address:
+    """Return the first VIP of the same IP version as `client`. Raises NotFound if there is none."""
     for vip in config.vips:
         if vip.version == client.version:
             return vip
@@ -190,7 +201,7 @@ def _any_vip(config: FarmConfig, client: Address) -> Address:
 
 
 def _key_text(case: _Case, question: Question) -> str:
-    """What was hashed, in words."""
+    """Describe in words what was hashed to choose the client's bucket."""
     client = str(question.client)
     if case.affinity is Affinity.CLIENT_NETWORK:
         return f"{network_of(question.client)}/{24 if question.client.version == 4 else 64}"
@@ -206,6 +217,7 @@ def _key_text(case: _Case, question: Question) -> str:
 
 
 def _bits(bitmaps: Bitmaps, bucket: int) -> PlanesData:
+    """Return whether `bucket` is owned, held or fresh in this node's `bitmaps`."""
     return PlanesData(
         own=bool(bitmaps.own >> bucket & 1),
         held=bool(bitmaps.held >> bucket & 1),
@@ -214,10 +226,12 @@ def _bits(bitmaps: Bitmaps, bucket: int) -> PlanesData:
 
 
 def _name(config: ClusterConfig, node: NodeId) -> str:
+    """Return the name of the node with the id `node`, or its number in words if it is not configured."""
     return next((member.name for member in config.members if member.id == node), f"node number {node}")
 
 
 def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId | None) -> str:
+    """Explain in words why `owner` gets the client: the view, and the nodes' weights in `group`."""
     view = report.view
     if config.delivery is Delivery.EXTERNAL:
         return "no filter: a load balancer outside decides, among the nodes whose health URL says 200"
@@ -235,7 +249,7 @@ def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId 
 
 
 def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
-    """The weight that counts, or why there is none."""
+    """Return as text the weight that counts for `node` in `group`, or why it has none."""
     if node in view.drained:
         weight = view.weight(group, node)
         return f"{weight} (drained, but no other node can replace it)" if weight else "drained"
@@ -253,22 +267,28 @@ def _prove(
     *,
     lease_valid: bool,
 ) -> ProofData:
+    """Run the packet of `case` through the filter with `probe`, and return its verdict and whether
+    it is as expected.
+    """
     frames = probe_frames(config.virtual_mac, case.flow, case.packet, case.identification)
-    seen = [probe(frame) for frame in frames][-1]
+    result = [probe(frame) for frame in frames][-1]
     expected = _expected(case, bits, lease_valid)
     if config.delivery is Delivery.DIRECTED and not case.lost:
         expected = _sent_on(expected, bits, foreign=owner not in (None, config.me.id))
     return ProofData(
         node=config.me.name,
-        verdict=seen.verdict,
-        reason=seen.reason,
-        sent_to=_name(config, owner) if owner is not None and seen.reason is Reason.SENT_TO_OWNER else None,
-        agrees=seen.verdict in expected or seen.reason in _REFUSALS,
+        verdict=result.verdict,
+        reason=result.reason,
+        sent_to=_name(config, owner) if owner is not None and result.reason is Reason.SENT_TO_OWNER else None,
+        agrees=result.verdict in expected or result.reason in _REFUSALS,
     )
 
 
 def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
-    """The expected verdicts in delivery `directed`: the filter forwards to the owner or a holder what it would drop."""
+    """Adapt the `expected` verdicts to directed forwarding, where the filter sends on what it would drop.
+
+    `foreign` says that another node owns the bucket.
+    """
     if Verdict.DROP not in expected:
         return expected
     if bits["fresh"] or bits["held"]:
@@ -277,7 +297,10 @@ def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) 
 
 
 def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
-    """The verdicts that the filter may give. While a bucket moves, they depend on sockets that we do not know."""
+    """Return the verdicts that the filter may give for `case`, by the bucket's `bits` and the lease.
+
+    While a bucket moves, they depend on sockets that are not known here.
+    """
     moving = bits["fresh"] or bits["held"]
     if not lease_valid or case.lost:
         return (Verdict.DROP,)

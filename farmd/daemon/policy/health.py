@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Should this node get new clients? What the health URLs say, from the engine's report. Pure.
+"""Decides from the engine's report whether this node should get new clients, for the health URLs. Pure.
 
 The answer is yes only if every condition is known to hold right now. In doubt, a balancer must send no clients here.
 """
@@ -28,7 +28,7 @@ MODULE_PATH = "/health/module/"
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """`healthy`: new clients may come. `reason` is one line, without secrets."""
+    """A health URL's answer: whether new clients may come, and a `reason` of one line without secrets."""
 
     healthy: bool
     reason: str
@@ -53,7 +53,10 @@ class ModuleHere:
 
 
 def module_at(path: str, config: FarmConfig) -> ModuleQuestion | None:
-    """What a path asks about a module; None if it names no module, or a role that the module does not have."""
+    """Return the module and role that the health URL `path` asks about.
+
+    Returns None if it names no module, or a role that the module does not have.
+    """
     for module in config.modules:
         roles = ("",) if module.pair is None else ("", "/primary", "/secondary")
         for role in roles:
@@ -70,7 +73,10 @@ def classify_module(
     here: ModuleHere | None,
     served: Collection[Listener],
 ) -> Health:
-    """As `classify`, for a module. `here` is None on a node that never runs it."""
+    """Return whether this node should get new clients of the module, or is its ready standby, as `asked`.
+
+    `here` is the module's state on this node; None on a node that never runs it.
+    """
     if why := _node_findings(config, report, now_ns):
         return Health(False, why)
     if here is None:
@@ -87,7 +93,7 @@ def classify_module(
 
 
 def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
-    """The rules that a path asks about; None for an unknown path.
+    """Return the rules that the health URL `path` asks about; None for an unknown path.
 
     `FARM_PATH` leaves out the rules of modules that run on one node at a time, because a standby node is healthy, too.
     """
@@ -96,14 +102,14 @@ def rules_at(path: str, config: FarmConfig) -> tuple[Rule, ...] | None:
     if not path.startswith(RULE_PATH):
         return None
     wanted = path.removeprefix(RULE_PATH)
-    found = tuple(rule for rule in config.rules if wanted in (rule.name, rule.served_at))
-    return found or None
+    matching = tuple(rule for rule in config.rules if wanted in (rule.name, rule.served_at))
+    return matching or None
 
 
 def classify(
     config: FarmConfig, report: EngineReport, now_ns: int, rules: Sequence[Rule], served: Collection[Listener]
 ) -> Health:
-    """Whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME).
+    """Return whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME), and why.
 
     The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
     """
@@ -119,7 +125,10 @@ def classify(
 
 
 def shared_groups(config: FarmConfig) -> list[int]:
-    """The groups whose clients the nodes share. Each other group is a module's, and has all clients on one node."""
+    """Return the indexes of the groups whose clients the nodes share.
+
+    Each other group is a module's, and has all clients on one node.
+    """
     return [group.index for group in config.groups if group.name not in config.single]
 
 
@@ -128,12 +137,12 @@ def owned_modules(config: FarmConfig, report: EngineReport) -> list[ModuleConfig
     view = report.view
     if view is None or not report.has_lease:
         return []
-    owners = {one.name: {node for node in view.members if view.weights[one.index][node]} for one in config.groups}
+    owners = {group.name: {node for node in view.members if view.weights[group.index][node]} for group in config.groups}
     return [module for module in config.modules if module.has_one_owner and owners.get(module.name) == {config.me.id}]
 
 
 def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Listener]) -> tuple[Rule, ...]:
-    """The rules for which nothing listens on this node, although something should."""
+    """Return those of `rules` for which none of the listeners `served` exists on this node, although one should."""
     expected = {rule.index for rule in with_listeners(config.service_rules)}
     idle = {rule.index for rule in config.rules} - expected
     return tuple(
@@ -141,35 +150,38 @@ def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Liste
         for rule in rules
         if rule.index not in idle
         and not any(
-            one.takes(rule.protocol, place, rule.ports) for one in served for place in _reached_at(config, rule)
+            listener.takes(rule.protocol, place, rule.ports)
+            for listener in served
+            for place in _reached_at(config, rule)
         )
     )
 
 
 def silence(config: ClusterConfig, rule: Rule) -> str:
-    """The sentence that says that nothing listens for `rule`."""
+    """Return the sentence that says that nothing on this node listens for `rule`."""
     where = f"{rule.protocol} port{'s' * (len(rule.ports) > 1)} {rule.ports_text}"
     return f"rule {rule.name}: nothing on {config.me.name} listens on {where}"
 
 
 def named(rules: Sequence[Rule]) -> str:
-    """How a sentence names `rules`: one rule as `web (192.0.2.100:80)`, several rules by their names."""
+    """Name `rules` for a message: one rule as `web (192.0.2.100:80)`, several rules by their names."""
     return rules[0].place if len(rules) == 1 else some_of([rule.name for rule in rules])
 
 
 def _reached_at(config: ClusterConfig, rule: Rule) -> tuple[Address, ...]:
-    """The addresses by which packets of a rule reach this node: the VIP, or what a balancer outside makes of it."""
+    """Return the addresses at which packets of `rule` arrive: the VIP and, behind a load balancer, this node's own."""
     if config.delivery is not Delivery.EXTERNAL:
         return (rule.vip,)
     return (rule.vip, *config.me.addresses)
 
 
 def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
+    """Return why this node can take no clients at all, such as a missing lease; "" if it can."""
     name, view = config.me.name, report.view
     if config.me.role is not Role.NODE:
         return f"{name} is a witness and serves nothing"
-    mine = next((peer.state for peer in report.peers if peer.id == config.me.id), None)
-    if mine is MemberState.UNFIT:
+    own_state = next((peer.state for peer in report.peers if peer.id == config.me.id), None)
+    if own_state is MemberState.UNFIT:
         return f"clients cannot reach {name}"
     if report.phase in ("leaving", "closed"):
         return f"{name} is leaving the cluster"
@@ -179,6 +191,7 @@ def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> 
 
 
 def _share_findings(config: FarmConfig, report: EngineReport, group: int) -> str:
+    """Return why this node has no share of the clients of `group`; "" if it has one."""
     name = config.me.name
     assert report.view is not None  # `_node_findings` has checked that
     if report.view.weight(group, config.me.id) == 0:
@@ -190,12 +203,12 @@ def _share_findings(config: FarmConfig, report: EngineReport, group: int) -> str
 
 
 def is_in_force(config: FarmConfig, module: ModuleConfig) -> bool:
-    """Whether the farm uses the VIPs and rules of `module` as this node's files have it."""
-    found = {
+    """Return whether the cluster uses the VIPs and rules of `module` as this node's files have them."""
+    in_force = {
         (rule.vip, rule.protocol, rule.ports, rule.affinity)
         for rule in config.rules
         if config.groups[rule.group].name == module.name
     }
     wanted = {(rule.vip, rule.protocol, rule.ports, rule.affinity) for rule in module.rules}
     has_group = not module.has_group or module.name in {group.name for group in config.groups}
-    return found == wanted and set(module.vips) <= set(config.vips) and has_group
+    return in_force == wanted and set(module.vips) <= set(config.vips) and has_group

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whom a node asks on one network, and what follows from the answers. Pure.
+"""Decides which hosts a node probes on one network, and what follows from their answers. Pure.
 
 While all is well it asks one peer. If that misses an answer, the fault may be at either end, so it asks a third host,
 too: another peer, a router or a client. A node that reaches none of them is cut off.
@@ -66,7 +66,10 @@ class LinkRecord:
         return min((_loss(self._of(host)) for host in (self.peer, self._third) if host is not None), default=0.0)
 
     def to_ask(self, peer: Address, others: Sequence[Address]) -> list[Address]:
-        """Return the hosts of the next round. `others` may be there, the most likely first."""
+        """Return the hosts to probe in the next round: `peer` and, if it misses answers, some of `others`.
+
+        `others` are hosts that may be in the network, the most likely first.
+        """
         self.peer = peer
         if self._third == peer or "-" not in self._of(peer):
             self._third = None
@@ -82,7 +85,7 @@ class LinkRecord:
         return list(islice(cycle(self._asked), _TRIES)) if self.is_dead else self._asked
 
     def note(self, answered: Collection[Address]) -> None:
-        """Take the hosts that have answered since `to_ask`. Answers to the kernel's own questions count, too."""
+        """Record which hosts have `answered` since `to_ask`. Answers to the kernel's own questions count too."""
         if not self._asked:
             return
         self._silent_rounds = 0 if answered else self._silent_rounds + 1
@@ -93,10 +96,12 @@ class LinkRecord:
         self._asked = []
 
     def _of(self, host: Address | None) -> str:
+        """Return the recent results of `host`, oldest first: "+" for an answer, "-" for none."""
         return "" if host is None else self._results.get(host, "")
 
 
 def _loss(results: str) -> float:
+    """Return the fraction of probes in `results` that were lost in short gaps; 0 if there are too few such gaps."""
     losses = _LOSSES.findall(results)
     lost = sum(map(len, losses))
     return lost / (lost + results.count("+")) if len(losses) >= _LEAST_LOSSES else 0.0
