@@ -280,9 +280,11 @@ def _closed_port(node: str, port: int, *, rejects: bool = False) -> _ClosedPort:
     return _ClosedPort(rule=f"tcp port {port}", served=False, why=why, node=node, port=port, rejects=rejects)
 
 
-def _finding(found: _ClosedPort) -> Finding:
+def _finding(closed_port: _ClosedPort) -> Finding:
     """Return the finding for `closed_port`, which a firewall drops or rejects."""
-    return (PORT_REJECTS if found["rejects"] else PORT_CLOSED)(server=found["node"], port=found["port"])
+    return (PORT_REJECTS if closed_port["rejects"] else PORT_CLOSED)(
+        server=closed_port["node"], port=closed_port["port"]
+    )
 
 
 def _openings(config: FarmConfig, ports: Sequence[object], peer: str, vips: Sequence[str]) -> list[Opening]:

@@ -192,47 +192,47 @@ class ProbePeers:
         for to, mac, message in sorted(frames, key=lambda entry: entry[2]["n"]):
             self._hear(link, to, mac, message)
 
-    def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, said: dict[str, Any]) -> None:
+    def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, message: dict[str, Any]) -> None:
         """Handle a `message` from the MAC `mac`: a probe request, an answer, hosts, or results. Replays are ignored."""
-        node, run = NodeId(said["node"]), (link.name, said["run"])
-        if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or said["n"] <= self._newest.get(run, 0):
+        node, run = NodeId(message["node"]), (link.name, message["run"])
+        if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or message["n"] <= self._newest.get(run, 0):
             return
-        self._newest[run] = said["n"]
-        if "probes" in said:
-            self._tasks.start(self._probe(link, mac, said))
-        elif (answer := self._waiting.get(said.get("request", 0))) is not None and not answer.done():
-            answer.set_result(list(map(Outcome, said["outcomes"])))
-        elif "near" in said:
+        self._newest[run] = message["n"]
+        if "probes" in message:
+            self._tasks.start(self._probe(link, mac, message))
+        elif (answer := self._waiting.get(message.get("request", 0))) is not None and not answer.done():
+            answer.set_result(list(map(Outcome, message["outcomes"])))
+        elif "near" in message:
             if peer := self._peers.get((node, link.name)):
-                sources, hosts = (tuple(map(ip_address, addresses)) for addresses in said["near"])
+                sources, hosts = (tuple(map(ip_address, addresses)) for addresses in message["near"])
                 self._peers[node, link.name] = replace(peer, sources=sources, hosts=hosts)
-        elif "passed" in said:
-            self._hear_results(link, mac, said)
+        elif "passed" in message:
+            self._hear_results(link, mac, message)
 
-    def _hear_results(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+    def _hear_results(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
         """Store the probe results in a peer's `message`, and call `on_news` for a new peer or new suspects."""
-        node = NodeId(said["node"])
-        passed_ports, suspect_ports = said.get("ports", ((), ()))
+        node = NodeId(message["node"])
+        passed_ports, suspect_ports = message.get("ports", ((), ()))
         previous = self._peers.get((node, link.name))
         peer = ProbePeer(
             node,
             link.name,
             mac,
-            addresses=tuple(map(ip_address, said["addresses"])),
-            passed=_subjects(said["passed"]).union(passed_ports),
-            suspect=_subjects(said["suspect"]).union(suspect_ports),
-            failed={subject: Outcome(outcome) for subject, outcome in said["failed"]},
+            addresses=tuple(map(ip_address, message["addresses"])),
+            passed=_subjects(message["passed"]).union(passed_ports),
+            suspect=_subjects(message["suspect"]).union(suspect_ports),
+            failed={subject: Outcome(outcome) for subject, outcome in message["failed"]},
             heard_s=time.monotonic(),
-            knows_ports="ports" in said,
+            knows_ports="ports" in message,
             sources=previous.sources if previous else (),
             hosts=previous.hosts if previous else (),
         )
         self._peers[node, link.name] = peer
         (run, number), before = self._latest.get(node, ((-1, 0), peer))
-        is_new = run != said["run"]
-        if not is_new and number > said["n"]:
+        is_new = run != message["run"]
+        if not is_new and number > message["n"]:
             return
-        self._latest[node] = (said["run"], said["n"]), peer
+        self._latest[node] = (message["run"], message["n"]), peer
         if is_new:
             self._announced.clear()  # To that peer all is news.
         # Networks are tried all the time anyway.
@@ -242,25 +242,25 @@ class ProbePeers:
         if news or is_new:
             self._on_news(news)
 
-    async def _probe(self, link: InterfaceFacts, mac: bytes, said: dict[str, Any]) -> None:
+    async def _probe(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
         """Carry out the probes that `message` requests against the node at `mac`, and send it the outcomes."""
-        source = ip_address(said["source"])
+        source = ip_address(message["source"])
         # Release f4aa1ade names no ports, and does not know the outcome "reset".
-        vip_ports = said.get("at") or [self._rules[index].port for index, _ in said["probes"]]
+        vip_ports = message.get("at") or [self._rules[index].port for index, _ in message["probes"]]
         probes = [
             probe_of(replace(self._rules[index], port=vip_port), source, port)
-            for (index, port), vip_port in zip(said["probes"], vip_ports, strict=True)
+            for (index, port), vip_port in zip(message["probes"], vip_ports, strict=True)
         ]
         with suppress(OSError):  # Without an answer the other node learns nothing, which is right.
             outcomes = await client_probe.ask(probes, link.name, mac, _ANSWER_S * self._config.timing.slack)
-            outcomes = outcomes if "at" in said else [outcome.for_client for outcome in outcomes]
-            self._send(link, mac, {"request": said["request"], "outcomes": outcomes})
+            outcomes = outcomes if "at" in message else [outcome.for_client for outcome in outcomes]
+            self._send(link, mac, {"request": message["request"], "outcomes": outcomes})
 
-    def _send(self, link: InterfaceFacts, to: bytes, said: Mapping[str, object], *, is_news: bool = True) -> None:
+    def _send(self, link: InterfaceFacts, to: bytes, message: Mapping[str, object], *, is_news: bool = True) -> None:
         """Send `message` as a numbered and sealed frame to the MAC `to`. Unless it `is_news`, it wakes no receiver."""
         self._sent += 1
         head = {"node": self._config.me.id, "run": self._run, "n": self._sent}
-        body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **said}, separators=(",", ":")).encode()
+        body = (b"" if is_news else _NO_NEWS) + json.dumps({**head, **message}, separators=(",", ":")).encode()
         frame = to + link.mac + ETH_P_FARM.to_bytes(2) + self._tag + self._seal(to + link.mac, body) + body
         with suppress(OSError, KeyError):  # The interface is down, full or gone.
             self._wires[link].send(frame)

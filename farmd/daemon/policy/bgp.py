@@ -47,15 +47,15 @@ def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collectio
         return []
     groups, shared = sorted({rule.group for rule in rules} or {0}), shared_groups(config)
 
-    def of(node: NodeId) -> list[int]:
+    def groups_of(node: NodeId) -> list[int]:
         """Return the VIP's groups in which `node` has a weight."""
         return [group for group in groups if view.weight(group, node)]
 
     def rank(node: NodeId) -> tuple[int, int]:
         """Return how many of the VIP's groups `node` serves: those with one owner, then all."""
-        return sum(group not in shared for group in of(node)), len(of(node))
+        return sum(group not in shared for group in groups_of(node)), len(groups_of(node))
 
-    own_groups = of(config.me.id)
+    own_groups = groups_of(config.me.id)
     if rank(config.me.id) < max(map(rank, view.members)):
         return []
     return [group for group in own_groups if group not in shared] or own_groups

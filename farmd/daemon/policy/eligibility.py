@@ -65,7 +65,7 @@ def is_last_resort(conditions: Mapping[str, Condition], tolerated: Collection[st
 
 
 def decide(
-    conditions: Collection[Condition], said: Unavailability, *, is_regraded: bool = False
+    conditions: Collection[Condition], reported: Unavailability, *, is_regraded: bool = False
 ) -> HealthChange | None:
     """Return the change to send to an engine that has `reported` this state of the group; None if there is none.
 
@@ -73,10 +73,10 @@ def decide(
     engine's flag, so then the engine is told in either case. `is_regraded` says that `is_last_resort` has changed.
     """
     if against := [condition for condition in conditions if condition.state is ConditionState.UNMET]:
-        is_known = said is Unavailability.NOT_WELL and not is_regraded
+        is_known = reported is Unavailability.NOT_WELL and not is_regraded
         return None if is_known else HealthChange(False, any(condition.is_planned for condition in against))
     return (
         HealthChange(True)
-        if said >= Unavailability.NOT_WELL and all(condition == MET for condition in conditions)
+        if reported >= Unavailability.NOT_WELL and all(condition == MET for condition in conditions)
         else None
     )
