@@ -61,21 +61,23 @@ class Daemon:
         self._config_path = config_path
         self._ending = Ending.STOPPED
         self.is_stopped = False
-        """A signal has stopped the daemon. It must not restart, even if it was already ending for a reload."""
+        """Whether a signal has stopped the daemon. Then it must not restart, even if it was already ending for a
+        reload.
+        """
         self.left: FarmConfig | None = None
         """The farm that this node has left. It stays out, also through reloads, until a person brings it back."""
         self.joins_again = False
-        """A person has told this node to come back: the next daemon joins the farm."""
+        """Whether an administrator has told this node to come back, so that the next daemon joins the cluster."""
         self.checked: ClusterFiles | None = None
         """The files that the last reload has accepted."""
         self.is_applied = False
-        """The last reload was for a revision, which all servers get."""
+        """Whether the last reload was for a revision, which all nodes get."""
         self._stop = asyncio.Event()
         self._reload: asyncio.Task[None] | None = None
         self._held_up: asyncio.Task[None] | None = None
 
     def add(self, controller: Controller) -> None:
-        """Run `controller` too, show it in `status`, serve its routes."""
+        """Register `controller`, so that the daemon runs it, shows it in `status`, and serves its routes."""
         self.controllers.append(controller)
 
     def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
@@ -84,6 +86,7 @@ class Daemon:
         self.events.append(kind, text, data)
 
     def _emit_rejected(self, error: FarmError) -> None:
+        """Log that a reload was rejected because of `error`."""
         self.emit("config.rejected", str(with_private_causes(error)), event_of(error))
 
     def notify(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -99,29 +102,37 @@ class Daemon:
         self._stop.set()
 
     async def reload_edit(self) -> str:
-        """`reload` for files that were edited on this server, with more checks than a revision. Returns warnings."""
+        """Reload files that were edited on this node, with more checks than a revision gets. Return any warnings.
+
+        Raises FarmError if the files are refused.
+        """
         if self.left is not None and not reader.without_farm(self._config_path):
             check_node_table(reader.load(self._config_path), self.left)
-        view, warned, faults = None, "", []
+        view, warning_text, faults = None, "", []
         if self.farm is not None:
             with suppress(FarmError):  # `reload` reports an error in the files.
                 edited = await asyncio.to_thread(reader.load, self._config_path)
                 faults = await asyncio.to_thread(self.farm.reloader.edit_faults, edited)
                 view = await self.view()
-                warned = await asyncio.to_thread(self.farm.reloader.warnings, edited, view)
+                warning_text = await asyncio.to_thread(self.farm.reloader.warnings, edited, view)
         if faults:
             self._emit_rejected(faults[0])
             raise faults[0]
         self.reload(None if self.farm is None else await self.farm.peers(), view)
         self.is_applied = False
-        return warned
+        return warning_text
 
     def edits_aside(self) -> list[Path]:
-        """Edits that a reload does not read, though the person who asks for it may mean them."""
+        """Return the edited files that farmd has set aside. A reload does not read them, though its caller may mean
+        them.
+        """
         return edits_aside(self._config_path)
 
     def reload_revision(self) -> None:
-        """`reload` for an installed revision. If the sockets' folder is read-only, raise, and reload when it is not."""
+        """Reload after a revision was installed.
+
+        If the sockets' folder is read-only, raise FarmError, and reload by itself once the folder is writable.
+        """
         self.is_applied = True
         if self._held_up is not None:
             self._held_up.cancel()
@@ -133,11 +144,14 @@ class Daemon:
         self.reload()
 
     def why_held_up(self) -> str:
-        """Why this server does not go on with a revision that it has installed; "" if it does."""
+        """Return why this node does not go on with a revision that it has installed, or "" if it does."""
         waits = self._held_up is not None and not self._held_up.done()
         return f"{self.server.api_socket.parent} is read-only" if waits else ""
 
     async def _reload_when_writable(self, files: ClusterFiles | None) -> None:
+        """Wait until the sockets' folder is writable, then reload unless the configuration differs from `files` by
+        then.
+        """
         while self._is_read_only():  # noqa: ASYNC110
             await asyncio.sleep(_WRITABLE_S)
         with suppress(FarmError):
@@ -145,25 +159,30 @@ class Daemon:
                 self.reload()
 
     def _files(self) -> ClusterFiles | None:
+        """Return a snapshot of the cluster's files as they are on this node's disk now."""
         return snapshot(reader.load(self._config_path))
 
     def _is_read_only(self) -> bool:
+        """Return whether the folder of the API's socket exists and cannot be written to."""
         folder = self.server.api_socket.parent
         return folder.exists() and not os.access(folder, os.W_OK)
 
     def _read_only(self, step: str) -> FarmError:
+        """Return the error that the folder of the API's socket is read-only, with the remedy `step`."""
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
     async def heard(self) -> Mapping[NodeId, ConfigId | None]:
-        """`LocalFarm.heard`; empty on a server that is in no farm."""
+        """Return the nodes that send heartbeats, as `LocalFarm.heard` does; empty on a server that is in no cluster."""
         return {} if self.farm is None else await self.farm.heard()
 
     async def view(self) -> View | None:
-        """`LocalFarm.view`; None on a server that is in no farm."""
+        """Return the current view, as `LocalFarm.view` does; None on a server that is in no cluster."""
         return None if self.farm is None else await self.farm.view()
 
     def reload(self, there: Mapping[NodeId, int] | None = None, view: View | None = None) -> None:
-        """Read the configuration again. `there` and `view`: see `Reloader.check`.
+        """Check the configuration files, and restart farmd with them.
+
+        `there` and `view` are the `heard` and `view` of `Reloader.check`.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
@@ -187,17 +206,20 @@ class Daemon:
         self._reload = asyncio.create_task(self._go_over(newest), name="reload")
 
     async def _go_over(self, newest: KeyedConfig | None) -> None:
+        """Stage the configuration `newest` for a view to put in force, or restart farmd at once if that is not
+        possible.
+        """
         if newest is None or self.farm is None or not await self.farm.reloader.stage(newest):
             self.start_again()
 
     async def restarts_soon(self) -> bool:
-        """Whether a reload is under way. One that waits for other servers does not count: it may wait for ever."""
+        """Return whether a reload is under way. One that waits for other nodes does not count: it may wait for ever."""
         if self._reload is not None and not self._reload.done():
             return True
         return (self.farm is not None and await self.farm.reloader.is_change_due()) or self._ending is Ending.RELOAD
 
     def start_again(self) -> None:
-        """End soon, and become the next daemon, with the configuration as it is then."""
+        """End this daemon soon, and replace it with a new one that reads the configuration again."""
         if self.farm is not None and self.farm.is_leaving:
             return  # This daemon ends in a moment, and the next one must stay out of the farm.
         self._ending = Ending.RELOAD
@@ -210,9 +232,14 @@ class Daemon:
             FarmError: the API's socket cannot be opened.
         """
         backend = ServerBackend(self) if self.farm is None else self.farm.backend
-        app = api.build(backend, [route for one in self.controllers for route in one.routes], self.guard, self.emit)
+        app = api.build(
+            backend, [route for controller in self.controllers for route in controller.routes], self.guard, self.emit
+        )
         served = asyncio.create_task(self._serve(app), name="api")
-        tasks = [asyncio.create_task(keep_running(one, self.emit), name=one.name) for one in self.controllers]
+        tasks = [
+            asyncio.create_task(keep_running(controller, self.emit), name=controller.name)
+            for controller in self.controllers
+        ]
         ends = [served, asyncio.create_task(self._stop.wait(), name="stop")]
         tasks.append(asyncio.create_task(show_life(self.server.slack), name="watchdog"))
         if self.farm is not None:
@@ -245,11 +272,11 @@ class Daemon:
         network.
         """
         network = api.from_network(app), network_socket(self.server.api_socket)
-        async with asyncio.TaskGroup() as both:
-            both.create_task(
+        async with asyncio.TaskGroup() as servers:
+            servers.create_task(
                 unix_socket.serve(app, self.server.api_socket, self._stop, unix_socket.OWN, self._passes_sockets_on)
             )
-            both.create_task(unix_socket.serve(*network, self._stop, unix_socket.ANYBODY, self._passes_sockets_on))
+            servers.create_task(unix_socket.serve(*network, self._stop, unix_socket.ANYBODY, self._passes_sockets_on))
 
     @property
     def has_successor(self) -> bool:
@@ -261,11 +288,11 @@ class Daemon:
         return self._ending is Ending.RELOAD
 
     def _passes_sockets_on(self) -> bool:
-        """Whether this process is about to become the next daemon, and that one serves the same sockets."""
+        """Return whether this process is about to become the next daemon, and that one serves the same sockets."""
         if not self.has_successor:
             return False
         try:
-            next_one = reader.without_farm(self._config_path) or reader.load(self._config_path).server
+            next_server = reader.without_farm(self._config_path) or reader.load(self._config_path).server
         except FarmError:
             return True  # The next daemon restores the files that this one has used.
-        return next_one.api_socket == self.server.api_socket
+        return next_server.api_socket == self.server.api_socket

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which ports of a VIP with one owner are probed, on the owner and on its standbys, and which results count. Pure.
+"""Decides which ports of a VIP with one owner are probed, on owner and standbys, and which results count. Pure.
 
 A port counts only once it has answered on this node. A firewall may close it on purpose, or admit only some clients,
 and that must move nothing. A port that a rule names always counts on the owner.
@@ -21,24 +21,30 @@ from farmd.model.rules import Protocol, Rule
 MOST_PORTS = 32
 """Their results must fit into one frame."""
 _SSH_PORT = 22
-"""Not probed: its firewall rule may ban the prober."""
+"""SSH is not probed, because its firewall rule may ban the prober."""
 _EPHEMERAL = 32768
 _RETRY_S = 60.0
-"""For a port that has never answered. A firewall may log each attempt."""
+"""The pause between probes of a port that has never answered. A firewall may log each attempt."""
 
 
 class OwnerPorts:
-    """One node's part. A port is a rule that is narrowed down to that one port."""
+    """Tracks the probed ports on this node. A *port* is a rule that is narrowed down to that one port."""
 
     def __init__(self, config: FarmConfig, opened: Collection[int]) -> None:
-        """`opened`: the subjects that the last farmd has counted."""
-        here = {module.name for module in config.modules if module.has_one_owner and module.is_on(config.me.name)}
-        rules = [rule for rule in config.rules if config.groups[rule.group].name in here]
+        """Collect the rules of this node's modules with one owner. `opened` are the subjects that the last farmd
+        counted.
+        """
+        local_modules = {
+            module.name for module in config.modules if module.has_one_owner and module.is_on(config.me.name)
+        }
+        rules = [rule for rule in config.rules if config.groups[rule.group].name in local_modules]
         floating = set(config.floating_vips)
         self._named = [rule for rule in rules if len(rule.ports) == 1 and rule.protocol is Protocol.TCP]
         self._floating = {(rule.vip, rule.protocol): rule for rule in rules if rule.vip in floating}
         # One VIP of each IP version stands for a module's others.
-        self._first = {(one.group, one.vip.version, one.protocol): one for one in reversed(self._floating.values())}
+        self._first = {
+            (rule.group, rule.vip.version, rule.protocol): rule for rule in reversed(self._floating.values())
+        }
         mirrors = (module.pair.port for module in config.modules if module.pair)
         self._not_for_clients = {_SSH_PORT, API_PORT, METRICS_PORT, HEALTH_PORT, REGISTER_PORT, SYNC_PORT, *mirrors}
         self._fenced = config.fenced
@@ -50,25 +56,33 @@ class OwnerPorts:
 
     @property
     def are_any(self) -> bool:
-        """Whether this node may own any VIP."""
+        """Whether this node may own any VIP, and so has ports to probe."""
         return bool(self._named or self._floating)
 
     def wanted(self, served: Collection[Listener], now_s: float, owned: Collection[Rule] = ()) -> list[Rule]:
-        """Return the ports to probe now. `owned`: the rules whose clients come here, so that they must answer."""
+        """Return the ports to probe now, given this node's listeners `served`.
+
+        `owned` are the rules whose clients come to this node, so that they must answer.
+        """
         self._listening = set(self._at_floating_vips(served))
         self._opened.update(port_subject(rule) for rule in self._named if rule in owned)
         # A database that is still starting listens, but the fence keeps its answers back until it has the clients.
         fenced = (rule for rule in self._named if rule.group in self._fenced and rule not in owned)
-        starting = [rule for rule in fenced if any(one.takes(rule.protocol, rule.vip, rule.ports) for one in served)]
+        starting = [
+            rule for rule in fenced if any(listener.takes(rule.protocol, rule.vip, rule.ports) for listener in served)
+        ]
         named = [rule for rule in self._named if rule not in starting]
         # A full queue drops SYNs as a firewall does, but the overload would move along with the VIP.
-        full = {one.port for one in served if one.is_full}
+        full = {listener.port for listener in served if listener.is_full}
         resting = {subject for subject, retry_s in self._retry_s.items() if retry_s > now_s} - self._opened
-        ports = [*named, *sorted(self._listening, key=lambda one: (one.port, one.index))][:MOST_PORTS]
-        return [one for one in ports if one.port not in full and port_subject(one) not in resting]
+        ports = [*named, *sorted(self._listening, key=lambda port: (port.port, port.index))][:MOST_PORTS]
+        return [port for port in ports if port.port not in full and port_subject(port) not in resting]
 
     def counted(self, port: Rule, outcome: Outcome, now_s: float) -> Outcome | None:
-        """Return what a probe's outcome says about the way to this node; None if nothing."""
+        """Return the `outcome` of a probe of `port` as it counts for this node's reachability.
+
+        Returns None if the port has never answered here, so that its silence says nothing.
+        """
         if outcome is Outcome.RESET and port in self._named:
             outcome = Outcome.ANSWERED  # The SYN has arrived, and a standby has no listener.
         subject = port_subject(port)
@@ -81,17 +95,20 @@ class OwnerPorts:
 
     def ended(self, passed_elsewhere: Collection[int]) -> dict[int, list[int]]:
         """Return, by group, the ports of a service that ran on several nodes, if none of them listens here any more."""
-        opened = (one for one in self._listening if port_subject(one) in self._opened)
-        self._common.update(one for one in opened if port_subject(one) in passed_elsewhere)
-        groups = {one.group for one in self._common} - {one.group for one in self._common & self._listening}
-        return {group: sorted({one.port for one in self._common if one.group == group}) for group in groups}
+        opened = (port for port in self._listening if port_subject(port) in self._opened)
+        self._common.update(port for port in opened if port_subject(port) in passed_elsewhere)
+        groups = {port.group for port in self._common} - {port.group for port in self._common & self._listening}
+        return {group: sorted({port.port for port in self._common if port.group == group}) for group in groups}
 
     def _at_floating_vips(self, served: Collection[Listener]) -> Iterator[Rule]:
-        for one in served:
-            answers = one.protocol is Protocol.TCP or one.port == DNS_PORT
-            if not answers or one.port in self._not_for_clients or one.port >= _EPHEMERAL:
+        """Yield a port for each listener in `served` that clients could reach at a floating VIP, and that answers
+        probes.
+        """
+        for listener in served:
+            answers = listener.protocol is Protocol.TCP or listener.port == DNS_PORT
+            if not answers or listener.port in self._not_for_clients or listener.port >= _EPHEMERAL:
                 continue
-            named = self._floating.get((one.address, one.protocol))
+            named = self._floating.get((listener.address, listener.protocol))
             for rule in [named] if named else self._first.values():
-                if one.takes(rule.protocol, rule.vip, rule.ports):
-                    yield replace(rule, port=one.port, last_port=None)
+                if listener.takes(rule.protocol, rule.vip, rule.ports):
+                    yield replace(rule, port=listener.port, last_port=None)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who would serve after a command, a failure or a change of the configuration. Pure.
+"""Predicts which nodes would serve after a command, a failure or a change of the configuration. Pure.
 
 The protocol's own functions do the arithmetic. A prediction is more cautious than the next view in two points. When
 nobody else is left, a view gives clients to a node that cannot answer them, or to one that is about to leave. A
@@ -43,11 +43,11 @@ class Prediction:
         return self.config.groups[: len(self.view.weights)]
 
     def weights(self, group: int) -> dict[NodeId, int]:
-        """The nodes that get new clients of `group`, with their weights."""
+        """Return the nodes that get new clients of `group`, with their weights."""
         return {node: weight for node in self.view.members if (weight := self.view.weight(group, node))}
 
     def after(self, *requests: Request) -> Prediction:
-        """Once a view has carried out these requests of this node."""
+        """Return the prediction after a view has carried out `requests`, as given on this node."""
         view, me = self.view, self.config.me.id
         asks = [Ask(RequestId(me, BootId(0), number), request) for number, request in enumerate(requests)]
         options = fold(view, (), asks)
@@ -57,17 +57,20 @@ class Prediction:
         return replace(self, view=view).without(*options.leaving)
 
     def without(self, *nodes: NodeId) -> Prediction:
-        """Once these nodes have failed or left."""
+        """Return the prediction after `nodes` have failed or left."""
         return replace(self, view=replace(self.view, members=self.view.members.difference(nodes)))
 
     def under(self, config: FarmConfig) -> Prediction:
-        """Once `config` is in force. A node that gets another number leaves, and joins again."""
+        """Return the prediction after `config` has come into force. A node that gets another id
+        leaves and joins again.
+        """
         view, places = self.view, {group.name: group.index for group in self.config.groups}
-        stay, numbers = {node.id for node in config.nodes}, {node.name: node.id for node in config.nodes}
-        renumbered = {one.id: numbers[one.name] for one in self.config.nodes if one.name in numbers}
+        remaining, numbers = {node.id for node in config.nodes}, {node.name: node.id for node in config.nodes}
+        renumbered = {old_node.id: numbers[old_node.name] for old_node in self.config.nodes if old_node.name in numbers}
 
         def carried(nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-            return frozenset(nodes & stay | {renumbered[node] for node in nodes if node in renumbered})
+            """Return those of `nodes` that the new configuration keeps, under their new ids."""
+            return frozenset(nodes & remaining | {renumbered[node] for node in nodes if node in renumbered})
 
         tables, unavailable = [], []
         for group in config.groups:
@@ -78,11 +81,14 @@ class Prediction:
             unavailable.append(
                 carried(view.unavailable[place]) if place is not None and view.unavailable else frozenset()
             )
-        view = replace(view, members=carried(view.members), drained=view.drained & stay)
+        view = replace(view, members=carried(view.members), drained=view.drained & remaining)
         return Prediction(config, replace(view, weights=tuple(tables), unavailable=tuple(unavailable)))
 
     def knowing(self, report: EngineReport) -> Prediction:
-        """With the unavailability of nodes that have no clients in `report`: a view names only nodes that it needs."""
+        """Return this prediction with the unavailability that `report` shows for nodes without clients.
+
+        A view names only the unavailable nodes that matter to it.
+        """
         view, unavailable = self.view, []
         for group, table in enumerate(view.weights):
             penalties = {
@@ -96,7 +102,7 @@ class Prediction:
         return replace(self, view=replace(view, unavailable=tuple(unavailable)))
 
     def loses(self, before: Prediction) -> Group | None:
-        """A group that nobody serves, though it or one of its ports is served `before`.
+        """Return a group that no node serves, although it or one of its ports was served in `before`; else None.
 
         Groups whose module sets the weights do not count.
         """
@@ -111,12 +117,14 @@ class Prediction:
 
 
 def may_serve_alone(config: ClusterConfig) -> bool:
-    """Whether a store or the gateway lets a node serve without a majority."""
+    """Return whether a tiebreaker or the gateway lets a node serve without a majority in the cluster `config`."""
     return config.profile is Profile.AVAILABLE or has_tiebreaker(config)
 
 
 def quorum_of(config: ClusterConfig, voter_set: VoterSet, staying: AbstractSet[NodeId]) -> Quorum:
-    """How the members `staying` can go on by themselves."""
+    """Return whether the nodes `staying` could go on by a majority, only by the tiebreaker or
+    gateway, or not at all.
+    """
     if voter_set.quorum(staying):
         return Quorum.MAJORITY
     return Quorum.TIEBREAKER if staying and may_serve_alone(config) else Quorum.LOST
@@ -125,10 +133,14 @@ def quorum_of(config: ClusterConfig, voter_set: VoterSet, staying: AbstractSet[N
 def if_each_fails(
     config: FarmConfig, voter_set: VoterSet, heard: AbstractSet[NodeId], now: Prediction | None
 ) -> dict[str, FailureForecast]:
-    """For each member, what follows if it alone fails. `now` is None without a view: then nobody serves."""
+    """Return by node name what would happen to the quorum and the groups if that node alone failed.
+
+    `heard` are the live nodes. `now` is None without a view: then nobody serves.
+    """
     serving = {} if now is None else {group.index: now.weights(group.index).keys() for group in now.groups}
 
     def is_served(group: int, without: NodeId) -> bool:
+        """Return whether some node would still serve `group` after the node `without` has failed."""
         if now is None or not (nodes := serving.get(group)):
             return False
         # Only after its last node does a group need new arithmetic: a drained node may serve it then.
@@ -144,5 +156,6 @@ def if_each_fails(
 
 
 def _share_a_port(one: Rule, other: Rule) -> bool:
+    """Return whether `rule` and `other` have the same VIP and protocol, and overlapping ports."""
     is_alike = (one.vip, one.protocol) == (other.vip, other.protocol)
     return is_alike and (one.port in other.ports or other.port in one.ports)

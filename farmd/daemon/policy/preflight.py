@@ -35,7 +35,7 @@ _REMEDIES = {
 
 
 def check_drain(now: Snapshot, target: Member) -> None:
-    """Refused if `target` would go on getting clients, or nobody would.
+    """Refuse to drain `target` if no other node would serve one of its groups, or it would go on getting clients.
 
     A drained node still serves if no other node can, unless all nodes are drained.
     """
@@ -55,7 +55,7 @@ def check_drain(now: Snapshot, target: Member) -> None:
 
 
 def check_weight(now: Snapshot, target: Member, weight: int, groups: Collection[int]) -> None:
-    """Refused if a group would not be served once `target` has `weight` in `groups`."""
+    """Refuse to give `target` the `weight` in `groups` if a group would then not be served."""
     if weight and now.report.view is None:
         return
     action = f"give {target.name} weight {weight}"
@@ -71,7 +71,7 @@ def check_weight(now: Snapshot, target: Member, weight: int, groups: Collection[
 
 
 def check_leave(now: Snapshot, unreachable: str = "") -> None:
-    """Refused if too few voters would stay without this node, or no node would serve a group.
+    """Refuse this node's departure if too few voters would stay, or no node would serve a group.
 
     `unreachable` says what is wrong with the store or gateway that a node needs to go on alone; or is "".
     A farm that serves nobody already loses nothing, so then any node may leave.
@@ -94,7 +94,10 @@ def check_leave(now: Snapshot, unreachable: str = "") -> None:
 
 
 def _predictions(now: Snapshot, action: str, *requests: Request) -> tuple[Prediction, Prediction]:
-    """Who serves before and after `requests`. Refused without a view, because then nobody can tell."""
+    """Return the predictions of who serves before and after `requests`.
+
+    Without a view nobody can tell, so it raises Refused, which names `action`.
+    """
     before, after = now.predict(), now.predict(*requests)
     if before is None or after is None:
         raise NO_VIEW_YET.error(action=action)
@@ -102,16 +105,17 @@ def _predictions(now: Snapshot, action: str, *requests: Request) -> tuple[Predic
 
 
 def _staying(now: Snapshot) -> list[Group]:
-    """The groups that would not move away with their module."""
+    """Return the groups whose clients would not move to another node together with their module."""
     return [group for group in now.config.groups if group.name not in now.movable]
 
 
 def _others_serve(prediction: Prediction, group: Group, target: Member) -> bool:
+    """Return whether a node other than `target` serves `group` in `prediction`."""
     return bool(prediction.weights(group.index).keys() - {target.id})
 
 
 def _check_undo(now: Snapshot, before: Prediction, after: Prediction, action: str) -> None:
-    """Refused if the pending undo would end the service of a group after `action`, or fail to bring it back."""
+    """Refuse `action` if a pending timed undo would then leave a group unserved, or fail to bring its service back."""
     if now.undo is not None:
         undone = after.under(now.undo)
         if lost := undone.loses(after) or undone.loses(before.under(now.undo)):
@@ -119,7 +123,7 @@ def _check_undo(now: Snapshot, before: Prediction, after: Prediction, action: st
 
 
 def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member) -> str:
-    """What a person can do so that a node other than `target` serves `group`."""
+    """Return advice on what an administrator can do so that a node other than `target` serves `group`."""
     config, view = now.config, prediction.view
     if any(module.name == group.name and module.pair is not None for module in config.modules):
         return f"Its other node must be able to take it over: see `farmctl status {group.name}` there"
@@ -135,7 +139,10 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
 
 
 def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str) -> None:
-    """Refused if no majority of voters would stay. Profile `available` and the tiebreaker need no majority."""
+    """Refuse this node's departure if no majority of the voters would stay.
+
+    Profile `available` and a tiebreaker need no majority, unless `unreachable` says that gateway or store fails.
+    """
     me, majority = config.me, len(config.voters) // 2 + 1
     heard = report.heard | {me.id}
     staying = config.voters & heard - {me.id}
@@ -146,11 +153,13 @@ def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str)
     if may_serve_alone(config):
         return
     silent = [member for member in config.members if member.id in config.voters - heard]
-    step = f"Start {', '.join(member.name for member in silent)} first, or use --force" if silent else "Use --force"
+    remedy = f"Start {', '.join(member.name for member in silent)} first, or use --force" if silent else "Use --force"
     left = {peer.id for peer in report.peers if peer.state is MemberState.LEFT}
-    step += "".join(
-        f". If {one.name} runs, `farmctl undrain {one.name}` brings it back" for one in silent if one.id in left
+    remedy += "".join(
+        f". If {member.name} runs, `farmctl undrain {member.name}` brings it back"
+        for member in silent
+        if member.id in left
     )
     raise WOULD_LOSE_QUORUM.error(
-        me=me.name, staying=len(staying), voters=len(config.voters), majority=majority, remedy=step
+        me=me.name, staying=len(staying), voters=len(config.voters), majority=majority, remedy=remedy
     )

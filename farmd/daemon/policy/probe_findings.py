@@ -30,10 +30,15 @@ _KINDS = {Outcome.SILENT: PROBE_UNANSWERED, Outcome.REFUSED: PROBE_REFUSED, Outc
 
 
 class ProbeMeanings:
-    """Translates the subjects of one configuration. `worse` are always those that fail on a node and pass elsewhere."""
+    """Turns probe subjects and their results into names, findings and decisions, for one configuration.
+
+    In all methods, `worse` are the subjects that fail on a node and pass on another.
+    """
 
     def __init__(self, config: FarmConfig, interfaces_of: Callable[[int], Sequence[str]]) -> None:
-        """`interfaces_of` names the interfaces of a group that may be dead."""
+        """Index the rules and groups of `config`. `interfaces_of` returns the interfaces of a group
+        that may be dead.
+        """
         self._config = config
         self._interfaces_of = interfaces_of
         self._rules = {rule.index: rule for rule in config.rules}
@@ -46,7 +51,7 @@ class ProbeMeanings:
         self._shared = [rule for rule in with_listeners(config.rules) if config.groups[rule.group].name not in single]
 
     def names(self, subjects: Iterable[int]) -> list[str]:
-        """Return names for subjects that stay right when a change renumbers rules and groups. Rules get none."""
+        """Return names for `subjects` that stay right when a change renumbers rules and groups. Rules get none."""
         names = []
         for subject in sorted(subjects):
             if is_port(subject):
@@ -57,14 +62,14 @@ class ProbeMeanings:
         return names
 
     def subjects(self, names: Collection[str]) -> set[int]:
-        """Return the subjects of this configuration that have these `names`."""
+        """Return the subjects of this configuration that have these `names`. The inverse of the method `names`."""
         rules = {rule.served_at: rule for rule in self._rules.values() if names}
         parts = (name.partition(" ") for name in names)
         ports = {port_subject(replace(rules[place], port=int(port))) for place, _, port in parts if place in rules}
         return ports | {subject for subject, name in self._lasting_names.items() if name in names}
 
     def data(self, outcomes: Mapping[int, Outcome]) -> Iterator[ProbeData]:
-        """Yield the outcomes of rules and ports, for `status`."""
+        """Yield the `outcomes` of the probes of rules and ports, as the status shows them."""
         for subject, outcome in sorted(outcomes.items()):
             index, port = rule_and_port(subject)
             if subject in self._rules:
@@ -73,7 +78,9 @@ class ProbeMeanings:
                 yield ProbeData(rule=self._rules[index].name, outcome=outcome, port=port)
 
     def shared_rules(self, worse: Collection[int]) -> set[int]:
-        """Return the rules of shared groups that this node should give away."""
+        """Return the indexes of the shared rules that this node should give up because of the
+        failing subjects `worse`.
+        """
         return {
             rule.index
             for rule in self._shared
@@ -81,13 +88,16 @@ class ProbeMeanings:
         }
 
     def cut_off(self, node: NodeId, worse: Iterable[int]) -> dict[int, Finding]:
-        """Return, by group, why clients cannot reach `node`. A dead network explains routers and ports."""
-        found: dict[int, Finding] = {}
-        for subject in sorted(worse, key=lambda one: (one not in NETWORKS, one)):
+        """Return, by group, why clients cannot reach `node`, given its failing subjects `worse`.
+
+        A dead network is named first, because it explains failing routers and ports.
+        """
+        by_group: dict[int, Finding] = {}
+        for subject in sorted(worse, key=lambda candidate: (candidate not in NETWORKS, candidate)):
             for group, finding in self._causes(self._names[node], subject):
                 if group not in self._single or self._single[group].is_on(self._names[node]):
-                    found.setdefault(group, finding)
-        return found
+                    by_group.setdefault(group, finding)
+        return by_group
 
     def to_leave(
         self, report: EngineReport, worse: Collection[int], of_peers: Mapping[NodeId, Collection[int]]
@@ -98,8 +108,8 @@ class ProbeMeanings:
         each lack another port would both make way.
         """
         me = self._config.me.id
-        there = report.view.members - report.view.drained if report.view else frozenset()
-        others = [node for node in self._config.nodes if node.id in there and node.id != me]
+        undrained = report.view.members - report.view.drained if report.view else frozenset()
+        others = [node for node in self._config.nodes if node.id in undrained and node.id != me]
         return {
             self._single[group].name: finding
             for group, finding in self.cut_off(me, worse).items()
@@ -113,7 +123,10 @@ class ProbeMeanings:
         }
 
     def findings(self, node: NodeId, failed: Mapping[int, Outcome], worse: Collection[int]) -> Iterator[Finding]:
-        """Yield what is wrong with `node`. A router that answers no node may just ignore such questions."""
+        """Yield the findings for the probes that have `failed` on `node`.
+
+        A router counts only if it answers another node: one that answers none may just ignore such probes.
+        """
         server = self._names[node]
         cut_off = self.cut_off(node, worse)
         yield from cut_off.values()
@@ -131,6 +144,9 @@ class ProbeMeanings:
                 yield FLOATING_PORT_CLOSED(group=self._config.groups[rule.group].name, **place)
 
     def _causes(self, server: str, subject: int) -> Iterator[tuple[int, Finding]]:
+        """Yield (group, finding) for each group whose clients cannot reach the node `server` if
+        `subject` fails there.
+        """
         groups = self._config.groups
         if subject in NETWORKS[: len(groups)]:
             group = NETWORKS.index(subject)

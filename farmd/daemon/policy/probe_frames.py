@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The smallest frames that ask the filter a question.
+"""Builds the smallest frames with which the filter's verdict on a client's packet can be tested.
 
 Only what the filter reads is right: checksums stay zero, as XDP runs before anything verifies them.
 """
@@ -23,7 +23,7 @@ _MORE_IPV4, _MORE_IPV6 = 0x2000, 0x0001
 
 @dataclass(frozen=True, slots=True)
 class ProbeFlow:
-    """Who talks to which service; both addresses are of one family."""
+    """A client's address and port, and the VIP, port and protocol that it talks to. Both are of one IP version."""
 
     client: Address
     port: int
@@ -37,13 +37,14 @@ class ProbeFlow:
 
 
 def probe_frames(virtual_mac: bytes, flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[bytes, ...]:
-    """The Ethernet frames to show to the filter one after another: the last is of this kind."""
+    """Return the Ethernet frames of `flow` to run through the filter in order. The last one is of `kind`."""
     ethertype = _ETH_IPV4 if flow.vip.version == 4 else _ETH_IPV6
     head = virtual_mac + _CLIENT_MAC + struct.pack("!H", ethertype)
     return tuple(head + packet for packet in _packets(flow, kind, identification))
 
 
 def _packets(flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[bytes, ...]:
+    """Return the IP packets of `flow` that end with one of `kind`; a later fragment comes after its first."""
     client, vip, number = flow.client, flow.vip, PROTOCOL_NUMBER[flow.protocol]
     icmp = _ICMP if vip.version == 4 else _ICMP6
     if kind is PacketKind.ECHO:
@@ -63,7 +64,9 @@ def _packets(flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[by
 
 
 def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
-    """A segment or datagram whose length is a multiple of 8 bytes, as that of a first fragment must be."""
+    """Return a TCP segment or UDP datagram of `flow`. Its length is a multiple of 8 bytes, as a
+    first fragment needs.
+    """
     if flow.protocol is Protocol.UDP:
         payload = bytes(8)  # Too short to belong to a session.
         return struct.pack("!HHHH", flow.port, flow.vport, 8 + len(payload), 0) + payload
@@ -72,11 +75,12 @@ def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
 
 
 def _echo(version: int) -> bytes:
+    """Return an ICMP echo request for the IP `version`."""
     return struct.pack("!BBHHH", 8 if version == 4 else 128, 0, 0, 1, 1) + _PAYLOAD
 
 
 def _error(flow: ProbeFlow) -> bytes:
-    """An ICMP error "packet too big" (RFC 1191, RFC 8201) that quotes the head of our packet to the client."""
+    """Return an ICMP "packet too big" error (RFC 1191, RFC 8201) that quotes the head of our packet to the client."""
     kind, code = (3, 4) if flow.vip.version == 4 else (2, 0)
     ours = struct.pack("!HHI", flow.vport, flow.port, 1)
     return struct.pack("!BBHI", kind, code, 0, 1280) + _ip(flow.vip, flow.client, PROTOCOL_NUMBER[flow.protocol], ours)
@@ -91,7 +95,7 @@ def _ip(
     at: int = 0,
     more: bool = False,
 ) -> bytes:
-    """A packet, or the fragment that begins at byte `at`; `more`: others follow."""
+    """Return an IP packet with `payload`, or the fragment that begins at byte `at`. With `more`, others follow."""
     if source.version == 4:
         place = at // 8 | (_MORE_IPV4 if more else 0)
         fixed = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(payload), identification, place, 64, protocol, 0)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From single probes to a decision: in what this node is worse than another. Pure.
+"""Decides from single probes in which respects this node serves clients worse than another. Pure.
 
 A *subject* is what is probed: a rule, by its index; the routers of one IP version; the networks of a group; or one port
 of a VIP that has one owner.
@@ -35,7 +35,7 @@ def port_subject(rule: Rule) -> int:
 
 
 def is_port(subject: int) -> bool:
-    """Return whether this is a `port_subject`."""
+    """Return whether `subject` stands for a single port, as made by `port_subject`."""
     return subject >= _PORTS
 
 
@@ -45,11 +45,11 @@ def rule_and_port(subject: int) -> tuple[int, int]:
 
 
 class ProbeVerdicts:
-    """What this node knows of its own subjects."""
+    """The results of the probes of this node's own subjects."""
 
     def __init__(self) -> None:
         self.outcomes: dict[int, Outcome] = {}
-        """The last of each subject."""
+        """The last outcome of each subject."""
         self._failures: dict[int, int] = {}
         self._passed_elsewhere: Set[int] = frozenset()
         self._worse: dict[int, int] = {}
@@ -57,14 +57,14 @@ class ProbeVerdicts:
         self._away_until_s: dict[int, float] = {}
 
     def note(self, subject: int, outcome: Outcome) -> None:
-        """A probe has ended."""
+        """Record the `outcome` of a probe of `subject`."""
         self.outcomes[subject] = outcome
         self._failures[subject] = 0 if outcome is Outcome.ANSWERED else self._failures.get(subject, 0) + 1
         is_worse = outcome is not Outcome.ANSWERED and subject in self._passed_elsewhere
         self._worse[subject] = self._worse.get(subject, 0) + 1 if is_worse else 0
 
     def forget(self, subjects: Iterable[int]) -> None:
-        """Nothing is known of these any more."""
+        """Drop the outcomes and failure counts of `subjects`, so that they count as not probed."""
         for subject in list(subjects):
             self.outcomes.pop(subject, None)
             self._failures.pop(subject, None)
@@ -85,7 +85,10 @@ class ProbeVerdicts:
         return {subject: self.outcomes[subject] for subject, count in self._failures.items() if count >= _FAILURES}
 
     def given_away(self, now_s: float, passed_elsewhere: Set[int]) -> set[int]:
-        """The subjects for which another node is better than this one."""
+        """Return the subjects that this node should give up, because they fail here and are in `passed_elsewhere`.
+
+        A failing subject stays in the result for `_HOLD_S` after its last pass elsewhere.
+        """
         self._passed_elsewhere = passed_elsewhere
         self._worse = {subject: count for subject, count in self._worse.items() if subject in passed_elsewhere}
         # A network's next question is always on its way, so its first failure may be older than the other's pass.

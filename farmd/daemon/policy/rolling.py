@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a rolling operation concerns on this node, and whether the node can do without its clients. Pure."""
+"""Decides what a rolling operation concerns on this node, and whether other nodes can take its clients. Pure."""
 
 from __future__ import annotations
 
@@ -20,19 +20,23 @@ def on_all_nodes(config: FarmConfig) -> set[str]:
 
 def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     """Return the names of the modules and groups whose clients feel a change of `module`, or of the shared `path`."""
-    owners = {one.name for one in config.modules if one.name == module or path in (each.path for each in one.shared)}
+    owners = {
+        candidate.name
+        for candidate in config.modules
+        if candidate.name == module or path in (shared_path.path for shared_path in candidate.shared)
+    }
     shared = {config.groups[group].name for group in shared_groups(config)}
     if path and not owners & shared:  # Any of them may serve these files.
         return owners | (on_all_nodes(config) - {module.name for module in config.modules if module.proxy})
     return owners | {
-        one.name
-        for one in config.modules
-        if any(check.kind is CheckKind.MODULE and check.target in owners - config.single for check in one.checks)
+        dependent.name
+        for dependent in config.modules
+        if any(check.kind is CheckKind.MODULE and check.target in owners - config.single for check in dependent.checks)
     }
 
 
 def group_standing(now: Snapshot, group: int) -> RollGroup:
-    """Return how this node stands in a group."""
+    """Return whether this node serves `group` and is healthy in it, and whether another node could relieve it."""
     me = now.config.me.id
     others = [node.id for node in now.config.nodes if node.id != me]
     return RollGroup(
@@ -45,19 +49,23 @@ def group_standing(now: Snapshot, group: int) -> RollGroup:
 
 
 def canary_percent(now: Snapshot, group: int, ceiling: int, share_percent: int) -> int:
-    """Return how much of its weight `ceiling` gives this node `share_percent` of the group's clients."""
+    """Return the percentage of its weight `ceiling` that gives this node `share_percent` of the clients of `group`."""
     view = now.report.view
     others = sum(view.weight(group, node) for node in view.members - {now.config.me.id}) if view else 0
     return max(1, round(100 * others * share_percent / (100 - share_percent) / max(ceiling, 1)))
 
 
 def _is_well(now: Snapshot, node: NodeId, group: int) -> bool:
-    """A node that serves without some listener is as good as any: the others lack one, too."""
+    """Return whether `node` is healthy enough in `group` for a rolling operation.
+
+    A node that serves although it lacks a listener counts as healthy: the other nodes lack one too.
+    """
     worst = Unavailability.NO_LISTENER if now.serves(node, group) else Unavailability.RECOVERING
     return now.report.unavailability(node, group) <= worst
 
 
 def _relieves(now: Snapshot, node: NodeId, group: int) -> bool:
+    """Return whether `node` could take this node's clients of `group`: it is undrained, healthy, and has a weight."""
     view = now.report.view
     if view is None or node not in view.members - view.drained - view.lacking:
         return False

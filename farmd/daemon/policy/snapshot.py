@@ -16,7 +16,7 @@ from farmd.model.unavailability import Unavailability
 
 @dataclass(frozen=True, slots=True)
 class Snapshot:
-    """`report` numbers its groups as `config` does."""
+    """The engine's `report` together with the `config` whose group numbers it uses."""
 
     config: FarmConfig
     report: EngineReport
@@ -26,30 +26,32 @@ class Snapshot:
     """The groups whose modules would move to another node if this one were drained."""
 
     def predict(self, *requests: Request) -> Prediction | None:
-        """Who would serve after these requests. None without a view."""
+        """Return the prediction of who would serve after `requests`, or None without a view."""
         if self.report.view is None:
             return None
         now = Prediction(self.config, self.report.view)
         return (now.after(*requests) if requests else now).knowing(self.report)
 
     def serves(self, node: NodeId, group: int) -> bool:
-        """Whether the view gives `node` new clients of `group`."""
+        """Return whether the view gives `node` new clients of `group`."""
         return self.report.view is not None and self.report.view.weight(group, node) > 0
 
     def serving(self, group: int) -> list[Member]:
-        """The nodes that get new clients of `group`."""
+        """Return the nodes that get new clients of `group`."""
         return [member for member in self.config.nodes if self.serves(member.id, group)]
 
     def able(self, group: int) -> list[Member]:
-        """Those of `serving` that can answer their clients."""
+        """Return the nodes that get new clients of `group`, and can also answer them."""
         return [
-            one for one in self.serving(group) if self.report.unavailability(one.id, group) <= Unavailability.RECOVERING
+            member
+            for member in self.serving(group)
+            if self.report.unavailability(member.id, group) <= Unavailability.RECOVERING
         ]
 
     def others_serve(self, group: int) -> bool:
-        """Whether another node than this one has clients of the group, or could have them at once."""
+        """Return whether a node other than this one gets clients of `group`, and can answer them."""
         return any(member.id != self.config.me.id for member in self.able(group))
 
     def is_standby(self, node: NodeId, group: int) -> bool:
-        """Whether the group's module runs on one node at a time, and `node` has no clients."""
+        """Return whether the module of `group` runs on one node at a time, and `node` has none of its clients."""
         return not self.serves(node, group) and self.config.groups[group].name in self.config.single

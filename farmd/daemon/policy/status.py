@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From the engine's report to what `farmctl status` shows. Pure."""
+"""Builds what `farmctl status` shows from the engine's report. Pure."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ class LocalFacts:
 
     filters: tuple[FilterData, ...]
     findings: tuple[Finding, ...] = ()
-    """Those of the daemon's parts."""
+    """The findings of the daemon's controllers."""
     config_id: ConfigId = NO_CONFIG
     """The configuration that the daemon uses."""
     newest: ConfigId = NO_CONFIG
@@ -96,7 +96,7 @@ class LocalFacts:
 
 
 def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: LocalFacts) -> FarmStatus:
-    """The farm as this node sees it at `now_ns` (CLOCK_BOOTTIME)."""
+    """Return the cluster's status as this node sees it at `now_ns` (CLOCK_BOOTTIME)."""
     peers = {peer.id: peer for peer in report.peers}
     members = [_member(config, report, member, peers.get(member.id), now_ns) for member in config.members]
     lease = _lease(report, now_ns)
@@ -135,7 +135,8 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
             for rule in config.rules
         ],
         problems=[
-            one.as_problem() for one in without_repetitions(list(_without_second_database(findings)), config.me.name)
+            finding.as_problem()
+            for finding in without_repetitions(list(_without_second_database(findings)), config.me.name)
         ],
         if_fails=if_each_fails(
             config,
@@ -156,12 +157,14 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
 
 
 def _engine(report: EngineReport) -> EngineData:
+    """Return the engine's counts of dropped and unsent datagrams, for the status."""
     dropped = dict(report.dropped)
     send_errors = dropped.pop(SEND_ERRORS, 0)
     return EngineData(datagrams_dropped=dropped, send_errors=send_errors)
 
 
 def _view(report: EngineReport) -> ViewData | None:
+    """Return the epoch, ballot and start time of the view in `report`, for the status; None without a view."""
     if report.view is None:
         return None
     return ViewData(
@@ -173,6 +176,7 @@ def _view(report: EngineReport) -> ViewData | None:
 
 
 def _lease(report: EngineReport, now_ns: int) -> LeaseData:
+    """Return whether this node's lease is valid at `now_ns`, and how long it still lasts."""
     left_s = max(0, report.deadline_ns - now_ns) / 1e9
     return LeaseData(left_seconds=round(left_s, 3), valid=left_s > 0)
 
@@ -180,6 +184,7 @@ def _lease(report: EngineReport, now_ns: int) -> LeaseData:
 def _member(
     config: FarmConfig, report: EngineReport, member: Member, peer: PeerReport | None, now_ns: int
 ) -> MemberData:
+    """Return the status of the node `member`. `peer` is what the engine reports of it; None if it was never seen."""
     heard_ns = None if peer is None else peer.last_heard_ns
     since_ns = None if peer is None else peer.since_ns
     heard = None if peer is None or peer.state in SILENT else peer
@@ -202,6 +207,7 @@ def _member(
 
 
 def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out: bool) -> Iterator[GroupShare]:
+    """Yield the weight and the buckets of `member` in each group. A node that `is_out` has no buckets."""
     if member.role is not Role.NODE:
         return
     view = report.view
@@ -215,19 +221,22 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
             buckets=buckets,
             share=round(buckets / BUCKETS, 4),
         )
-        said = report.unavailability(member.id, group.index)
-        if said and not Snapshot(config, report).is_standby(member.id, group.index):
-            share["hindrance"] = said.word
+        unavailability = report.unavailability(member.id, group.index)
+        if unavailability and not Snapshot(config, report).is_standby(member.id, group.index):
+            share["hindrance"] = unavailability.word
         yield share
 
 
 def _offered(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
-    """The configurations that this node could use. One with a new port is missing until all have answered on it."""
+    """Return the ids of the configurations that this node's engine could use.
+
+    One with a new heartbeat port is missing until all nodes have answered on that port.
+    """
     return next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
 
 
 def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[Finding]:
-    """Problems: the farm has never started, this node lacks the configuration in force, or a new one is waiting."""
+    """Yield findings if the cluster has never started, a node lacks the configuration in force, or a new one waits."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
     view, me = report.view, config.me
@@ -237,7 +246,7 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
             yield FARM_NOT_STARTED(me=me.name, unheard=unheard or ["none"])
         return
     if view.config_id not in _offered(config, report):
-        sources = [names[node] for node, known in files.items() if view.config_id in known and node in names]
+        sources = [names[node] for node, config_ids in files.items() if view.config_id in config_ids and node in names]
         kind = CONFIG_DIFFERS_IN_PORT if _awaits_port(config, report, local) else CONFIG_DIFFERS
         yield kind(me=me.name, sources=sources or ["a node that serves"])
         return
@@ -245,10 +254,16 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
     # Absent nodes fetch it when they are back.
     names = {node: name for node, name in names.items() if node not in away}
     # A node that waits for its new files still offers those in force. A node without them has missed a change.
-    behind = [node for node, known in files.items() if known and view.config_id not in known and node in names]
+    behind = [
+        node for node, config_ids in files.items() if config_ids and view.config_id not in config_ids and node in names
+    ]
     for name in map(names.pop, behind):
         yield PEER_CONFIG_DIFFERS(peer=name)
-    newer = [names[node] for node, known in files.items() if known and known[0] != view.config_id and node in names]
+    newer = [
+        names[node]
+        for node, config_ids in files.items()
+        if config_ids and config_ids[0] != view.config_id and node in names
+    ]
     if newer:
         older = [names[node] for node in sorted(view.members) if names.get(node) not in (None, *newer)]
         if not older and not report.has_lease:
@@ -261,18 +276,18 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
 
 
 def _awaits_port(config: FarmConfig, report: EngineReport, local: LocalFacts) -> bool:
-    """Whether this node's engine tries a new heartbeat port, or cannot open it."""
+    """Return whether this node's engine is still testing a new heartbeat port, or cannot open it."""
     return bool(local.new_port) and local.newest not in _offered(config, report)
 
 
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> Finding:
-    """The problem that the nodes `late` have not taken an undo, and have not stepped aside (`late_undo`)."""
+    """Return the finding that the nodes `late` have not taken an undo, and have not stepped aside (`late_undo`)."""
     stopped = _without_farmd(config, report, late)
     return (UNDO_STUCK_NO_FARMD if stopped else UNDO_STUCK)(late=late or ["another node"], stopped=stopped)
 
 
 def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str]) -> list[str]:
-    """Those of `names` whose engine says that its farmd is gone or hangs."""
+    """Return those of the nodes `names` whose engine says that its farmd is gone or hangs."""
     unattended = [node.name for node in config.nodes if report.unavailability(node.id, 0) is Unavailability.UNATTENDED]
     return [name for name in names if name in unattended]
 
@@ -280,7 +295,7 @@ def _without_farmd(config: FarmConfig, report: EngineReport, names: Sequence[str
 def _not_in_force(
     config: FarmConfig, report: EngineReport, local: LocalFacts, newer: Sequence[str], older: Sequence[str]
 ) -> Finding:
-    """The problem that the nodes `newer` offer a new configuration, and the nodes `older` do not."""
+    """Return the finding that the nodes `newer` offer a new configuration, and the nodes `older` do not."""
     if stopped := _without_farmd(config, report, older):
         return CONFIG_PENDING_NO_FARMD(newer=newer, stopped=stopped)
     if _awaits_port(config, report, local):
@@ -293,17 +308,20 @@ def _not_in_force(
 
 
 def _without_second_database(findings: Sequence[Finding]) -> Iterator[Finding]:
-    """While a rule could send clients to two databases, no remedy advises to start a service."""
-    rule = next((one.values["rule"] for one in findings if TWO_DATABASES.matches(one)), None)
-    for one in findings:
-        if rule and (NO_LISTENER.matches(one) or DRAINED_NODE_SERVES.matches(one)):
-            yield one.kind.variant(remedy=NO_SECOND_DATABASE)(**one.values, rule=rule)
+    """Yield `findings`, but without advice to start a service while a rule could send clients to two databases."""
+    rule = next((candidate.values["rule"] for candidate in findings if TWO_DATABASES.matches(candidate)), None)
+    for finding in findings:
+        if rule and (NO_LISTENER.matches(finding) or DRAINED_NODE_SERVES.matches(finding)):
+            yield finding.kind.variant(remedy=NO_SECOND_DATABASE)(**finding.values, rule=rule)
         else:
-            yield one
+            yield finding
 
 
 def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Groups that people's commands have left without a node. A module's group is skipped: it reports itself."""
+    """Yield a finding for each group that drains or weights have left without a node.
+
+    A module's group is skipped, because the module reports that itself.
+    """
     view, modules = report.view, {module.name for module in config.modules}
     if view is None or not report.started:
         return
@@ -313,7 +331,7 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
         if (
             is_commanded
             and group.name not in modules
-            and not any(view.weight(group.index, one) for one in view.members)
+            and not any(view.weight(group.index, member) for member in view.members)
         ):
             yield GROUP_UNSERVED(group=group.name)
 
@@ -321,10 +339,11 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
 def _membership(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[Finding]:
+    """Yield the findings about this node's lease, the number of voters, and each node that does not serve."""
     if not lease["valid"] and config.me.role is Role.NODE:
         yield _without_lease(config, report, members)
-    if few := too_few_votes(config):
-        yield few
+    if vote_warning := too_few_votes(config):
+        yield vote_warning
     if not report.exclusive and config.profile is Profile.AVAILABLE:
         is_back = any(member["state"] == MemberState.JOINING for member in members)
         yield (SERVES_ALONE_PEER_JOINS if is_back else SERVES_ALONE)(me=config.me.name)
@@ -335,7 +354,7 @@ def _membership(
 
 
 def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> Finding:
-    """That this node has no lease, with the remedy that gets it back."""
+    """Return the finding that this node has no lease, with the likely cause and the remedy for it."""
     me = config.me.name
     facts = {"me": me, "filters": config.filters, "balanced": not config.filters}
     leased = {peer.id for peer in report.peers if peer.leased}
@@ -359,7 +378,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
 
 
 def _of_member(config: FarmConfig, member: MemberData, *, has_lease: bool, is_departing: bool) -> Iterator[Finding]:
-    """Why a member does not serve, as far as this node can tell."""
+    """Yield a finding if the node `member` does not serve or is leaving, with the reason as far as it is known."""
     node = member["name"]
     match member["state"]:
         case MemberState.FAILED:

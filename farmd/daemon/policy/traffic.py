@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farmctl status` says of applications that are gone while their nodes are fine. Pure."""
+"""The findings of `farmctl status` about applications that are gone while their nodes are fine. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from farmd.model.unavailability import MEANINGS, Unavailability
 
 
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Problems: first the rules without a listener on this node, then the groups that other nodes cannot serve."""
+    """Yield findings for the rules without a listener on this node, then for groups that other nodes cannot serve."""
     now, missing = Snapshot(config, report), dict[int, list[Rule]]()
     for rule in config.rules:
         if rule.index in report.missing and not now.is_standby(config.me.id, rule.group):
@@ -41,29 +41,39 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
     yield from _unattended(config, report)
     for member in config.nodes:
         for group in (config.groups[index] for index in shared_groups(config)):
-            said = report.unavailability(member.id, group.index)
+            unavailability = report.unavailability(member.id, group.index)
             serves = now.serves(member.id, group.index)
             if serves and report.view is not None and member.id in report.view.drained:
                 yield DRAINED_NODE_SERVES(node=member.name, group=group.name)
-            if said is Unavailability.RECOVERING and not serves and report.view and member.id in report.view.members:
+            if (
+                unavailability is Unavailability.RECOVERING
+                and not serves
+                and report.view
+                and member.id in report.view.members
+            ):
                 first_s, most_s = config.timing.hold_down_ns / 1e9, config.timing.hold_down_max_ns / 1e9
                 yield NODE_RECOVERING(peer=member.name, group=group.name, first_s=first_s, most_s=most_s)
-            if member.id == config.me.id or said <= Unavailability.RECOVERING:
+            if member.id == config.me.id or unavailability <= Unavailability.RECOVERING:
                 continue
-            if serves and said is Unavailability.NO_LISTENER and group.index in missing:
+            if serves and unavailability is Unavailability.NO_LISTENER and group.index in missing:
                 continue  # This node lacks a listener, too, which is reported above.
-            kind = FARMD_STOPPED_IN_GROUP if said is Unavailability.UNATTENDED else PEER_CANNOT_SERVE
-            if serves and said is Unavailability.NO_LISTENER:
+            kind = FARMD_STOPPED_IN_GROUP if unavailability is Unavailability.UNATTENDED else PEER_CANNOT_SERVE
+            if serves and unavailability is Unavailability.NO_LISTENER:
                 kind = PEER_LACKS_PORT
             outcome = _outcome(config, report, group.index)
             if group.index in report.last_resort and now.serves(config.me.id, group.index):
                 kind = PEER_SERVES_UNWELL if serves else kind
                 outcome["is_refused"] = group.index in missing
-            yield kind(peer=member.name, why=MEANINGS[said.word], is_unwell=said is Unavailability.NOT_WELL, **outcome)
+            yield kind(
+                peer=member.name,
+                why=MEANINGS[unavailability.word],
+                is_unwell=unavailability is Unavailability.NOT_WELL,
+                **outcome,
+            )
 
 
 def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Nodes without a farmd, in a farm that has no shared group whose problems would name them.
+    """Yield findings for nodes without a farmd, unless the findings of a shared group name them anyway.
 
     This node has a farmd. So its own engine says UNATTENDED only if it cannot write to the filter.
     """
@@ -75,7 +85,7 @@ def _unattended(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
 
 
 def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Problems for mirror modules of two other nodes that no node serves. A module stopped on both is left out."""
+    """Yield a finding for each mirror module of two other nodes that no node serves, unless it is stopped on both."""
     groups, view = {group.name: group.index for group in config.groups}, report.view
     if view is None or not report.started:
         return
@@ -88,14 +98,14 @@ def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Findin
             or Snapshot(config, report).serving(group)
         ):
             continue
-        there = [one for one in config.nodes if one.name in module.pair.nodes and one.id in view.members]
-        if not there or any(report.unavailability(one.id, group) is not Unavailability.NOT_WELL for one in there):
-            servers = [one.name for one in there] or module.pair.nodes
+        present = [node for node in config.nodes if node.name in module.pair.nodes and node.id in view.members]
+        if not present or any(report.unavailability(node.id, group) is not Unavailability.NOT_WELL for node in present):
+            servers = [node.name for node in present] or module.pair.nodes
             yield MODULE_UNSERVED(module=name, pair=module.pair.nodes, servers=servers)
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
-    """What happens to a new client of `rule` if `owner` lacks a listener; "" if that is not known."""
+    """Return the start of a sentence on what a new client of `rule` gets if `owner` lacks a listener; else ""."""
     if report.unavailability(owner, rule.group) is not Unavailability.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
@@ -104,7 +114,7 @@ def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId)
 
 
 def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
-    """Whether none of the group's rules has a listener on any node that serves the group.
+    """Return whether none of the rules of `group` has a listener on any node that serves the group.
 
     Nodes serve together only if they lack equally much. So if this node lacks all listeners, the other nodes do, too.
     """
@@ -115,7 +125,7 @@ def _is_dead(config: FarmConfig, report: EngineReport, group: int) -> bool:
 
 
 def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]) -> Finding:
-    """Nothing listens on this node for `rules`, which belong to one group."""
+    """Return the finding that nothing listens for `rules`, which belong to one group, on this node or on any."""
     group, since = rules[0].group, utc_of_boot_ns(min(report.missing[rule.index] for rule in rules))[11:19]
     if not _is_dead(config, report, group):
         return NO_LISTENER(rules=named(rules), since=since, **_outcome(config, report, group))
@@ -124,7 +134,7 @@ def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]
 
 
 def _outcome(config: FarmConfig, report: EngineReport, group: int) -> dict[str, object]:
-    """The values that say which nodes serve the clients now, or that no node can serve the whole group."""
+    """Return a finding's values that say which nodes can serve `group` now, or that none can serve all of it."""
     name = config.groups[group].name
     able = [member.name for member in Snapshot(config, report).able(group)]
     is_module = any(module.name == name for module in config.modules)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `status` says of the voters: who votes now, and why that is not yet what farm.toml wants. Pure.
+"""The findings of `status` about the voters: who votes now, and why that is not yet what farm.toml wants. Pure.
 
 The voters change only when every live member has the new voter set on its disk. Until then the farm depends on the old
 ones.
@@ -34,14 +34,14 @@ _USUAL_NS = 5_000_000_000
 
 
 def voter_set_in_force(config: FarmConfig, report: EngineReport) -> VoterSet:
-    """The voter set of the present voters. If the farm has never begun, it has the voters of farm.toml."""
+    """Return the voter set that is in force. If the cluster has never started, it has the voters of farm.toml."""
     voter_set = report.voters.voter_set
     is_known = voter_set != NO_VOTER_SET and (voter_set.since > NO_BALLOT or report.view is not None)
     return voter_set if is_known else VoterSet(NO_BALLOT, (config.voters,))
 
 
 def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
-    """The problem that the voters of farm.toml are not in force, with its cause; None if they are in force.
+    """Return the finding that the voters of farm.toml are not in force yet, with its cause; None if they are.
 
     It is only a warning if the cause is that half of those voters or more are away: `status` reports each of them.
     """
@@ -60,18 +60,19 @@ def voter_change(config: FarmConfig, report: EngineReport) -> Finding | None:
 
 
 def is_overdue(report: EngineReport, now_ns: int) -> bool:
-    """Whether the change of the voters has taken longer than usual."""
+    """Return whether a pending change of the voters has taken longer than usual at `now_ns`."""
     since_ns = report.voters.differs_since_ns
     return since_ns is not None and now_ns - since_ns >= _USUAL_NS
 
 
 def _names(config: FarmConfig, nodes: Iterable[NodeId]) -> list[str]:
+    """Return the names of the ids `nodes` in order of id; a removed node is named by its id."""
     names = {member.id: member.name for member in config.members}
     return [names.get(node, f"the former node number {node}") for node in sorted(nodes)]
 
 
 def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """A problem if some voters were never heard or have left, and so the farm cannot lose another voter.
+    """Yield a finding if some voters were never heard or have left, so that the cluster cannot lose another.
 
     With a mirror module it is an error, like all else that prevents a failover. Other farms get a warning. If they
     have three voters, it names only one that has left, because a clean shutdown looks harmless.
@@ -80,24 +81,27 @@ def no_vote_to_spare(config: FarmConfig, report: EngineReport) -> Iterator[Findi
     heard = {node for node, state in states.items() if state not in SILENT}
     voters = [member for member in config.members if member.id in voter_set.voters]
     named = (MemberState.LEFT, MemberState.UNSEEN) if len(voters) > 3 or config.has_database else (MemberState.LEFT,)
-    away = [one.name for one in voters if states.get(one.id, MemberState.UNSEEN) in named]
+    away = [voter.name for voter in voters if states.get(voter.id, MemberState.UNSEEN) in named]
     if (
         len(voters) > 2
         and away
         and voter_set.quorum(heard)
-        and not all(voter_set.quorum(heard - {one}) for one in heard)
+        and not all(voter_set.quorum(heard - {node}) for node in heard)
     ):
         yield (NO_SPARE_VOTE_FOR_MIRROR if config.has_database else NO_SPARE_VOTE)(away=away)
 
 
 def too_few_votes(config: FarmConfig) -> Finding | None:
-    """A warning if farm.toml lets the failure of one voter stop the other servers.
+    """Return a warning if farm.toml lets the failure of one voter stop the other nodes; else None.
 
     Two voters are not a majority without each other. A store can be the tiebreaker only in a farm of two servers.
     """
     if len(config.members) == 1 or len(config.voters) > 2 or config.profile is Profile.AVAILABLE:
         return None
-    voters, others = _names(config, config.voters), [one.name for one in config.members if one.id not in config.voters]
+    voters, others = (
+        _names(config, config.voters),
+        [member.name for member in config.members if member.id not in config.voters],
+    )
     if len(config.voters) == 1:
         return (ONE_VOTER_OF_TWO if len(others) == 1 else ONE_VOTER)(voters=voters)
     if others:

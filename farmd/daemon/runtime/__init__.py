@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What all controllers stand on: events, routes, and the clients of the engine and of the peers."""
+"""The base of all controllers: events, routes, and the clients of the engine and of the peers."""

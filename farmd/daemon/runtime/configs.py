@@ -42,17 +42,20 @@ class ConfigUndo:
     due_ns: int
     """When the undo is due here, or was taken here (CLOCK_BOOTTIME)."""
     is_installed: bool
-    """The files of the undo are in their place."""
+    """Whether the files of the undo are in their place."""
 
     @classmethod
     def read(cls, config: FarmConfig) -> Self | None:
-        """From the archive. None unless a change waits for its confirmation, or the last change here is an undo."""
+        """Read the state of the timed undo from the archive of revisions.
+
+        Returns None unless a change waits for its confirmation, or the last change on this node is an undo.
+        """
         archive = RevisionArchive(config.state_dir)
-        known = archive.newest()
-        if known is None or not (known.revision.confirm_s or known.revision.is_undo):
+        archived = archive.newest()
+        if archived is None or not (archived.revision.confirm_s or archived.revision.is_undo):
             return None
-        revision = known.revision
-        due_ns = boot_ns() + int((known.since_s + revision.confirm_s - time.time()) * 1e9)
+        revision = archived.revision
+        due_ns = boot_ns() + int((archived.since_s + revision.confirm_s - time.time()) * 1e9)
         if not (revision.is_undo and archive.is_installed(revision)):
             return cls(due_ns, is_installed=False)
         with suppress(FarmError):
@@ -63,7 +66,10 @@ class ConfigUndo:
 
 @dataclass(slots=True)
 class LocalConfigs:
-    """What this server uses now, what its farm.toml says, and where both are kept. `newest` may change."""
+    """The configuration that this node uses (`current`), the one in its farm.toml (`newest`), and their store.
+
+    `newest` changes at a reload.
+    """
 
     current: KeyedConfig
     newest: KeyedConfig
@@ -71,13 +77,16 @@ class LocalConfigs:
     serving: ConfigId | None
     """The configuration of the engine that runs already; None if no engine runs."""
     missed: tuple[Message, ...] = ()
-    """What the engine had to report while no farmd was there."""
+    """The events that the engine had to report while no farmd ran."""
     undo: ConfigUndo | None = None
     """The state of the undo at the moment when farmd read `newest`."""
 
     @classmethod
     def make(cls, newest: KeyedConfig) -> Self:
-        """Ask a running engine, or the state folder, what is in force. The engine then waits for `offer`."""
+        """Find the configuration in force, from a running engine or the state folder, and pair it with `newest`.
+
+        A running engine then waits for `offer`.
+        """
         store = ConfigStore(newest.config.state_dir)
         missed: list[Message] = []
         serving = asyncio.run(_withdraw(newest.config.engine_socket, missed.append))
@@ -96,41 +105,47 @@ class LocalConfigs:
         return cls(before, newest, store, serving, tuple(missed), ConfigUndo.read(newest.config))
 
     def takes(self, newest: KeyedConfig) -> bool:
-        """Whether a view can put `newest` in force here. If not, farmd has to restart with it."""
+        """Return whether a view can put `newest` in force on this node. If not, farmd has to restart with it."""
         return newest.id != self.current.id and fingerprint(newest.config) == fingerprint(self.current.config)
 
     @property
     def waits(self) -> bool:
-        """farm.toml says something that is not in force yet."""
+        """Whether farm.toml has a change that is not in force yet."""
         return self.newest.id != self.current.id
 
     def is_undo_stuck(self, now_ns: int) -> bool:
-        """Whether this server has taken an undo so long ago that it should be in force, and it is not."""
+        """Return whether this node has installed an undo so long ago that it should be in force, and it is not."""
         return self.waits and self.undo is not None and self.undo.is_installed and now_ns > self.undo.due_ns + _STUCK_NS
 
     def offer(self, *, newest: bool = True) -> OfferConfigs:
-        """The configurations and keys to offer to a running engine. `newest=False`: only the current configuration."""
-        known = [self.newest] * newest + [self.current] * (self.waits or not newest)
+        """Return the call that offers the configurations and keys to a running engine.
+
+        With `newest=False`, only the current configuration is offered.
+        """
+        offered = [self.newest] * newest + [self.current] * (self.waits or not newest)
         due_ns = None
         if self.undo is not None and not self.undo.is_installed and self.newest.config.me.role is Role.NODE:
             due_ns = self.undo.due_ns  # A witness has no clients to give away.
         is_undo = self.undo is not None and self.undo.is_installed
-        return OfferConfigs([one.engine_config for one in known], self.newest.ring.render(), due_ns, is_undo)
+        return OfferConfigs([keyed.engine_config for keyed in offered], self.newest.ring.render(), due_ns, is_undo)
 
 
 def _has_moved(before: FarmConfig, newest: FarmConfig) -> bool:
-    """Whether this server has given up its old address. Nobody would hear it under `before`."""
+    """Return whether this node has given up the address that it has in `before`, so that nobody would hear it there."""
     old = before.me.addresses[0]
     return old not in newest.me.addresses and not addresses.interface_of(old)
 
 
 def with_interfaces(config: FarmConfig) -> FarmConfig:
-    """`config` with the interfaces filled in, if farm.toml names none."""
+    """Return `config` with the interfaces for clients filled in, if farm.toml names none."""
     return replace(config, interfaces=interfaces.for_clients(config))
 
 
 async def _withdraw(socket: Path, on_event: Callable[[Message], None]) -> ConfigId | None:
-    """Have the engine forget its unused tables, which are about to be rewritten. Returns the configuration it uses."""
+    """Have the engine at `socket` forget its unused tables, which are about to be rewritten.
+
+    Returns the id of the configuration that it uses, or None if no engine answers.
+    """
     try:
         link = await Line.connect(socket, "the membership engine")
         if link is None:

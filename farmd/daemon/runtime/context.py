@@ -32,7 +32,7 @@ class DaemonContext(Protocol):
     controllers: list[Controller]
 
     def add(self, controller: Controller) -> None:
-        """Run `controller` too, show it in `status`, serve its routes."""
+        """Register `controller`, so that the daemon runs it, shows it in `status`, and serves its routes."""
 
     def emit(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
         """Record an event, for the log and the API."""
@@ -42,20 +42,20 @@ class DaemonContext(Protocol):
 
 
 class DaemonLifetime(DaemonContext, Protocol):
-    """Also the means to reload and restart the daemon. Only the API and the wiring get them."""
+    """The daemon's context plus the means to reload and restart it. Only the API and the wiring get these."""
 
     left: FarmConfig | None
     joins_again: bool
     is_applied: bool
 
     async def reload_edit(self) -> str:
-        """Reload files that were edited on this server. Returns warnings."""
+        """Reload the files that were edited on this node, and return any warnings as text."""
 
     def edits_aside(self) -> list[Path]:
-        """Edits that a reload does not read."""
+        """Return the edited files that farmd has set aside, which a reload does not read."""
 
     async def restarts_soon(self) -> bool:
-        """Whether a reload is under way."""
+        """Return whether a reload is under way, so that farmd is about to restart."""
 
     def start_again(self) -> None:
-        """End soon, and become the next daemon."""
+        """End this daemon soon, and replace it with a new one."""

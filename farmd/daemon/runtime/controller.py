@@ -41,7 +41,7 @@ class EmitEvent(Protocol):
     """Records an event in the log and in the API: its type (`mirror.lost`), a sentence, and plain JSON values."""
 
     def __call__(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
-        """Never blocks and never raises."""
+        """Record an event of type `kind` with the sentence `text`. Never blocks and never raises."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,24 +49,24 @@ class StepResult:
     """What one step has found."""
 
     findings: Sequence[Finding] = ()
-    """All that are open now. One that is missing is over."""
+    """All findings that are open now. One that is missing is over."""
     data: Sequence[Mapping[str, Any]] = ()
-    """For `/v1/status`, under the controller's name."""
+    """The data for `/v1/status`, under the controller's name."""
     again_s: float | None = None
     """Seconds until the next step, this once, instead of `every_s`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ControllerStatus:
-    """What `status` has of a controller."""
+    """A controller's contribution to the node's status: its data and its open findings."""
 
     data: Sequence[Mapping[str, Any]] = ()
     findings: Sequence[Finding] = ()
 
     @property
     def problems(self) -> list[ProblemData]:
-        """The findings in words."""
-        return [one.as_problem() for one in self.findings]
+        """The findings in the form in which the API shows problems."""
+        return [finding.as_problem() for finding in self.findings]
 
 
 class OpenFindings:
@@ -82,24 +82,28 @@ class OpenFindings:
         return list(self._shown.values())
 
     def update(self, findings: Sequence[Finding], now_s: float) -> list[Finding]:
-        """Take all findings that are open at `now_s`. Returns those that are shown from now on."""
-        found, before = {_identity(one): one for one in findings}, self._shown
-        self._since_s = {key: self._since_s.get(key, now_s) for key in found}
-        self._shown = {key: one for key, one in found.items() if now_s - self._since_s[key] >= one.kind.after_s}
-        return [one for key, one in self._shown.items() if key not in before]
+        """Replace the open findings with `findings`, and return those that have just lasted long enough to be shown."""
+        current, before = {_identity(finding): finding for finding in findings}, self._shown
+        self._since_s = {key: self._since_s.get(key, now_s) for key in current}
+        self._shown = {
+            key: finding for key, finding in current.items() if now_s - self._since_s[key] >= finding.kind.after_s
+        }
+        return [finding for key, finding in self._shown.items() if key not in before]
 
 
 def _identity(finding: Finding) -> str:
+    """Return a key that stays the same while `finding` lasts: its code and its values, except the varying ones."""
     lasting = {name: value for name, value in finding.values.items() if name not in finding.kind.varying}
     return json.dumps([finding.kind.code, lasting], sort_keys=True)
 
 
 def _no_events(kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
+    """Raise TypeError. The default `emit` of a controller that is not meant to emit events."""
     raise TypeError(f"the controller that emits {kind} was made without `emit`")
 
 
 class Controller:
-    """Something that farmd keeps running. One that only answers the API needs no `step`."""
+    """A task that farmd keeps running, in repeated steps. One that only answers the API needs no `step`."""
 
     name: str
     """Its key in the data of `/v1/status`."""
@@ -123,15 +127,21 @@ class Controller:
 
     @property
     def is_needed(self) -> bool:
-        """Whether farmd has to go on for it after this server has left its farm."""
+        """Whether farmd must keep running for this controller after this node has left its cluster."""
         return False
 
     async def step(self) -> StepResult:
-        """Observe, decide, act. Steps never overlap. Work that may hang belongs in a thread."""
+        """Observe, decide and act once, and return the open findings. Subclasses override this.
+
+        Steps never overlap. Work that may hang belongs in a thread.
+        """
         return StepResult()
 
     async def show(self) -> ControllerStatus:
-        """What the last step has found. Override it for what is cheap to read now; it must answer within a second."""
+        """Return this controller's data and findings for the status; by default, those of the last step.
+
+        Override it for what is cheap to read now. It must answer within a second.
+        """
         return ControllerStatus(self._step_data, self._open_findings.shown)
 
     def wake(self) -> None:
@@ -139,7 +149,10 @@ class Controller:
         self._woken.set()
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Called for each event, and must not block. Override it if the event's data matters."""
+        """Wake this controller if `kind` is in `wakes_on`, and pass the event to its children.
+
+        Called for each event, so it must not block. Override it if the event's data matters.
+        """
         if kind in self.wakes_on:
             self.wake()
         for child in self.children:
@@ -152,9 +165,9 @@ class Controller:
         except self.tolerates:
             return to_next(self.every_s or _RETRY_S)
         self._step_data = result.data
-        for new in self._open_findings.update(result.findings, asyncio.get_running_loop().time()):
-            if new.kind.logged_as:
-                self._emit(new.kind.logged_as, new.text, new.as_event())
+        for finding in self._open_findings.update(result.findings, asyncio.get_running_loop().time()):
+            if finding.kind.logged_as:
+                self._emit(finding.kind.logged_as, finding.text, finding.as_event())
         if result.again_s is not None:
             return result.again_s
         return UNTIL_WOKEN if self.every_s is None else to_next(self.every_s)

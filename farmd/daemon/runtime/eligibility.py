@@ -22,7 +22,7 @@ class Eligibility(Controller):
 
     name = "conditions"
     wakes_on = (EventType.ENGINE_STARTED, EventType.ENGINE_LOST)
-    """A new engine takes every group for healthy."""
+    """The events that cause a step, because a new engine takes every group for healthy."""
 
     def __init__(self, config: FarmConfig, engine: EngineSupervisor) -> None:
         super().__init__()
@@ -34,7 +34,10 @@ class Eligibility(Controller):
         self._subscribers: list[Callable[[], None]] = []
 
     def report(self, group: int, name: str, condition: Condition) -> None:
-        """Set the condition `name` of a group. Report it as unknown in your constructor, or a restart lifts it."""
+        """Set the condition `name` of `group`.
+
+        A feature must report its condition as unknown in its constructor, or a restart of farmd lifts it.
+        """
         before = self._conditions[group].get(name)
         self._conditions[group][name] = condition
         if condition != MET:
@@ -50,7 +53,7 @@ class Eligibility(Controller):
             self._vouched.add(group)
 
     def tolerate(self, group: int, name: str, is_tolerated: bool) -> None:
-        """Say whether this node stays a last resort for the group while the condition `name` is unmet."""
+        """Set whether this node stays a last resort for `group` while the condition `name` is unmet."""
         if is_tolerated != (name in self._tolerated[group]):
             self._tolerated[group] ^= {name}
             self.wake()
@@ -65,10 +68,12 @@ class Eligibility(Controller):
 
     def are_met(self, group: int) -> bool:
         """Return whether all conditions of the group are met."""
-        return all(one == MET for one in self._conditions[group].values())
+        return all(condition == MET for condition in self._conditions[group].values())
 
     async def flush(self, report: EngineReport, *groups: int) -> None:
-        """Tell the engine now, for a caller whose next action must not overtake that. Raises FarmError.
+        """Send the health of `groups` to the engine now, for a caller whose next action must not overtake that.
+
+        Raises FarmError.
 
         Calls may overlap: each sends what holds at that moment. If an old `report` hides a change, the step that the
         change has woken sends it.
@@ -76,29 +81,29 @@ class Eligibility(Controller):
         me = self._config.me
         if me.role is Role.NODE and self._engine.goes_by_our_config(report):
             for group in groups:
-                said = report.unavailability(me.id, group)
+                reported = report.unavailability(me.id, group)
                 was_resort = group in report.last_resort
-                is_resort = self.is_last_resort(group, is_barred=said >= Unavailability.NOT_WELL and not was_resort)
-                if change := decide(self._conditions[group].values(), said, is_regraded=is_resort != was_resort):
+                is_resort = self.is_last_resort(group, is_barred=reported >= Unavailability.NOT_WELL and not was_resort)
+                if change := decide(self._conditions[group].values(), reported, is_regraded=is_resort != was_resort):
                     is_planned = change.is_planned or group in self._vouched
                     await self._engine.call(SetHealth(group, not change.is_eligible, is_planned, is_resort))
 
     async def step(self) -> StepResult:
-        """Tell the engine about all groups, as soon as it numbers them as we do."""
+        """Send the health of all groups to the engine, retrying until its view uses our configuration."""
         report = await self._engine.report()
         await self.flush(report, *self._conditions)
         return StepResult(again_s=None if self._engine.goes_by_our_config(report) else 1.0)
 
     async def show(self) -> ControllerStatus:
-        """Return all conditions. Whether a finding is also a problem is for its feature to say."""
+        """Return all conditions of all groups. Whether a finding is also a problem is for its feature to say."""
         data: list[ConditionData] = [
             {
                 "group": group.name,
                 "name": name,
-                "state": one.state,
-                "finding": one.finding.as_problem() if one.finding else None,
+                "state": condition.state,
+                "finding": condition.finding.as_problem() if condition.finding else None,
             }
             for group in self._config.groups
-            for name, one in self._conditions[group.index].items()
+            for name, condition in self._conditions[group.index].items()
         ]
         return ControllerStatus(data)

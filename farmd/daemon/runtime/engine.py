@@ -74,7 +74,9 @@ class EngineSupervisor(EngineClient):
         maps_are_new: bool = False,
         before_voter_set: Callable[[str | None, str], Awaitable[bool]] | None = None,
     ) -> None:
-        """`config` is that of `configs.current`, with the interfaces by name."""
+        """Prepare to keep the engine's process. `config` is that of `configs.current`, with the
+        interfaces filled in.
+        """
         self._configs = configs
         self._config = config
         self._process = KeptProcess(
@@ -91,7 +93,9 @@ class EngineSupervisor(EngineClient):
         self._emit = emit
         self._maps_are_new = maps_are_new
         self._has_renewed = False
-        """One try is enough: if the installed files are newer than this farmd, so is every successor."""
+        """Whether farmd has tried to replace an engine of another release. One try is enough: if the installed files
+        are newer than this farmd, so is every successor.
+        """
         self._is_first_engine = True
         """False once this farmd has replaced an engine. The next reads farm.toml itself, and may find a later edit."""
         self._link: Line | None = None
@@ -111,7 +115,7 @@ class EngineSupervisor(EngineClient):
         """Set before asking for a planned leave, so that the engine is not started again when it ends."""
 
     async def run(self) -> None:
-        """Keep an engine until it leaves the farm on request."""
+        """Keep an engine running and connected until it leaves the cluster on request."""
         try:
             with suppress(FarmError):  # `try_to_start` reports a socket that cannot be used.
                 await self._process.emit_if_missed()
@@ -143,7 +147,7 @@ class EngineSupervisor(EngineClient):
             self._process.hang_up()
 
     async def ask(self, what: str, **arguments: Any) -> dict[str, Any]:
-        """Ask the engine (see `Line.ask`).
+        """Send the call `what` to the running engine, and return its answer (see `Line.ask`).
 
         Raises:
             DaemonUnreachable: no engine runs now.
@@ -151,7 +155,7 @@ class EngineSupervisor(EngineClient):
         return await (await self._running()).ask(what, **arguments)
 
     async def report(self) -> EngineReport:
-        """The engine's snapshot of itself, with as many groups as our configuration has."""
+        """Return the engine's report, padded or cut to as many groups as our configuration has."""
         report = await _report(await self._running())
         view, groups = report.view, len(self._config.groups)
         if view is None or self.goes_by_our_config(report):
@@ -162,15 +166,20 @@ class EngineSupervisor(EngineClient):
         return replace(report, view=view, bitmaps=(report.bitmaps + (CLOSED,) * groups)[:groups])
 
     def goes_by_our_config(self, report: EngineReport) -> bool:
-        """Whether the view uses our configuration, so that its group numbers are ours. True without a view."""
+        """Return whether the view in `report` uses our configuration, so that its group numbers are ours.
+
+        True without a view.
+        """
         return report.view is None or report.view.config_id == self._configs.current.id
 
     def _emit_process(self, event: ProcessEvent) -> None:
+        """Log an `event` of the engine's process, such as its start or a hang."""
         if event.kind == "started":
             self._maps_are_new = False  # A new engine has opened the present maps.
         self._emit(f"engine.{event.kind}", event.text)
 
     def _hear(self, event: dict[str, Any]) -> None:
+        """Handle an `event` from the engine: write the voter set if it asks for that, or else pass the event on."""
         if event["type"] == UNWRITTEN:
             self._writing = asyncio.create_task(self._keep_voter_set(), name="voter set")
         else:
@@ -187,6 +196,11 @@ class EngineSupervisor(EngineClient):
                         await asyncio.sleep(_RESTART_PAUSE_S)
 
     async def _write_voter_set(self, text: str) -> None:
+        """Write the voter set `text` to the disk, and confirm that to the engine.
+
+        If it must wait or fails, pause and return without a confirmation. Only a first voter set is confirmed even
+        though it could not be written.
+        """
         if self.before_voter_set is not None and not await self.before_voter_set(self._configs.store.voter_set(), text):
             await asyncio.sleep(_RESTART_PAUSE_S)
             return
@@ -216,8 +230,8 @@ class EngineSupervisor(EngineClient):
         report, me = await _report(link), self._config.me
         serves = report.has_lease
         async with self._disk:
-            known = self._configs.store.voter_set()
-            voter_set = VoterSet(NO_BALLOT, (self._config.voters,)) if known is None else read_voter_set(known)
+            stored = self._configs.store.voter_set()
+            voter_set = VoterSet(NO_BALLOT, (self._config.voters,)) if stored is None else read_voter_set(stored)
             if serves and voter_set.quorum({me.id, *report.heard}):
                 raise QUORUM_IS_THERE.error(me=me.name)
             latest = voter_set.since if report.view is None else max(voter_set.since, report.view.ballot)
@@ -235,6 +249,10 @@ class EngineSupervisor(EngineClient):
         link.end()
 
     async def _running(self) -> Line:
+        """Return the connection to the running engine. Raises DaemonUnreachable if none runs.
+
+        Just after farmd's start, waits until the engine has been found.
+        """
         await is_set_within(self._found, max(0.0, self._waits_until_s - time.monotonic()))
         if self._link is None:
             raise self._process.absence()
@@ -252,15 +270,18 @@ class EngineSupervisor(EngineClient):
     def _go_back(self) -> None:
         """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
         with suppress(FarmError, OSError):
-            now, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
-            if (fingerprint(now), now.port, now.me) == (fingerprint(ours), ours.port, ours.me):
+            on_disk, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
+            if (fingerprint(on_disk), on_disk.port, on_disk.me) == (fingerprint(ours), ours.port, ours.me):
                 return  # No edit keeps the engine from starting.
         with suppress(FarmError, OSError):  # The engine may have failed for want of descriptors, or of a disk.
             if edit := folder.go_back(self._config.path, RevisionArchive(self._config.state_dir)):
                 self._emit("configuration.edited", f"the engine cannot start with the edited farm.toml: {edit}")
 
     async def _take_over(self, link: Line) -> bool:
-        """Use this engine if it runs with our configuration. Else have it replaced, and return False: look again."""
+        """Take the engine at `link` into use and return True, if it runs with our configuration and release.
+
+        Otherwise have it replaced and return False, so that the caller looks for an engine again.
+        """
         try:
             answer = await calls.GetReport().send(link.ask)
             report = answer.report
@@ -305,19 +326,24 @@ class EngineSupervisor(EngineClient):
         await self._send_places(await self._running())
 
     async def _send_places(self, link: Line) -> None:
+        """Tell the engine at `link` the shared VIPs, and the interfaces and MAC at which it announces them."""
         if self._config.filters:
             mac = self._config.shared_mac or b""
             await calls.SetVips(self._config.shared_vips, self._config.interfaces, mac, reads_ttl=True).send(link.ask)
 
     async def _renew(self, link: Line, version: str | None) -> bool:
-        """Replace an engine of another release. False: it serves on, for it is ours, or no successor took over."""
+        """Replace the engine at `link` by a successor if its `version` is another release. Return whether that was
+        done.
+
+        False means that it serves on: it is of this release, or no successor took over.
+        """
         if version == __version__ or self._has_renewed:
             return False
         self._has_renewed = True
         return await self._hand_over(link)
 
     async def _hand_over(self, link: Line) -> bool:
-        """Have a new engine succeed this one, unnoticed by the farm. Returns whether that worked."""
+        """Have a new engine succeed the one at `link`, unnoticed by the cluster. Return whether that worked."""
         self._link = link  # The old engine answers until the new engine has taken its place.
         try:
             await calls.StartSuccessor(os.environ.get("PYTHONPATH", "")).send(link.ask, within_s=2 * LOAD_S)
@@ -335,7 +361,9 @@ class EngineSupervisor(EngineClient):
 
 
 def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
-    """Whether the engine wants to found the farm with a member that `config` lacks. It chose them when it started.
+    """Return whether the engine waits to found the cluster with a node that `config` no longer has.
+
+    The engine chose those nodes when it started.
 
     Such an engine has no voter set on disk, no view and no clients. So nothing is lost if a new engine takes its place.
     """
@@ -344,4 +372,5 @@ def waits_in_vain(report: EngineReport, config: FarmConfig) -> bool:
 
 
 async def _report(link: Line) -> EngineReport:
+    """Fetch the report of the engine at `link`, as it is."""
     return (await calls.GetReport().send(link.ask)).report

@@ -25,26 +25,31 @@ _POLL_S = 0.01
 
 
 class EngineClient(ABC):
-    """Every call raises DaemonUnreachable if no engine runs, and FarmError if the engine refuses it."""
+    """The interface to the engine. Calls raise DaemonUnreachable if none runs, and FarmError if it refuses."""
 
     @abstractmethod
     async def ask(self, what: str, **arguments: Any) -> Message:
-        """Send a call in its wire form. Use `call` instead."""
+        """Send the call `what` to the engine in its wire form. Use `call` instead."""
 
     async def call(self, call: EngineCall[Reply]) -> Reply:
-        """Make a call, and return its answer."""
+        """Send `call` to the engine, and return its typed answer."""
         return await call.send(self.ask)
 
     @abstractmethod
     async def report(self) -> EngineReport:
-        """The engine's state, with as many groups as our configuration has."""
+        """Return the engine's state, with as many groups as our configuration has."""
 
     async def request(self, request: Request, *, is_lasting: bool = False) -> None:
-        """Ask for a view that carries `request` out. `is_lasting`: a person gave it, so the engine does not give up."""
+        """Ask the engine for a view that carries `request` out, without waiting for it.
+
+        `is_lasting` means that an administrator gave it, so the engine does not give up.
+        """
         await self.call(RequestView(request, is_lasting))
 
     async def submit(self, request: MemberRequest, *, is_lasting: bool = False) -> View | None:
-        """`request`, and wait for its view, so that no later request overtakes it. None: it still waits.
+        """Send `request` and return the view that carries it out, so that no later request overtakes it.
+
+        Returns None if the request still waits after `PROMPT_NS`.
 
         Raises Refused if it is neither in force nor waiting.
         """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What happened, kept on disk: a bounded ring of events whose ids increase forever, also across restarts.
+"""The event log: a bounded ring of events on the disk, whose ids increase forever, also across restarts.
 
 Two JSON lines files in the state folder: `events.jsonl` is appended to, one `write` a line, and becomes
 `events.1.jsonl` (over the one before) when it holds `keep` lines; so `keep` to 2 x `keep` events are on disk. A
@@ -56,7 +56,7 @@ _current: ContextVar[GivenCommand | None] = ContextVar("order", default=None)
 
 @contextlib.contextmanager
 def given(by: str) -> Iterator[GivenCommand]:
-    """Events that are logged within the block belong to a command given by `by`."""
+    """Attribute the events that are logged within the `with` block to a command of the user `by`."""
     command = GivenCommand(by)
     token = _current.set(command)
     try:
@@ -67,7 +67,7 @@ def given(by: str) -> Iterator[GivenCommand]:
 
 
 def commanded_by() -> str | None:
-    """The giver's name for an event that is being emitted now; None if no command caused it."""
+    """Return who gave the command that is being carried out, and mark it as logged; None outside a command."""
     command = _current.get()
     if command is None or command.is_answered:
         return None
@@ -76,7 +76,7 @@ def commanded_by() -> str | None:
 
 
 def dated(text: str, at: str) -> str:
-    """The text of an event that happened `at`; it names that time if farmd hears of the event late.
+    """Return an event's `text`, prefixed with the time `at` which it happened if farmd hears of it late.
 
     The event's own time stays the one at which farmd logs it: readers of the log rely on the order of these times.
     """
@@ -85,7 +85,7 @@ def dated(text: str, at: str) -> str:
 
 
 class EventLog:
-    """The ring and its readers. All calls come from the daemon's event loop.
+    """The node's events in memory and on the disk, and their waiting readers. All calls come from the event loop.
 
     An event is on disk before it is seen, unless the disk refuses it or hangs.
     """
@@ -98,7 +98,7 @@ class EventLog:
         now: Callable[[], datetime] | None = None,
         on_event: Callable[[str, Mapping[str, Any]], None] | None = None,
     ) -> None:
-        """Read back what `folder` holds and go on from there; the folder is made if it is missing.
+        """Load the events stored in `folder`, which is created if it is missing.
 
         `on_event` gets the type and the data of each new event.
         """
@@ -153,17 +153,17 @@ class EventLog:
         return event
 
     def note(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
-        """Remember something that only matters if there is a failover soon: in memory, without an id."""
+        """Record a detail that only matters if there is a failover soon. It is kept in memory only, without an id."""
         event = EventData(id=0, at=utc_text(self._now()), type=kind, text=text, data=dict(data or {}))
         self._notes.append(_cleaned(event))
 
     def during(self, since: str, until: str) -> list[EventData]:
-        """Events and notes from one moment to another, both as `utc_text` says them, in order of time."""
-        found = [event for event in (*self._ring, *self._notes) if since <= event["at"] <= until]
-        return sorted(found, key=lambda event: event["at"])
+        """Return the events and notes from `since` to `until`, both in the form of `utc_text`, in order of time."""
+        events = [event for event in (*self._ring, *self._notes) if since <= event["at"] <= until]
+        return sorted(events, key=lambda event: event["at"])
 
     def since(self, after: int, limit: int) -> list[EventData]:
-        """The oldest `limit` events with an id above `after`; a negative `after` counts back from the last id.
+        """Return the oldest `limit` events with an id above `after`. A negative `after` counts back from the last id.
 
         An `after` above the last id comes from a log that is gone (the state folder was emptied): such a reader gets
         everything.
@@ -175,7 +175,10 @@ class EventLog:
         return [event for event in self._ring if event["id"] > after][:limit]
 
     async def wait(self, after: int, limit: int, wait_s: float) -> list[EventData]:
-        """Like `since`, but when there is nothing, wait up to `wait_s` seconds for the next event or for `close`."""
+        """Return the events after the id `after`, as `since` does. If there are none, wait up to `wait_s` for one.
+
+        `close` ends the wait early.
+        """
         events = self.since(after, limit)
         if events or wait_s <= 0 or self._closed:
             return events
@@ -200,6 +203,7 @@ class EventLog:
             self._disk.do(self._write_out)
 
     def _write_out(self) -> None:
+        """Append the events that are not on the disk yet to the file. A failure is logged once, and retried later."""
         try:
             if self._file < 0:
                 self._open_file()
@@ -216,6 +220,7 @@ class EventLog:
             self._lost = False
 
     def _open_file(self) -> None:
+        """Open the log file for appending. The first time, also load the stored events and the last id."""
         self._path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         current = _read(self._path)
         if self._stored_id is None:
@@ -232,6 +237,7 @@ class EventLog:
             self._file = -1
 
     def _write(self, line: bytes) -> None:
+        """Append `line` to the log file, rotating a full file first. Raises OSError, and leaves no partial line."""
         if self._lines >= self._keep:
             self._close_file()
             os.replace(self._path, self._previous)
@@ -245,12 +251,14 @@ class EventLog:
 
 
 def _cleaned(event: EventData) -> EventData:
-    """Make each text of an event one printable line. Texts come from people and programs, and go to terminals."""
+    """Return `event` with each text made one printable line. Texts come from users and programs,
+    and go to terminals.
+    """
     return map_texts(printable_line, event)
 
 
 def _open(path: Path) -> int:
-    """`path` for appending, without a torn last line: what is appended next starts on a line of its own."""
+    """Open `path` for appending and return its descriptor, after cutting off a torn last line."""
     file = os.open(path, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o640)
     size = os.fstat(file).st_size
     if size and os.pread(file, 1, size - 1) != b"\n":
@@ -260,7 +268,7 @@ def _open(path: Path) -> int:
 
 
 def _read(path: Path) -> list[EventData]:
-    """The events in `path`; lines that cannot be parsed are skipped."""
+    """Return the events in the file `path`, skipping lines that cannot be parsed; none if the file is missing."""
     try:
         raw = path.read_bytes()
     except FileNotFoundError:
@@ -269,14 +277,16 @@ def _read(path: Path) -> list[EventData]:
 
 
 def _increasing(events: list[EventData]) -> list[EventData]:
-    kept: list[EventData] = []
+    """Return `events` without those whose id is not above all earlier ones."""
+    ordered: list[EventData] = []
     for event in events:
-        if not kept or event["id"] > kept[-1]["id"]:
-            kept.append(event)
-    return kept
+        if not ordered or event["id"] > ordered[-1]["id"]:
+            ordered.append(event)
+    return ordered
 
 
 def _parse(line: bytes) -> EventData | None:
+    """Parse one `line` of the log file into an event; None if it is malformed."""
     try:
         value = json.loads(line)
         event = EventData(

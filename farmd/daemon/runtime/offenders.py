@@ -21,17 +21,17 @@ class Offenders(Generic[Who]):
         self._seen_s: dict[Who, float] = {}
 
     def now(self) -> tuple[Who, ...]:
-        """The hosts that were seen within the last `shown_s`."""
+        """Return the hosts that were seen within the last `shown_s`, and forget the others."""
         since_s = monotonic() - self._shown_s
         self._seen_s = {who: at_s for who, at_s in self._seen_s.items() if at_s > since_s}
         return tuple(self._seen_s)
 
     def see(self, who: Who) -> bool:
-        """Note an offence by `who`. True if the host is new to the list, so that people should be notified."""
-        known = self.now()
-        if who in known or len(known) < _NAMED:
+        """Record an offence by the host `who`. Return True if it is new to the list, so that it should be reported."""
+        listed = self.now()
+        if who in listed or len(listed) < _NAMED:
             self._seen_s[who] = monotonic()
-        return who not in known and len(known) < _NAMED
+        return who not in listed and len(listed) < _NAMED
 
     def forget(self, who: Who) -> None:
         """Take `who` out of the list, if it is there."""

@@ -38,7 +38,7 @@ _MISSES = 3
 
 @dataclass(frozen=True, slots=True)
 class ProcessEvent:
-    """What has happened to a kept process."""
+    """A change in the life of a process that farmd keeps running."""
 
     kind: str
     """`found`, `started`, `lost`, `hangs`, `failed` or `MISSED`."""
@@ -48,7 +48,7 @@ class ProcessEvent:
 
     @property
     def text(self) -> str:
-        """For the event log."""
+        """The cause and farmd's reaction as one sentence, for the event log."""
         return f"{self.cause}; {self.reaction}" if self.reaction else self.cause
 
 
@@ -68,7 +68,7 @@ class KeptProcess:
         why_slow: Callable[[], str] = lambda: "",
         slack: int = 1,
     ) -> None:
-        """`name` is the process's name in messages. `next_step` says what people can do when it does not run.
+        """Describe the process to keep. `name` is its name in messages; `next_step` is the advice when it does not run.
 
         `check` runs before each start, and raises FarmError if the process could not work. `why_slow` names what may
         have delayed a start. `slack`: see `Timing.slack`.
@@ -76,7 +76,7 @@ class KeptProcess:
         self.failure: FarmError | None = None
         """Why the process does not run although it is wanted."""
         self.hangs = False
-        """The process runs but does not answer. It is ended, unless it waits for its disk."""
+        """Whether the process runs but does not answer. It is ended then, unless it waits for its disk."""
         self._name = name
         self._socket = socket
         self._program = program
@@ -89,12 +89,12 @@ class KeptProcess:
         self._line: Line | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._is_new = asyncio.Event()
-        """A process has appeared that `run` does not watch yet. A module starts its mirror without `run`'s pause."""
+        """Set when a process has appeared that `run` does not watch yet. A module starts its mirror without a pause."""
         self._connecting = asyncio.Lock()
         self._starting = asyncio.Lock()
         self._most_misses = _MISSES * slack
         self._is_launching = False
-        """`start` waits for its new process. Any other caller of `_connect` may see that process first."""
+        """Whether `start` waits for its new process. Any other caller of `_connect` may see that process first."""
 
     async def run(self, is_wanted: Callable[[], bool]) -> None:
         """Watch the process until cancelled, and start it whenever it is wanted. Cancelling leaves it running."""
@@ -130,20 +130,22 @@ class KeptProcess:
             self._emit(ProcessEvent(MISSED, cause, "starting another"))
 
     def _has_run_since_boot(self) -> bool:
-        """Whether a process has made the socket since the boot. One that ends in order removes its socket."""
+        """Return whether a process has left its socket behind since the boot. One that ends in order removes it."""
         with suppress(OSError):
             return self._socket.stat().st_mtime * 1000 > up_since_ms()
         return False
 
     def hang_up(self) -> None:
-        """Close the line; the process goes on."""
+        """Close the connection to the process, and stop watching it. The process goes on."""
         if self._line is not None:
             self._line.close()
         for task in self._tasks:
             task.cancel()
 
     async def try_to_start(self) -> Line | None:
-        """As `start`, but returns None on failure. Each new cause of failure is logged once."""
+        """Start the process if needed and return the connection to it, or None on failure. Each new cause is logged
+        once.
+        """
         try:
             return await self.start()
         except FarmError as error:
@@ -153,15 +155,15 @@ class KeptProcess:
             return None
 
     async def start(self) -> Line:
-        """The line to the process, which is started if need be. Raises FarmError if the process ends at once."""
+        """Return the connection to the process, starting it if needed. Raises FarmError if the process ends at once."""
         async with self._starting:
             if (line := await self._connect()) is not None:
                 return line
             try:
                 self._check()
             except FarmError as error:
-                said = f"{error.subject}: {error.cause}"
-                raise START_FAILED.error(process=self._name, said=said, see_log=error.next_step) from error
+                cause = f"{error.subject}: {error.cause}"
+                raise START_FAILED.error(process=self._name, said=cause, see_log=error.next_step) from error
             self._is_launching = True
             try:
                 return await self._launch()
@@ -174,6 +176,7 @@ class KeptProcess:
             return
 
     async def _launch(self) -> Line:
+        """Launch the process and wait for its socket. A timeout's error says what may have delayed the start."""
         try:
             return await launch(self._launcher, self._program, self._name, self._connect)
         except TimedOut as error:
@@ -182,31 +185,34 @@ class KeptProcess:
             raise
 
     async def ask(self, what: str, *, within_s: float, **arguments: object) -> Message:
-        """As `Line.ask`. Raises DaemonUnreachable if the process does not run."""
+        """Send the request `what` to the process and return its answer, as `Line.ask` does.
+
+        Raises DaemonUnreachable if the process does not run.
+        """
         line = await self._connect()
         if line is None:
             raise self.absence()
         return await line.ask(what, within_s=within_s, **arguments)
 
     def absence(self) -> FarmError:
-        """The error that says why the process cannot be asked."""
+        """Return the error that says why the process does not run, and so cannot be asked."""
         if self.failure is None:
             return PROCESS_NOT_RUNNING.error(process=self._name, remedy=self._next_step)
         return PROCESS_NOT_STARTED.error(process=self._name, cause=self.failure.cause, remedy=self._next_step)
 
     async def ended(self, within_s: float) -> bool:
-        """Wait for the end of a process that was told to stop; whether it came in time."""
+        """Wait up to `within_s` for the end of a process that was told to stop. Return whether it has ended."""
         return self._line is None or await is_set_within(self._line.lost, within_s)
 
     async def find(self, within_s: float) -> None:
-        """Wait for a process that somebody else starts."""
+        """Wait up to `within_s` for a process that something else starts, and connect to it."""
         for _ in range(round(within_s / _POLL_S)):
             if await self._connect() is not None:
                 return
             await asyncio.sleep(_POLL_S)
 
     async def _connect(self) -> Line | None:
-        """The line to the process, if one runs."""
+        """Return the connection to the process, or None if none runs. A new connection is watched and logged."""
         async with self._connecting:
             if self._line is None or self._line.lost.is_set():
                 line = await Line.connect(self._socket, self._name)
@@ -227,6 +233,9 @@ class KeptProcess:
             return self._line
 
     async def _end_if_it_hangs(self, line: Line) -> None:
+        """Ping the process at `line` each second, and kill it after several missed answers, unless it waits for its
+        disk.
+        """
         missed, answers = 0, line.answers
         while not await is_set_within(line.lost, to_next(_EVERY_S)):
             with suppress(FarmError):  # A refusal is an answer too.

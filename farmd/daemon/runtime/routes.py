@@ -31,16 +31,20 @@ _T = TypeVar("_T")
 
 
 class Query:
-    """The query string, checked."""
+    """A request's query string, with checked access to its parameters."""
 
     def __init__(self, request: Request, known: set[str]) -> None:
+        """Read the query of `request`. Raises BadRequest if it has a parameter that is not in `known`."""
         self._values = request.query_params
         for name in self._values:
             if name not in known:
                 raise NO_SUCH_PARAMETER.error(name=name, known=_known("parameters", known))
 
     def number(self, name: str, kind: type[_T], default: _T, *, low: float = -inf, high: float = inf) -> _T:
-        """The number `name`, `default` if it is not given."""
+        """Return the parameter `name` as a number of type `kind`, or `default` if it is not given.
+
+        Raises BadRequest if it is no number, or is outside `low` to `high`.
+        """
         text = self._values.get(name)
         if text is None:
             return default
@@ -56,7 +60,7 @@ class Query:
         return value
 
     def optional_port(self, name: str) -> int | None:
-        """The port `name`, if given."""
+        """Return the parameter `name` as a port number, or None if it is not given. Raises BadRequest."""
         return self.number(name, int, 0, low=0, high=65535) if name in self._values else None
 
     def parsed(self, name: str, parse: Callable[[str], _T], refusal: FindingKind, /, **values: object) -> _T | None:
@@ -80,29 +84,36 @@ class BodyField(NamedTuple):
 
 
 def fields_of(shape: type) -> list[BodyField]:
-    """The fields of a dataclass that declares a request's body. Parsing and OpenAPI both follow from them."""
-    hints, found = get_type_hints(shape), []
-    for one in fields(shape):
-        hint = get_args(hints[one.name])[0] if one.default is None else hints[one.name]
-        found.append(BodyField(one.name, one.name.removesuffix("_"), get_origin(hint) or hint, one.default))
-    return found
+    """Return the fields of `shape`, a dataclass that declares a request's body. Parsing and OpenAPI both use them."""
+    hints, body_fields = get_type_hints(shape), []
+    for declared in fields(shape):
+        hint = get_args(hints[declared.name])[0] if declared.default is None else hints[declared.name]
+        body_fields.append(
+            BodyField(declared.name, declared.name.removesuffix("_"), get_origin(hint) or hint, declared.default)
+        )
+    return body_fields
 
 
 async def read_body(request: Request, shape: type[_T], only: Collection[str] | None = None) -> _T:
-    """The request's body as the dataclass `shape`, whose `MOST_BYTES` may raise the limit. Raises BadRequest.
+    """Parse the JSON body of `request` into the dataclass `shape`, whose `MOST_BYTES` may raise the size limit.
+
+    Raises BadRequest.
 
     With `only`, all other fields are refused.
     """
     declared = [field for field in fields_of(shape) if only is None or field.key in only]
-    known = {one.key for one in declared}
+    known = {field.key for field in declared}
     given = await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
     for name in given:
         if name not in known:
             raise NO_SUCH_FIELD.error(name=name, known=_known("fields", known))
-    return shape(**{one.attribute: _checked(one, given.get(one.key, one.default)) for one in declared})
+    return shape(**{field.attribute: _checked(field, given.get(field.key, field.default)) for field in declared})
 
 
 def _checked(field: BodyField, value: object) -> object:
+    """Return `value` if it has the type of the body's `field`. Raises BadRequest if it is missing
+    or of another type.
+    """
     if value is None and field.default is None:
         return None
     if value is None or value is MISSING:
@@ -128,6 +139,7 @@ _JSON_WORDS: dict[type, str] = {
 
 
 def _known(what: str, names: set[str]) -> str:
+    """Return the sentence for an error that lists the valid `names` of `what`: "parameters" or "fields"."""
     return f"The {what} here are {', '.join(sorted(names))}" if names else f"There are no {what} here"
 
 
@@ -139,7 +151,7 @@ class ApiRoute:
     """Such as `/v1/mirrors/{name}`."""
     kind: str
     answer: Callable[..., Awaitable[Mapping[str, Any] | Response]]
-    """Its signature declares the request, as in `async def drain(member: str, *, force: bool = False)`.
+    """The handler. Its signature declares the request, as in `async def drain(member: str, *, force: bool = False)`.
 
     A parameter that the path names gets that part of it. Keyword-only parameters are the fields of the JSON body; or a
     parameter `body` gets them as its dataclass. Any other gets the request, whose caller is in `request.state.caller`.
@@ -156,7 +168,9 @@ class ApiRoute:
         return _body_of(getattr(self.answer, "__func__", self.answer))
 
     async def call(self, request: Request) -> Mapping[str, Any] | Response:
-        """Check the request's body, and answer."""
+        """Check the body of `request`, call the route's handler with the arguments it declares, and
+        return its result.
+        """
         body: Any = None if self.body is None else await read_body(request, self.body)
         named = {**request.path_params, "body": body}
         arguments = {}
@@ -167,12 +181,16 @@ class ApiRoute:
 
     @property
     def role(self) -> AccessRole:
-        """The least role that may call it."""
+        """The least role that may call this route."""
         return self.least or (AccessRole.MONITOR if self.method == "GET" else AccessRole.ADMIN)
 
 
 @cache
 def _body_of(answer: Callable[..., object]) -> type | None:
+    """Return the dataclass of the request body that the handler `answer` declares, or None if it declares none.
+
+    That is the type of its parameter `body`, or a class made from its keyword-only parameters.
+    """
     declared = []
     for name, parameter in signature(answer).parameters.items():
         if name == "body":

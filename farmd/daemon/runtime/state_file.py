@@ -27,7 +27,7 @@ class StateFile(Generic[T]):
     def __init__(
         self, path: Path, default: T, decode: Callable[[str], T] = json.loads, encode: Callable[[T], str] = json.dumps
     ) -> None:
-        """`decode` may raise any error that a text of the wrong shape leads to."""
+        """Describe the file at `path`. `decode` may raise any error that a text of the wrong shape leads to."""
         self.path = path
         self._default, self._decode, self._encode = default, decode, encode
         self._writing, self._disk = asyncio.Lock(), PatientWriter()
@@ -40,24 +40,24 @@ class StateFile(Generic[T]):
         )
 
     def read(self) -> T:
-        """The value; the default if the file is missing or damaged."""
+        """Return the stored value, or the default if the file is missing or damaged."""
         try:
             return self._decode(self.path.read_text())
         except (OSError, ValueError, TypeError, LookupError, AttributeError):
             return self._default
 
     async def write(self, value: T) -> None:
-        """Return when `value` is on the disk. Raises OSError."""
+        """Store `value`, and return when it is on the disk. Raises OSError."""
         data = self._encode(value).encode()
         async with self._writing:
             await asyncio.to_thread(replace_file, self.path, data)
 
     def try_write(self, value: T) -> None:
-        """For a value that may get lost: never raises, and does not wait for a disk that hangs."""
+        """Store a `value` that may get lost: never raise, and do not wait for a disk that hangs."""
         with suppress(OSError):
             self._disk.do(partial(replace_file, self.path, self._encode(value).encode()))
 
     def try_remove(self) -> None:
-        """Remove the file, in the manner of `try_write`."""
+        """Remove the file, without raising or waiting for a disk that hangs."""
         with suppress(OSError):
             self._disk.do(self.path.unlink)

@@ -23,7 +23,7 @@ from farmd.registers.store import (
 from farmd.revisions.files import ClusterFiles
 
 _ANSWER_S = 8.0
-"""The trial writes one register four times, and a store may take only one write a second."""
+"""The time limit of the test, which writes one register four times. A store may take only one write a second."""
 
 
 def make_store_folder(place: str) -> None:
@@ -34,7 +34,7 @@ def make_store_folder(place: str) -> None:
 
 
 async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, new: ClusterFiles) -> None:
-    """Try the tiebreaker if it or its credentials change. Refused if this server cannot rely on it.
+    """Test the tiebreaker's store if it or its credentials change. Raises Refused if this node cannot rely on it.
 
     `old` and `new` are the files of `before` and `after`.
     """
@@ -46,14 +46,17 @@ async def try_store(before: FarmConfig, after: FarmConfig, old: ClusterFiles, ne
 
 
 async def try_arbiter(mirror: MirrorConfig) -> None:
-    """Try a new mirror's arbiter, if that is a bucket or etcd. Refused if this server cannot rely on it."""
+    """Test a new mirror's arbiter, if that is a bucket or etcd. Raises Refused if this node cannot rely on it."""
     if mirror.arbiter.startswith(("http", "etcd")):
         credentials = read_credentials(DEFAULT_CONFIG.with_name(CREDENTIALS))  # The mirror's agent reads these.
         await _refuse_unfit(mirror.arbiter, credentials, f"{mirror.mirror}-trial-{mirror.node}", "this node")
 
 
 async def _refuse_unfit(place: str, credentials: Mapping[str, str], name: str, server: str) -> None:
-    """Try the store at `place` by writing to its register `name`. `server` is what an error calls this server."""
+    """Raise Refused unless the store at `place` answers and honours conditional writes to its register `name`.
+
+    `server` is this node's name in the error.
+    """
     store = open_store(place, with_included(credentials))
     try:
         is_fit = await asyncio.wait_for(in_loose_thread(lambda: honours_conditions(store, name)), _ANSWER_S)

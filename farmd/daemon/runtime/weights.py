@@ -29,7 +29,7 @@ class WeightLimit(NamedTuple):
     reason: str
 
     def of(self, full: int) -> int:
-        """Return what is left of the weight `full`."""
+        """Return the weight that this limit leaves of the weight `full`; at least 1, unless one of the two is 0."""
         return max(full * self.percent // 100, min(full, self.percent, 1))
 
 
@@ -37,7 +37,7 @@ class Lowered(NamedTuple):
     """A weight of this node that farmd has set, and not a person."""
 
     before: int
-    """The view may have this one until the request is carried out."""
+    """The weight that the view may have until the request is carried out."""
     weight: int
     full: int
     """The weight to return to."""
@@ -61,12 +61,12 @@ class OwnWeights(Controller):
         self._limits: dict[int, dict[str, WeightLimit]] = {group: {} for group in shared_groups(config)}
         self._file = StateFile[dict[str, Lowered]](config.state_dir / "lowered.json", {}, _decode)
         names = {config.groups[group].name for group in self._limits}
-        self._lowered = {name: one for name, one in self._file.read().items() if name in names}
+        self._lowered = {name: lowered for name, lowered in self._file.read().items() if name in names}
         self._paused_until_s = 0.0
         eligibility.subscribe(self.wake)
 
     def limit(self, group: int, name: str, limit: WeightLimit | None) -> None:
-        """Set the limit `name` of a group; None or 100 % lifts it."""
+        """Set the limit called `name` on this node's weight in `group`. None or 100 % lifts it."""
         limits = self._limits.get(group, {})
         before = limits.pop(name, None)
         if limit is not None and limit.percent < 100:
@@ -75,12 +75,12 @@ class OwnWeights(Controller):
             self.wake()
 
     def ceiling(self, group: int, in_view: int) -> int:
-        """Return the weight that people have set, given this node's weight in the view."""
+        """Return the weight that administrators have set for this node in `group`, given its weight `in_view`."""
         lowered = self._lowered.get(self._config.groups[group].name)
         return lowered.full if lowered is not None and in_view in (lowered.before, lowered.weight) else in_view
 
     async def step(self) -> StepResult:
-        """Ask for the weights that differ from the view's."""
+        """Request from the engine each weight that the limits make differ from the view's."""
         if not self._lowered and not any(self._limits.values()):
             return StepResult(again_s=UNTIL_WOKEN)
         report = await self._engine.report()
@@ -103,6 +103,10 @@ class OwnWeights(Controller):
         return ControllerStatus(data)
 
     async def _weigh(self, group: Group, now: int) -> None:
+        """Request this node's limited weight in `group` if it differs from `now`, its weight in the view.
+
+        A weight that farmd has not requested is an administrator's, and becomes the new ceiling after a short pause.
+        """
         if not now and not (self._eligibility.are_met(group.index) or self._eligibility.is_last_resort(group.index)):
             return  # Clients that were sent away come back with the health, also after a restart of farmd.
         if (lowered := self._lowered.get(group.name)) and now not in (lowered.before, lowered.weight):
@@ -117,14 +121,18 @@ class OwnWeights(Controller):
             await self._engine.request(SetWeight(self._config.me.id, wanted, group.index))
 
     def _keep(self, name: str, lowered: Lowered | None) -> None:
-        """Remember a lowered weight, also on disk: the next farmd must tell it from a weight that a person set."""
+        """Record the `lowered` weight of the group `name` on the disk, or forget it for None.
+
+        The next farmd must be able to tell it from a weight that an administrator has set.
+        """
         if self._lowered.get(name) == lowered:
             return
-        self._lowered = {one: what for one, what in self._lowered.items() if one != name}
+        self._lowered = {group_name: entry for group_name, entry in self._lowered.items() if group_name != name}
         if lowered is not None:
             self._lowered[name] = lowered
         self._file.try_write(self._lowered)
 
 
 def _decode(text: str) -> dict[str, Lowered]:
-    return {name: Lowered(*known) for name, known in json.loads(text).items()}
+    """Parse the state file's JSON `text` into the lowered weights by group name."""
+    return {name: Lowered(*numbers) for name, numbers in json.loads(text).items()}
