@@ -155,7 +155,7 @@ def if_each_fails(
     }
 
 
-def _share_a_port(one: Rule, other: Rule) -> bool:
+def _share_a_port(rule: Rule, other: Rule) -> bool:
     """Return whether `rule` and `other` have the same VIP and protocol, and overlapping ports."""
-    is_alike = (one.vip, one.protocol) == (other.vip, other.protocol)
-    return is_alike and (one.port in other.ports or other.port in one.ports)
+    is_alike = (rule.vip, rule.protocol) == (other.vip, other.protocol)
+    return is_alike and (rule.port in other.ports or other.port in rule.ports)
