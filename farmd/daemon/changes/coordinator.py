@@ -290,7 +290,7 @@ class ChangeCoordinator:
         await self.take_back_unconfirmed()
 
     async def take_back_unconfirmed(self) -> None:
-        """If the newest revision was not confirmed in time, go back to the revision before it."""
+        """Undo the newest revision if it was not confirmed in time, by going back to the revision before it."""
         left_s = await asyncio.to_thread(self.confirm_left_s)
         if left_s is None or left_s > 0:
             return
@@ -409,7 +409,7 @@ class ChangeCoordinator:
         return config
 
     def _begin(self, *, is_in_force: bool = False) -> None:
-        """If the archive is empty, archive the files that farmd started with as revision 0, so that later edits show.
+        """Archive the files that farmd started with as revision 0 if the archive is empty, so that later edits show.
 
         `is_in_force`: these files are in force. They then also replace a revision 0 that is the newest revision.
         """

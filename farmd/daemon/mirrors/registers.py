@@ -143,7 +143,9 @@ class Registers(Controller):
         return False
 
     async def _catch_up(self) -> None:
-        """If this disk is new, copy all registers to it. Also make up for a copy that failed when voters changed."""
+        """Copy all registers to this node's disk if it is new, and repeat a copy that failed when
+        the voters changed.
+        """
         with suppress(OSError, ValueError):  # Tried again soon.
             if await asyncio.to_thread(self._uncopied.exists) and await self._copied(CopyRegisters(random_bits)):
                 await asyncio.to_thread(self._uncopied.unlink)

@@ -355,7 +355,7 @@ class PairReadiness(Controller):
 
 
 def is_known_user(number: int) -> bool:
-    """Return whether this server has a user with the id `number`, or needs none because the id is lent.
+    """Return whether the uid `number` has an account on this server, or is nobody's or a dynamic one of systemd.
 
     A file server starts without its files' owners, too.
     """

@@ -43,7 +43,7 @@ class LimitRefusals(Controller):
         self._recent = {limited: deque[_Refusals]() for limited in self._limited}
 
     async def step(self) -> StepResult:
-        """Take a reading of each limit."""
+        """Read each client limit's count of refusals, and warn of the limits that have refused clients lately."""
         now_s = asyncio.get_running_loop().time()
         findings = []
         for limited, recent in self._recent.items():
@@ -69,6 +69,7 @@ class LimitRefusals(Controller):
         return _Refusals(now_s, attempts - before[0], by_client - before[1])
 
     def _finding(self, limited: LimitedRules) -> Finding:
+        """Return the warning that the limits of `limited` have refused clients lately, naming the worst clients."""
         recent = self._recent[limited]
         by_client = sum((refusals.by_client for refusals in recent), Counter[str]())
         group = next(rule.group for rule in self._config.rules if rule.index in limited.rules)

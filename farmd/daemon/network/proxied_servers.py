@@ -107,7 +107,7 @@ class ProxiedServers(FormerProxiedServers):
         self._due_s = inf
 
     async def step(self) -> StepResult:
-        """Run the set-up if anything has changed, or if it is due."""
+        """Set the web servers up to see the proxies' clients if their ports or files have changed, or it is due."""
         if not self._wish.schemes:
             return await super().step()
         address = self._wish.own_address
@@ -123,6 +123,10 @@ class ProxiedServers(FormerProxiedServers):
         return StepResult(self._findings, again_s=_WAITING_S if self._held_groups else None)
 
     async def _set_up(self, *, has_changed: bool) -> None:
+        """Configure and test the web servers, turn their reports into findings, and schedule the next run.
+
+        `has_changed` says that their ports or files have changed, which brings the next run forward.
+        """
         try:
             self._reports = await self._run(self._wish)
         except (OSError, FarmError, ValueError) as error:
@@ -142,6 +146,7 @@ class ProxiedServers(FormerProxiedServers):
             self._due_s = monotonic() + (_AGAIN_S if may_pass_soon else _CALM_S)
 
     def _findings_of(self, report: ServerReport) -> Iterator[Finding]:
+        """Yield the findings for a web server's `report`: it does not see its clients' addresses or scheme."""
         module = self._applications[report.port]
         if report.fault:
             yield _KINDS[report.fault](module=module, program=report.program, cause=report.detail)
@@ -149,6 +154,7 @@ class ProxiedServers(FormerProxiedServers):
             yield proxied_servers.APPLICATION_TOLD_HTTP(module=module, sites=some_of(report.sites_told_http))
 
     async def _file_times(self) -> dict[str, int]:
+        """Return the modification time of each configuration file of the web servers, by path."""
         patterns = [pattern for report in self._reports for pattern in report.includes]
         return await asyncio.to_thread(_change_times, patterns) if patterns else {}
 

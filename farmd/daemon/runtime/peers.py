@@ -56,7 +56,7 @@ _KEPT, _KEPT_S = 4, 4.0
 
 
 class ClusterNodes(Controller):
-    """Commands go to a node's farm-web with a pass that says who gives them."""
+    """The client for the other nodes' APIs. Requests go to a node's farm-web with a *pass* that names the caller."""
 
     def __init__(self, config: FarmConfig, ring: KeyRing) -> None:
         super().__init__()
@@ -72,11 +72,11 @@ class ClusterNodes(Controller):
 
     @property
     def others(self) -> list[str]:
-        """All members but this one."""
+        """The names of all nodes except this one."""
         return [member.name for member in self._config.members if member != self._config.me]
 
     def may_administer(self, client: str) -> bool:
-        """Whether an administrator's commands are accepted from this address.
+        """Return whether an administrator's commands are accepted from the address `client`.
 
         While the cluster gets new keys, only members may give such commands. A removed server still knows the old keys,
         and could fetch the new keys with them. The same limit holds if this server cannot read its key file.
@@ -91,7 +91,7 @@ class ClusterNodes(Controller):
         return False
 
     async def show(self) -> ControllerStatus:
-        """Warnings: a change of keys is unfinished; the key file is lost, so farmd uses the keys that it has read."""
+        """Warn if a change of keys is unfinished, or if the key file is lost and farmd uses the keys in its memory."""
         findings = [REKEY_UNFINISHED()] if len(self._ring.keys) > 1 else []
         if not await asyncio.to_thread(os.path.exists, self._config.key_file):
             findings.append(KEY_FILE_MISSING(file=self._config.key_file, me=self._config.me.name))
@@ -107,7 +107,9 @@ class ClusterNodes(Controller):
         within_s: float = ANSWER_S,
         caller: Caller = _SERVER,
     ) -> Answer[Any]:
-        """What farmd on `node` answers to `/v1/...`. The default `caller` is this server, which may do everything.
+        """Send an API request for `path` to farmd on `node`, and return its answer.
+
+        The default `caller` is this node, which may do everything.
 
         Raises what `farmd.client.Client` does, with the node's name; PeerError if it cannot be reached.
         """
@@ -138,9 +140,13 @@ class ClusterNodes(Controller):
         within_s: float = ANSWER_S,
         only: Collection[NodeId] | None = None,
     ) -> dict[str, Answer[Any] | FarmError]:
-        """`call` for every member at once, this node included, or `only` for some; by name."""
+        """Send one API request to all nodes at once, this one included, or `only` to some.
+
+        Returns each node's answer or error, by name.
+        """
 
         async def one(node: str) -> Answer[Any] | FarmError:
+            """Return the answer of `node`, or its error."""
             try:
                 return await self.call(node, method, path, body, within_s=within_s)
             except FarmError as error:
@@ -158,8 +164,8 @@ class ClusterNodes(Controller):
         start, _, rest = request.scope["raw_path"].decode("ascii").removeprefix("/v1/nodes/").partition("/")
         if not start or unquote(rest).startswith("nodes/"):
             raise PASSED_ON_TWICE.error(path=request.url.path)
-        asked = request.scope["query_string"].decode("ascii")
-        query = f"?{asked}" if asked else ""
+        query_string = request.scope["query_string"].decode("ascii")
+        query = f"?{query_string}" if query_string else ""
         within_s = _seconds(request.headers.get("farmd-within", ""))
         answer = await self._exchange(
             member, request.state.caller, request.method, f"/v1/{rest}{query}", body, within_s
@@ -169,9 +175,16 @@ class ClusterNodes(Controller):
     async def _exchange(
         self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float
     ) -> HttpAnswer:
-        asked = passes.digest(method, path, body)
-        known = passes.issue(self._ring, caller.on(self._config.me.name), time.time(), asked)
-        headers = authenticator.header(known) | {"Content-Type": "application/json", "Farmd-Within": f"{within_s:g}"}
+        """Send a request to `member` with a pass for `caller`, and return the raw answer.
+
+        Raises FarmError if `member` cannot be reached, or does not answer within `within_s`.
+        """
+        request_digest = passes.digest(method, path, body)
+        signed_pass = passes.issue(self._ring, caller.on(self._config.me.name), time.time(), request_digest)
+        headers = authenticator.header(signed_pass) | {
+            "Content-Type": "application/json",
+            "Farmd-Within": f"{within_s:g}",
+        }
         try:
             async with asyncio.timeout(within_s):
                 return await self._ask(member, method, path, headers, body)
@@ -181,10 +194,14 @@ class ClusterNodes(Controller):
             raise unreachable(member.name, error) from error
 
     async def _ask(self, member: Member, method: str, path: str, headers: Mapping[str, str], body: bytes) -> HttpAnswer:
-        """A GET reuses an idle connection, because consoles ask each second. A command always opens a new one."""
+        """Send one HTTP request to `member`, and return its answer. Raises OSError.
+
+        A GET reuses an idle connection, because consoles ask each second. A command always opens a new one.
+        """
         idle = self._idle.setdefault(member.name, [])
 
         async def through(line: HttpLine) -> HttpAnswer:
+            """Send the request over `line`, and keep the connection for reuse if there is room."""
             try:
                 answer = await line.exchange(method, path, headers, body)
             except BaseException:  # Also when cancelled: the late answer would be read as that of the next request.
@@ -210,7 +227,7 @@ class ClusterNodes(Controller):
             return await asyncio.open_unix_connection(str(self._config.api_socket))
         failed: OSError = OSError("it has no address")
         # While keys change, the peer accepts commands only from members' addresses (`may_administer`): bind to ours.
-        known = self._config.me.addresses if len(self._ring.keys) > 1 else ()
+        local_addresses = self._config.me.addresses if len(self._ring.keys) > 1 else ()
         for number, address in enumerate(member.addresses):
             try:
                 async with asyncio.timeout(_CONNECT_S):
@@ -219,13 +236,14 @@ class ClusterNodes(Controller):
                         PORT,
                         ssl=self._tls(),
                         server_hostname=str(member.addresses[0]),
-                        local_addr=(str(known[number]), 0) if number < len(known) else None,
+                        local_addr=(str(local_addresses[number]), 0) if number < len(local_addresses) else None,
                     )
             except OSError as error:  # includes TimeoutError
                 failed = error
         raise failed if str(failed) else OSError(f"{member.addresses[0]} is silent")
 
     def _tls(self) -> ssl.SSLContext:
+        """Return a TLS context that trusts only the cluster's certificate authority. Raises FarmError without one."""
         authority = self._config.path.parent / AUTHORITY
         try:
             return tls.signed_by(authority.read_text())
@@ -233,15 +251,16 @@ class ClusterNodes(Controller):
             raise NO_AUTHORITY.error(authority=authority) from error
 
     def _member(self, name: str) -> Member:
+        """Return the node called `name`. Raises FarmError if there is none."""
         member = self._config.member(name)
         if member is None:
-            names = ", ".join(one.name for one in self._config.members)
+            names = ", ".join(other.name for other in self._config.members)
             raise NO_SUCH_NODE.error(name=name, names=names)
         return member
 
 
 def _seconds(text: str) -> float:
-    """How long the caller waits; farmd's own limit if it does not say."""
+    """Parse the header `Farmd-Within`: the seconds that the caller waits, clamped; `ANSWER_S` if it is no number."""
     try:
         return min(max(float(text), 0.1), _MOST_S)
     except ValueError:
