@@ -145,7 +145,7 @@ class ClusterNodes(Controller):
         Returns each node's answer or error, by name.
         """
 
-        async def one(node: str) -> Answer[Any] | FarmError:
+        async def call_node(node: str) -> Answer[Any] | FarmError:
             """Return the answer of `node`, or its error."""
             try:
                 return await self.call(node, method, path, body, within_s=within_s)
@@ -153,7 +153,7 @@ class ClusterNodes(Controller):
                 return error
 
         names = [member.name for member in self._config.members if only is None or member.id in only]
-        return dict(zip(names, await asyncio.gather(*map(one, names)), strict=True))
+        return dict(zip(names, await asyncio.gather(*map(call_node, names)), strict=True))
 
     async def _forward(self, request: Request) -> Response:
         """Pass a request on to the node that its path names, and return that node's answer unchanged."""
@@ -200,7 +200,7 @@ class ClusterNodes(Controller):
         """
         idle = self._idle.setdefault(member.name, [])
 
-        async def through(line: HttpLine) -> HttpAnswer:
+        async def send_over(line: HttpLine) -> HttpAnswer:
             """Send the request over `line`, and keep the connection for reuse if there is room."""
             try:
                 answer = await line.exchange(method, path, headers, body)
@@ -217,9 +217,9 @@ class ClusterNodes(Controller):
             line, since_s = idle.pop()
             if time.monotonic() - since_s < _KEPT_S:
                 with suppress(OSError):
-                    return await through(line)
+                    return await send_over(line)
             line.close()
-        return await through(HttpLine(await self._connect(member)))
+        return await send_over(HttpLine(await self._connect(member)))
 
     async def _connect(self, member: Member) -> StreamPair:
         """Connect to the first address of `member` that answers. Its certificate always names its first address."""
