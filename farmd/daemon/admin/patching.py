@@ -20,7 +20,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.admin.deployments import begin
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
-from farmd.findings.catalogue import patching as patching
+from farmd.findings.catalogue import patching
 from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
 from farmd.host.launch import LastingProcess, Launcher, SystemdUnits
 from farmd.model.answers import Operation

@@ -77,8 +77,7 @@ _UNDO_S = 5
 
 
 async def _no_view() -> None:
-    """Return None: the default for the `view` callback where no engine runs."""
-    return None
+    """Return no view. The default for the `view` callback where no engine runs."""
 
 
 class ConfigurationRoutes(Controller):

@@ -32,7 +32,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.findings.catalogue import rolling as rolling
+from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Finding

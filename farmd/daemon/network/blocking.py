@@ -21,7 +21,7 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.filter.meter import TrafficMeter
-from farmd.findings.catalogue import blocking as blocking
+from farmd.findings.catalogue import blocking
 from farmd.host.net import addresses, sockets
 from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
