@@ -253,7 +253,8 @@ class DaemonBackend(ServerBackend):
     async def _check_again(
         self, check: Callable[[Snapshot], None], before: Snapshot, undo: Sequence[MemberRequest]
     ) -> None:
-        """Check a command again after a view has carried it out. If `check` now fails, give `undo` and raise Refused.
+        """Run a command's `check` again after a view has carried it out. If it fails now, submit `undo` and raise
+        Refused.
 
         Several nodes may get such a command at the same moment. Each node then expects that the others go on serving.
         """

@@ -90,7 +90,7 @@ class VerdictKeeper(Controller):
             self.wake()
 
     async def poll(self) -> float:
-        """Take a step after a short pause."""
+        """Wait `_CALM_S`, so that a failover goes first and events are batched, then take one step."""
         await asyncio.sleep(_CALM_S)
         return await super().poll()
 

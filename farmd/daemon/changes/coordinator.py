@@ -158,7 +158,9 @@ class ChangeCoordinator:
         confirm_s: int = 0,
         contents: Sequence[MirrorContent] = (),
     ) -> Changed:
-        """Make the next revision on all servers. `make` derives its files from `basis`.
+        """Make the next revision of the configuration on all nodes, and return the result.
+
+        `make` derives its files from `basis`, and `by` names the author.
 
         Refused if another server has something newer, or without a majority unless `alone`.
         `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.

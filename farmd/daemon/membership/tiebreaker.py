@@ -190,7 +190,10 @@ class TiebreakerController(Controller):
         return ControllerStatus((ThirdVoteData(store=self._config.tiebreaker, answers=not cause),), findings=findings)
 
     async def run(self) -> None:
-        """Keep the vote until cancelled. Raises BadRequest or OSError if the credentials' file is not in order."""
+        """Get the tiebreaker's vote for each engine in turn, until cancelled.
+
+        Raises BadRequest or OSError if the file with the store's credentials is not in order.
+        """
         try:
             store = self._open()
             self._marks = await asyncio.to_thread(Marks.read, self._config)
@@ -237,7 +240,7 @@ class TiebreakerController(Controller):
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
 
     async def _carry_out(self, store: RegisterStore, voice: Tiebreaker, command: VoteCommand) -> list[VoteCommand]:
-        """Carry out `command`, and return the commands that follow from the result."""
+        """Carry out the state machine's `command` on `store` or the engine, and return the commands that follow."""
         if isinstance(command, GrantVote):
             await self._engine.call(TiebreakerVote(command.until_ns, self._config.tiebreaker))
             return []
@@ -315,7 +318,7 @@ class Marks:
 
     @classmethod
     def read(cls, config: FarmConfig) -> Self:
-        """Make the marks from this server's key file and its archived revisions."""
+        """Compute the key fingerprints from this node's key file and its archived revisions."""
         ring = read_key_file(config.key_file)
         others = frozenset(map(_mark, ring.keys.values()))
         former: set[str] = set()
@@ -347,7 +350,7 @@ def _mark(key: bytes) -> str:
 
 
 def _record(held: StoredValue) -> VoteRecord:
-    """Parse the stored record. Raises ValueError if the store holds something else."""
+    """Parse the tiebreaker's stored vote `held`. Raises ValueError if the store holds something else."""
     if not held.data:
         return VoteRecord()
     try:

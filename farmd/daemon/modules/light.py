@@ -228,7 +228,10 @@ class SingleInstance(Controller, Placement):
         await self._strays.poll(is_forbidden=self._owner.is_elsewhere, but=self._others)
 
     def _colocate(self, *, is_chosen: bool) -> bool:
-        """Step aside for the primary of the followed module. Returns whether the application may run here."""
+        """Keep this module with the primary of the module that it follows, stepping aside if that is on another node.
+
+        Returns whether the application may run here. `is_chosen` says that this node would be the owner otherwise.
+        """
         if self.colocation is None or self._followed is None:
             return is_chosen
         runs = self._supervisor.machine.runs
@@ -308,7 +311,10 @@ class SingleInstance(Controller, Placement):
         return self._is_owner() and not self._gives_up
 
     def _announce(self, report: EngineReport) -> None:
-        """Tell neighbours that floating VIPs are here. After any new view they may believe in another node."""
+        """Announce the module's floating VIPs if this node owns them, once for each view.
+
+        After any new view, neighbours may believe that another node has them.
+        """
         if not self._places.vips:
             return
         ballot = report.view.ballot if report.view and self._may_announce() else None

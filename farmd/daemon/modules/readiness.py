@@ -114,7 +114,9 @@ class PairReadiness(Controller):
         self._config, self._mirrors, self._nodes, self._peer, self._emit_about = config, mirrors, nodes, peer, emit
 
     async def step(self) -> StepResult:
-        """Check whenever this server's role or the mirror's directories have changed, and every few minutes."""
+        """Check whether the module could fail over, when this node's role or directories change and
+        every few minutes.
+        """
         now_s, role = time.monotonic(), self._role()
         is_due = now_s >= self._checked_s + (_AGAIN_S if self.finding is None else _OPEN_S)
         is_due |= self._checked_without != self._not_yet_mirrored()

@@ -15,7 +15,10 @@ _COMPLETE = "complete"
 
 
 async def unsynced_settings(services: Sequence[str]) -> list[str] | None:
-    """Return the settings by which a commit returns without an fsync; None if they cannot be read."""
+    """Return the settings of the database `services` that let a commit return without an fsync.
+
+    Returns None if they cannot be read.
+    """
     script = catalogue.unsynced_script(services)
     if not script or not systemd.present():
         return None

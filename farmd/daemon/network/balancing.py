@@ -125,7 +125,7 @@ class LoadBalancing(Controller):
             self.wake()
 
     def tallies(self, group: int) -> Tallies:
-        """Return how a group's recent clients have fared here, whether it is balanced or not."""
+        """Return the counts of good and bad outcomes of the recent clients of `group` on this node, balanced or not."""
         if group in self._groups:
             return self._groups[group].tallies(self._own.get(group, 0))
         self._unbalanced[group].add(boot_ns() / 1e9, {})
@@ -144,7 +144,9 @@ class LoadBalancing(Controller):
         return group in self._groups and self._groups[group].state.percent < FULL
 
     def leave_reason(self, group: int) -> LeaveReason:
-        """Return how this node treats the clients that it still has in a group."""
+        """Return why the remaining connections of `group` should leave this node: as planned, or
+        because it fails them.
+        """
         if (balancer := self._groups.get(group)) is None:
             return LeaveReason.PLANNED
         symptom = balancer.state.symptom if balancer.state.is_failing else None

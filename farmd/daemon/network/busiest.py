@@ -20,7 +20,10 @@ _WANTED = WantedPackets(frozenset({Verdict.PASS}), rate=2000)
 
 
 def busiest_clients(config: FarmConfig, sockets: ClientSockets) -> list[BusyClientData]:
-    """Sample for `SAMPLE_S`, and return the clients, the busiest first. Raises FarmError while a trace runs."""
+    """Sample the accepted packets for `SAMPLE_S`, and return the clients with their rates, the busiest first.
+
+    Raises FarmError while a trace runs.
+    """
     samples: list[Sample] = []
     with Tap(config.pin_dir, _WANTED) as tap:
         began_s = time.monotonic()

@@ -128,7 +128,7 @@ class LinkProbes(Controller):
             tried.macs = {host: believed[host] for host in tried.hosts if host in believed}
 
     def after_run(self) -> None:
-        """Close the sockets."""
+        """Close the probe sockets on all interfaces."""
         self._open({})
 
     async def step(self) -> StepResult:

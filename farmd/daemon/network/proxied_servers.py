@@ -59,7 +59,7 @@ class FormerProxiedServers(Controller):
         self._record = state_dir / _RECORD
 
     async def step(self) -> StepResult:
-        """Remove the recorded files, if there are any."""
+        """Remove the files that farmd has added to this server's web servers, if its record lists any."""
         if await asyncio.to_thread(self._record.exists):
             with suppress(OSError, FarmError):
                 await self._run(TrustWish())
@@ -67,7 +67,10 @@ class FormerProxiedServers(Controller):
         return StepResult(again_s=UNTIL_WOKEN)
 
     async def _run(self, wish: TrustWish) -> list[ServerReport]:
-        """Run `farmd.proxy.web_server` as root. Raises OSError and FarmError."""
+        """Run `farmd.proxy.web_server` as root to configure the web servers for `wish`, and return its reports.
+
+        Raises OSError and FarmError.
+        """
         argv = [sys.executable, "-P", "-m", web_server.__name__, str(self._record), json.dumps(to_json(wish))]
         end = await systemd.run_unconfined(argv, "farmd sets up the web server behind its proxy", timeout_s=_RUN_S)
         return from_json(list[ServerReport], json.loads(end.checked()))

@@ -317,7 +317,7 @@ class NodeProxies(Controller):
             self.wake()
 
     async def step(self) -> StepResult:
-        """Bring each HAProxy up to date."""
+        """Update each HAProxy's servers and files from the view and its own counters, and return their findings."""
         if not self._proxies:
             return StepResult(again_s=UNTIL_WOKEN)
         async with self._lock:

@@ -37,7 +37,7 @@ class ProxyBlocks(Controller):
         self._networks: Mapping[str, Set[PackedNetwork]] = {}
 
     async def step(self) -> StepResult:
-        """Bring each HAProxy's files and process up to the list."""
+        """Update each HAProxy's maps of blocked and allowed networks, in its files and its running process."""
         if not self._maps:
             return StepResult(again_s=UNTIL_WOKEN)
         if (version := self._replica.version) != self._version:

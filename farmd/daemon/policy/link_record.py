@@ -42,7 +42,9 @@ class LinkRecord:
 
     @property
     def is_dead(self) -> bool:
-        """Whether nobody answers. One round does not show that: perhaps only the peer was asked."""
+        """Whether no host has answered for two rounds. One round does not show that: perhaps only
+        the peer was asked.
+        """
         return self._silent_rounds > 1
 
     @property
@@ -57,12 +59,12 @@ class LinkRecord:
 
     @property
     def has_third(self) -> bool:
-        """Whether a `loss` is known to be at this node's end."""
+        """Whether a host besides the peer answers, so that a `loss` is known to be at this node's end."""
         return self._third is not None
 
     @property
     def loss(self) -> float:
-        """The part of the questions that stays without an answer; 0 if those are few, or only the peer's."""
+        """The fraction of probes that gets no answer; 0 if those are few, or only the peer's."""
         return min((_loss(self._of(host)) for host in (self.peer, self._third) if host is not None), default=0.0)
 
     def to_ask(self, peer: Address, others: Sequence[Address]) -> list[Address]:

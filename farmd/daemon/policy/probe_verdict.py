@@ -25,12 +25,12 @@ _HOLD_S = 20.0
 
 
 def network_subject(group: int) -> int:
-    """Return the subject for all networks in which a group has VIPs."""
+    """Return the probe subject (a number) that stands for all networks in which `group` has VIPs."""
     return NETWORKS[group]
 
 
 def port_subject(rule: Rule) -> int:
-    """Return the subject for a rule that is narrowed down to one port."""
+    """Return the probe subject (a number) that stands for `rule`, which is narrowed down to one port."""
     return rule.index * _PORTS + rule.port
 
 

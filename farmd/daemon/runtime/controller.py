@@ -145,7 +145,7 @@ class Controller:
         return ControllerStatus(self._step_data, self._open_findings.shown)
 
     def wake(self) -> None:
-        """Take a step at once, or right after the one that is under way."""
+        """Make this controller take a step at once, or right after the one that is under way."""
         self._woken.set()
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
@@ -188,7 +188,7 @@ class Controller:
             self.after_run()
 
     def after_run(self) -> None:
-        """Close or save what the steps have left. After a failure, `run` is called again."""
+        """Close or save what the steps have left, when `run` ends. After a failure, `run` is called again."""
 
 
 async def keep_running(controller: Controller, emit: EmitEvent) -> None:

@@ -126,7 +126,7 @@ class EventLog:
 
     @property
     def lost(self) -> bool:
-        """Whether events are in memory only: the disk is slow, or refuses them. After a refusal, tries again."""
+        """Whether some events are in memory only, because the disk is slow or refuses them. Retries a refused write."""
         if self._lost:
             self._store()
         return self._lost or self._disk.is_behind
