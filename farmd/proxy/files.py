@@ -19,6 +19,7 @@ from farmd.base.privacy import private
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, CERTBOT_FOLDER
 from farmd.config.module.values import CertificateSource
 from farmd.findings.catalogue.proxy import HAPROXY_MISSING, HAPROXY_REJECTS, PROXY_LACKS_CERTIFICATE
+from farmd.host import systemd
 from farmd.proxy import template
 from farmd.proxy.certificates import ProxyCertificate, read_certificate, served_certificates
 from farmd.proxy.routing import ProxyRouting
@@ -93,9 +94,15 @@ def check(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) ->
     if site.has_tls and not files.links:
         raise PROXY_LACKS_CERTIFICATE.error(module=site.module, me=me)
     try:
-        with tempfile.TemporaryDirectory(prefix="farmd-proxy-") as folder:
+        # In farmd's own sandbox HAProxy cannot compile a regular expression, and outside it /tmp is another one.
+        parent = site.folder.parent if systemd.present() else None
+        if parent:
+            parent.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(prefix=".farmd-proxy-", dir=parent) as folder:
             text = _write(Path(folder), site, files, routing)
-            end = programs.run([HAPROXY, "-c", "-f", Path(folder, CONFIG_FILE)], _CHECK_S)
+            argv = [HAPROXY, "-c", "-f", f"{folder}/{CONFIG_FILE}"]
+            about = "farmd checks a proxy's settings"
+            end = programs.run(systemd.unconfined(argv, about, Path(folder), (), _CHECK_S), _CHECK_S)
     except OSError as error:
         raise HAPROXY_REJECTS.error(module=site.module, me=me, cause=reason(error)) from error
     if end.status:

@@ -236,6 +236,8 @@ def test_without_farmd_the_proxies_serve_on_and_repeat(site):
 def test_the_guides_settings_load_under_clients_and_wrong_ones_change_nothing(site):
     before = site.run("node1", f"cat {PROXY_TOML}")
     settings = recipe(GUIDE, "trusted_proxies").replace("shop:8000", f"nginx:{PLAIN_PORT}")
+    # A regular expression needs rights that farmd's own unit lacks.
+    settings = settings.replace("backend rates", "http-request deny if { path_reg ^/hidden/.*[.]git }\nbackend rates")
     edited = settings + before[before.index("[[vip]]") :]
     ask = ["curl", "-ksI", "--resolve", f"{SITE_NAME}:443:{VIP}", f"https://{SITE_NAME}/static/logo.svg"]
     with nobody_fails(site):
