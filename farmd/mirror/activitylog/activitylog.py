@@ -90,13 +90,13 @@ class JournalWriter(Protocol):
 
     @property
     def wants_dump(self) -> bool:
-        """The file is filling up, so the next write should be a dump (`begin`)."""
+        """Whether the journal is filling up, so that the next write should be a dump (`begin`)."""
 
     def begin(self, bitmap: Bitmap) -> bool:
         """Replace all lines by a *dump*: the fewest lines that give `bitmap`."""
 
     def append(self, lines: Sequence[JournalLine]) -> bool:
-        """Add lines."""
+        """Append `lines` to the journal. Return False if the file has no room."""
 
 
 @dataclass(slots=True)
@@ -111,7 +111,7 @@ class Batch:
     """For each file's handle: the directory and name under which the file was last seen."""
 
     def add(self, other: Batch) -> None:
-        """Add the blocks of `other`."""
+        """Merge the blocks of the batch `other` into this batch."""
         for kept, taken in ((self.fine, other.fine), (self.suspect, other.suspect)):
             for extent, mask in taken.items():
                 kept[extent] = kept.get(extent, 0) | mask
@@ -152,24 +152,25 @@ class ActivityLog:
             self._recover(bitmap)
 
     def _recover(self, bitmap: Bitmap) -> None:
+        """Load the marks that an earlier run left in the journal."""
         self._written.apply(bitmap.lines())
         self._last_seen = dict(self._written.last_seen)
         if bitmap.everything:
             self._everything = 0
         for mark in bitmap.marks.values():
             # Only blocks that the journal names exactly are known to differ. Everything else must be compared.
-            known = mark.extent.kind is ExtentKind.DATA and not mark.compare
-            (self._fine if known else self._suspect)[mark.extent] = mark.mask if known else mark.extent.full_mask
+            is_exact = mark.extent.kind is ExtentKind.DATA and not mark.compare
+            (self._fine if is_exact else self._suspect)[mark.extent] = mark.mask if is_exact else mark.extent.full_mask
             self._last_event[mark.extent] = 0
 
     # ---- events ----
 
     def begin_event(self, number: int) -> None:
-        """Note that the calls that follow belong to the data path's event `number`."""
+        """Attribute the calls that follow to the data path's event `number`."""
         self._number = max(number, self._number)
 
     def note_coarse(self, extent: Extent, where: NameInFolder | None = None) -> None:
-        """Note that `extent` is about to change. The change waits until the journal has this event."""
+        """Mark `extent` as hot, because it is about to change. The change waits until the journal has this event."""
         if self._ignores_event():
             return
         self._note(extent, where)
@@ -197,18 +198,21 @@ class ActivityLog:
     # ---- the peer ----
 
     def attached(self) -> None:
-        """The peer was attached: both replicas are equal, and every later change goes to both nodes."""
+        """Record that the peer is attached: both replicas are equal, and every later change goes to both nodes."""
         self._paired = True
 
     def peer_lost(self) -> None:
-        """The peer is gone. It may lack changes that were on their way, or that only its page cache had."""
+        """Record that the peer is gone, and mark all hot extents for comparison.
+
+        The peer may lack changes that were on their way, or that only its page cache had.
+        """
         self._paired = False
         self.give_back()
         for extent in self._hot:
             self._suspect[extent] = extent.full_mask
 
     def checkpointed(self, number: int) -> None:
-        """A checkpoint ended: both disks have every change that the events up to `number` reported."""
+        """Forget the changes up to event `number`, which a checkpoint has synced to both disks."""
         if self._everything is not None and self._everything <= number:
             self._everything = None
             self._has_unsynced_data = False
@@ -226,7 +230,7 @@ class ActivityLog:
         self.wants_dump = True
 
     def received_is_synced(self) -> None:
-        """What this node received as secondary is on its disk now."""
+        """Record that the data received as secondary is on disk now. Undoes `mark_unsynced_data`."""
         if self._has_unsynced_data and self._everything is None:
             self._queue_line(EverythingMark(False))
         self._has_unsynced_data = False
@@ -244,13 +248,13 @@ class ActivityLog:
         return batch
 
     def forget_sent(self) -> None:
-        """Forget everything that was taken so far, because both disks have it. Later changes stay in the log."""
+        """Forget the blocks that the resync has taken so far, because both disks have them. Later changes stay."""
         done, self._sending = self._sending, Batch()
         for extent in done.fine.keys() | done.suspect.keys():
             self._update(extent)
 
     def give_back(self) -> None:
-        """The resync failed: everything that it took must be sent again."""
+        """Put the blocks that a failed resync had taken back into the log, to be sent again."""
         failed, self._sending = self._sending, Batch()
         Batch(self._fine, self._suspect).add(failed)
 
@@ -292,54 +296,57 @@ class ActivityLog:
             raise
 
     def take_lines(self) -> list[JournalLine]:
-        """Take the new lines for the journal, in their order."""
+        """Return the lines that wait to be written to the journal, in order, and empty the queue."""
         lines, self._lines = self._lines, []
         return lines
 
     def take_dump(self) -> Bitmap:
-        """Take a dump for the journal. The dump replaces all lines so far, including those not yet taken."""
+        """Return all marks of the log, for rewriting the journal. They replace all lines so far, queued ones too."""
         self.wants_dump = False
         self._lines = []
         used = {extent.handle for extent in self._last_event}
         self._last_seen = {handle: where for handle, where in self._last_seen.items() if handle in used}
         unknown = self._has_unsynced_data or self._everything is not None
-        copy = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
+        dump = Bitmap(everything=unknown, last_seen=dict(self._last_seen))
         for extent in self._last_event:
             mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
             if mark.mask or mark.compare:
-                copy.marks[extent] = mark
+                dump.marks[extent] = mark
         self._written = Bitmap()
-        self._written.apply(copy.lines())
-        return copy
+        self._written.apply(dump.lines())
+        return dump
 
     # ---- questions ----
 
     @property
     def everything(self) -> bool:
-        """The log says only "everything", not what differs."""
+        """Whether the log has stopped tracking single extents, so that a resync must compare everything."""
         return self._everything is not None
 
     @property
     def hot_extents(self) -> int:
-        """How many extents are hot."""
+        """The number of hot extents: those that a resync must compare in full after a crash."""
         return len(self._hot)
 
     @property
     def is_quiet(self) -> bool:
-        """The journal has all fine events, and no extent waits for a checkpoint."""
+        """Whether the journal has all fine events, and no extent waits for a checkpoint."""
         return not self._not_in_journal and not (self._paired and (self._last_event or self.everything))
 
     @property
     def has_many_hot_extents(self) -> bool:
-        """Over 3/4 of `Bounds.hot` extents are hot: time for a checkpoint, or for `cool` while the peer is away."""
+        """Whether over 3/4 of the allowed extents are hot: time for a checkpoint, or for `cool` without the peer."""
         return len(self._hot) > self._bounds.hot * 3 // 4
 
     def named(self) -> tuple[list[Extent], dict[bytes, NameInFolder]]:
-        """All extents in the log, and where their files were last seen."""
+        """Return all extents in the log, and the directory and name under which each file was last seen."""
         return list(self._last_event), dict(self._last_seen)
 
     def has_little(self, extents: int, blocks: int) -> bool:
-        """At most `extents` extents and `blocks` blocks of files differ, and no extent is suspect, WHOLE or NAME."""
+        """Return whether little is left to resync: at most `extents` extents and `blocks` blocks of files.
+
+        The answer is False if any extent is suspect, WHOLE or NAME, because its size is unknown.
+        """
         if self._suspect or len(self._fine) > extents:
             return False
         if any(extent.kind in (ExtentKind.WHOLE, ExtentKind.NAME) for extent in self._fine):
@@ -347,7 +354,7 @@ class ActivityLog:
         return sum(mask.bit_count() for extent, mask in self._fine.items() if extent.kind is ExtentKind.DATA) <= blocks
 
     def counts(self) -> tuple[int, int]:
-        """How many blocks the DATA extents mark, and how many files and names have something to send."""
+        """Return the number of marked data blocks, and the number of files and names with something to resync."""
         extents = set().union(self._fine, self._suspect, self._sending.fine, self._sending.suspect)
         blocks = sum(self._marked_blocks(extent).bit_count() for extent in extents if extent.kind is ExtentKind.DATA)
         return blocks, len({extent.handle for extent in extents})
@@ -355,7 +362,7 @@ class ActivityLog:
     # ---- inside ----
 
     def _ignores_event(self) -> bool:
-        """Whether an event adds nothing, because the log says "everything" and the peer is away.
+        """Return whether the current event can be skipped, because the log says "everything" and the peer is away.
 
         If the log has too many extents, this method first makes it say "everything".
         """
@@ -368,13 +375,14 @@ class ActivityLog:
         return False
 
     def _note(self, extent: Extent, where: NameInFolder | None) -> None:
+        """Record that the current event names `extent`, and that its file was seen under the name `where`."""
         self._last_event[extent] = self._number
         if where is not None and self._last_seen.get(extent.handle) != where:
             self._last_seen[extent.handle] = where
             self._lines.append(LastSeen(extent.handle, *where))
 
     def _marked_blocks(self, extent: Extent) -> int:
-        """The mask of the blocks that differ or may differ, including those that a resync is sending."""
+        """Return the mask of the blocks of `extent` that differ or may differ, including those being sent."""
         return (
             self._fine.get(extent, 0)
             | self._suspect.get(extent, 0)
@@ -383,6 +391,7 @@ class ActivityLog:
         )
 
     def _has_coarse_mark(self, extent: Extent) -> bool:
+        """Return whether it is unknown which blocks of `extent` differ, so that a resync must compare them all."""
         return extent in self._hot or extent in self._suspect or extent in self._sending.suspect
 
     def _update(self, extent: Extent) -> None:
@@ -395,6 +404,7 @@ class ActivityLog:
             self._drop(extent)
 
     def _drop(self, extent: Extent) -> None:
+        """Remove `extent` from the log, and queue a line that clears its mark in the journal."""
         del self._last_event[extent]
         self._fine.pop(extent, None)
         self._suspect.pop(extent, None)
@@ -406,6 +416,7 @@ class ActivityLog:
             self._last_seen.clear()
 
     def _forget_extents(self) -> None:
+        """Drop all extents and queued journal lines from memory."""
         self._fine, self._suspect, self._sending = {}, {}, Batch()
         self._hot.clear()
         self._last_event.clear()
@@ -414,6 +425,6 @@ class ActivityLog:
         self._lines.clear()
 
     def _queue_line(self, line: JournalLine) -> None:
-        """`write_to` later brings the line to the journal."""
+        """Queue `line` for the next write to the journal (`write_to`)."""
         self._lines.append(line)
         self._written.apply((line,))

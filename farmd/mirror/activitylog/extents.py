@@ -54,7 +54,7 @@ class Extent(NamedTuple):
 
     @property
     def parent_and_name(self) -> tuple[bytes, bytes]:
-        """Only for a NAME: the directory's handle, and the name in it."""
+        """The directory's handle and the name in that directory. Valid only for a NAME extent."""
         end = 1 + self.handle[0]
         return self.handle[1:end], self.handle[end:]
 
@@ -93,21 +93,21 @@ JournalLine = Mark | EverythingMark | LastSeen
 
 
 def extent_of_name(parent: bytes, name: bytes) -> Extent:
-    """The NAME extent of `name` in the directory `parent`."""
+    """Return the NAME extent of `name` in the directory with the handle `parent`."""
     return Extent(ExtentKind.NAME, bytes((len(parent),)) + parent + name)
 
 
 def touched(handle: bytes, offset: int, length: int) -> dict[Extent, int]:
-    """The DATA extents, and the blocks in each, that a write of `length` bytes at `offset` touches."""
-    found: dict[Extent, int] = {}
+    """Return the DATA extents that a write of `length` bytes at `offset` touches, each with its mask of blocks."""
+    masks: dict[Extent, int] = {}
     if length <= 0:
-        return found
+        return masks
     first, last = offset // BLOCK_BYTES, (offset + length - 1) // BLOCK_BYTES
     for number in range(first // BLOCKS_PER_EXTENT, last // BLOCKS_PER_EXTENT + 1):
         start = max(first - number * BLOCKS_PER_EXTENT, 0)
         end = min(last - number * BLOCKS_PER_EXTENT, BLOCKS_PER_EXTENT - 1)
-        found[Extent(ExtentKind.DATA, handle, number)] = (1 << (end + 1)) - (1 << start)
-    return found
+        masks[Extent(ExtentKind.DATA, handle, number)] = (1 << (end + 1)) - (1 << start)
+    return masks
 
 
 @dataclass(slots=True)
@@ -133,7 +133,7 @@ class Bitmap:
                 self.marks.pop(line.extent, None)
 
     def lines(self) -> list[JournalLine]:
-        """The fewest lines that give this bitmap."""
+        """Return the fewest journal lines that rebuild this bitmap."""
         first: list[JournalLine] = [EverythingMark(True)] if self.everything else []
         used = {extent.handle for extent in self.marks}
         named = [LastSeen(handle, *self.last_seen[handle]) for handle in sorted(used & self.last_seen.keys())]

@@ -42,7 +42,9 @@ class FoundInode:
 
 
 class InodePaths:
-    """Finds paths. An object remembers the paths of directories, so use it for one round of a resync at most."""
+    """Resolves file handles to paths. It caches the paths of directories, so use it for one round
+    of a resync at most.
+    """
 
     def __init__(self, root: int, last_seen: dict[bytes, NameInFolder]) -> None:
         self._root, self._last_seen = root, last_seen
@@ -52,13 +54,13 @@ class InodePaths:
         self._folders: dict[bytes, bytes | None] = {}
 
     def folder(self, handle: bytes) -> bytes | None:
-        """The path of a directory; None if it is gone. Raises Unfindable if it is not below the root."""
+        """Return the path of the directory `handle`, or None if it is gone. Raises Unfindable outside the root."""
         if handle not in self._folders:
             self._folders[handle] = self._find_folder(handle)
         return self._folders[handle]
 
     def paths_and_folders(self, extents: Iterable[Extent]) -> tuple[set[bytes], set[bytes]]:
-        """The paths of NAME extents, and the directories of NAMES extents. Raises Unfindable.
+        """Return the paths of the NAME extents, and the directories of the NAMES extents. Raises Unfindable.
 
         Leaves out an extent whose directory is gone. The path of a NAME extent itself need not exist.
         """
@@ -73,7 +75,7 @@ class InodePaths:
         return paths, folders
 
     def inode(self, handle: bytes) -> FoundInode | None:
-        """Open the inode and find its path; None if it is gone. Raises Unfindable."""
+        """Open the inode `handle` and return it with its path, or None if it is gone. Raises Unfindable."""
         if (fd := _open(self._root, handle)) is None:
             return None
         try:
@@ -87,7 +89,7 @@ class InodePaths:
             raise
 
     def last_seen_path(self, handle: bytes, st: os.stat_result) -> bytes | None:
-        """The path under which the log last saw a file; None if the file is not there any more. Raises Unfindable."""
+        """Return the path under which the log last saw a file, or None if it is no longer there. Raises Unfindable."""
         if handle not in self._last_seen:
             return None
         parent, name = self._last_seen[handle]
@@ -96,6 +98,7 @@ class InodePaths:
         return path if path is not None and self._leads_to(path, st) else None
 
     def _path(self, handle: bytes, fd: int, st: os.stat_result) -> bytes:
+        """Return an inode's path: where the log last saw it, or else the kernel's path. Raises Unfindable."""
         path = self.last_seen_path(handle, st)
         if path is None:
             path = self._known_to_kernel(fd, st)
@@ -104,6 +107,7 @@ class InodePaths:
         return path
 
     def _find_folder(self, handle: bytes) -> bytes | None:
+        """Ask the kernel for the path of the directory `handle`. Return None if it is gone. Raises Unfindable."""
         if (fd := _open(self._root, handle, os.O_PATH | os.O_DIRECTORY)) is None:
             return None
         with handles.scoped(fd):
@@ -116,12 +120,13 @@ class InodePaths:
             return path
 
     def _known_to_kernel(self, fd: int, st: os.stat_result) -> bytes | None:
-        """The path that the kernel knows for `fd`; None if that is not below the root, or leads to another inode."""
+        """Return the kernel's path for `fd`, relative to the root; None if it is outside, or leads to another inode."""
         path = handles.path_of(fd)
         below = path[len(self._prefix) + 1 :]
         return below if (path + b"/").startswith(self._prefix + b"/") and self._leads_to(below, st) else None
 
     def _leads_to(self, path: bytes, st: os.stat_result) -> bool:
+        """Return whether `path`, relative to the root, names the inode that `st` describes."""
         try:
             with handles.scoped(beneath.open_below(self._root, path, os.O_PATH)) as fd:
                 return os.path.samestat(os.fstat(fd), st)
@@ -130,13 +135,13 @@ class InodePaths:
 
 
 def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool]) -> tuple[set[bytes], set[bytes]]:
-    """All paths of the `wanted` files, and the handles of those files that exist but were not found.
+    """Return all paths of the files with the `wanted` handles, and the handles that exist but were not found.
 
     Reads every directory, because no index leads from a file to its names. Leaves out paths for which `skips` is true,
     and all below them. Raises OSError.
     """
-    there = {handle: st.st_ino for handle in wanted if (st := _stat(root, handle)) is not None}
-    numbers, missing = set(there.values()), set(there)
+    inode_numbers = {handle: st.st_ino for handle in wanted if (st := _stat(root, handle)) is not None}
+    numbers, missing = set(inode_numbers.values()), set(inode_numbers)
     paths: set[bytes] = set()
     for path in _paths_of_inodes(root, numbers, skips) if numbers else ():
         with beneath.opened(root, path, os.O_PATH, also=_ELSEWHERE) as fd:
@@ -147,7 +152,7 @@ def names_of(root: int, wanted: Collection[bytes], skips: Callable[[bytes], bool
 
 
 def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
-    """The NAME extents of those `paths` that exist. Raises OSError."""
+    """Yield the NAME extent of each of `paths` that exists below `root`. Raises OSError."""
     for path in paths:
         folder, name = os.path.split(path)
         with beneath.SuppressGone(*_ELSEWHERE), handles.scoped(beneath.open_below(root, folder, os.O_PATH)) as fd:
@@ -156,7 +161,7 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
 
 
 def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, NameInFolder]) -> bool:
-    """Whether an inode that the log names only seems to be gone, because the disk cannot read it.
+    """Return whether an inode in `extents` only seems to be deleted, because the disk cannot read it.
 
     Asked by handle, the kernel says ESTALE both for a deleted inode and for an unreadable inode. Asked by name, the
     kernel gives different errors. So this function asks for a file by the name under which the file was last seen. The
@@ -170,14 +175,14 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
         else:
             (folders if extent.kind is ExtentKind.NAMES else files).add(extent.handle)
     try:
-        for parent, name in (last_seen[each] for each in files & last_seen.keys() if _stat(root, each) is None):
+        for parent, name in (last_seen[handle] for handle in files & last_seen.keys() if _stat(root, handle) is None):
             folders.add(parent)
             with (
                 beneath.SuppressGone(errno.ESTALE),
                 handles.scoped(beneath.open_by_handle(root, parent, os.O_PATH)) as fd,
             ):
                 os.stat(name, dir_fd=fd, follow_symlinks=False)
-        if any(_stat(root, each) is None for each in folders):
+        if any(_stat(root, handle) is None for handle in folders):
             _open_all_folders(root)
     except OSError:
         return True
@@ -185,14 +190,17 @@ def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[by
 
 
 def _open(root: int, handle: bytes, flags: int = os.O_PATH) -> int | None:
-    """None if the inode is gone. The kernel says the same if the disk cannot read it: see `hides_unreadable`."""
+    """Open an inode by its file handle. Return None if the inode is gone.
+
+    The kernel gives the same answer if the disk cannot read the inode: see `hides_unreadable`.
+    """
     with beneath.SuppressGone(errno.ESTALE):
         return beneath.open_by_handle(root, handle, flags)
     return None
 
 
 def _stat(root: int, handle: bytes) -> os.stat_result | None:
-    """None if the inode is gone, or has no name any more."""
+    """Return the `stat` of the inode `handle`, or None if the inode is gone or has no name any more."""
     if (fd := _open(root, handle)) is None:
         return None
     with handles.scoped(fd):
@@ -201,7 +209,10 @@ def _stat(root: int, handle: bytes) -> os.stat_result | None:
 
 
 def _open_all_folders(root: int) -> None:
-    """Raise OSError if a directory cannot be opened. Leaves out other mounts, and paths that are too long to open."""
+    """Open every directory below `root`, and raise OSError if any is unreadable.
+
+    Skips other mounts, and paths that are too long to open.
+    """
     folders = [b""]
     while folders:
         folder = folders.pop()
@@ -211,12 +222,14 @@ def _open_all_folders(root: int) -> None:
             if fd is None or (folder and os.fstat(fd).st_nlink == _LINKS_OF_A_LEAF):
                 continue
             with os.scandir(fd) as entries:
-                below = [join(folder, os.fsencode(each.name)) for each in entries if each.is_dir(follow_symlinks=False)]
+                below = [
+                    join(folder, os.fsencode(entry.name)) for entry in entries if entry.is_dir(follow_symlinks=False)
+                ]
         folders += [path for path in below if len(path) < _PATH_MAX]
 
 
 def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
-    """The paths of all non-directories whose inode number is in `numbers`. Does not enter other mounts."""
+    """Yield the paths of all non-directories whose inode number is in `numbers`. Does not enter other mounts."""
     folders = [b""]
     while folders:
         folder = folders.pop()
@@ -238,5 +251,5 @@ def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes
 
 
 def join(folder: bytes, name: bytes) -> bytes:
-    """The path of `name` in `folder`. The replicated directory itself has the empty path."""
+    """Return the path of `name` in `folder`. The replicated directory itself has the empty path."""
     return folder + b"/" + name if folder else name

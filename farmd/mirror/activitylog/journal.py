@@ -77,14 +77,14 @@ class Block:
 
 
 def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], BlockPosition]:
-    """The blocks of the dump that begins an edition, and the position after them."""
+    """Encode `bitmap` as the first blocks of a new edition of the journal. Return them and the next position."""
     chunks = list(_chunks(bitmap.lines())) or [b""]
     blocks = [_block(mirror, BlockPosition(edition, number, len(chunks)), chunk) for number, chunk in enumerate(chunks)]
     return blocks, BlockPosition(edition, len(chunks), len(chunks))
 
 
 def append(mirror: bytes, position: BlockPosition, lines: Sequence[JournalLine]) -> tuple[list[Block], BlockPosition]:
-    """Blocks with `lines`, and the position after them."""
+    """Encode `lines` as journal blocks that start at `position`. Return the blocks and the next position."""
     blocks = []
     for chunk in _chunks(lines):
         blocks.append(_block(mirror, position, chunk))
@@ -93,31 +93,33 @@ def append(mirror: bytes, position: BlockPosition, lines: Sequence[JournalLine])
 
 
 Half = Callable[[], Iterator[bytes]]
-"""Gives the blocks of a half from its beginning. Each is read only when it is asked for."""
+"""A function that yields the blocks of one half of the journal. Each block is read only when it is needed."""
 
 
 def read(mirror: bytes, halves: Sequence[Half]) -> tuple[Bitmap, BlockPosition]:
-    """The bitmap that the file holds, and the position after its last good block.
+    """Parse the journal's two halves. Return the newest bitmap, and the position after its last good block.
 
     After a crash that position may hold a torn block, so the writer must begin a new edition instead of appending.
     Raises JournalDamaged if neither half has an intact dump of this mirror, or if appended lines follow a bad block.
     """
     editions = {_edition(mirror, half()): half for half in halves}
     for edition in sorted(editions, reverse=True):
-        found = _read_half(mirror, edition, editions[edition]())
-        if found is not None:
-            return found
+        parsed = _read_half(mirror, edition, editions[edition]())
+        if parsed is not None:
+            return parsed
     raise JournalDamaged("no half of the journal has an intact dump of this mirror")
 
 
 def blocks_of(half: bytes) -> Half:
-    """A half that is in memory."""
+    """Return a function that yields the bytes of `half` in journal blocks of 4 KiB."""
     return lambda: (
-        half[at : at + JOURNAL_BLOCK_BYTES] for at in range(0, len(half) - JOURNAL_BLOCK_BYTES + 1, JOURNAL_BLOCK_BYTES)
+        half[offset : offset + JOURNAL_BLOCK_BYTES]
+        for offset in range(0, len(half) - JOURNAL_BLOCK_BYTES + 1, JOURNAL_BLOCK_BYTES)
     )
 
 
 def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
+    """Build a journal block from the packed lines `chunk`: add the header, the padding and the checksum."""
     head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.dump_blocks, len(chunk))
     data = (head + chunk).ljust(JOURNAL_BLOCK_BYTES, b"\0")
     crc = zlib.crc32(data[_CRC_END:])
@@ -125,7 +127,7 @@ def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
 
 
 def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
-    """The edition of the half's first good block; -1 if the half begins with too many bad blocks."""
+    """Return the edition number of the first good block in `half`, or -1 if too many bad blocks come first."""
     for number, data in enumerate(itertools.islice(half, _MOST_BAD_BLOCKS + 1)):
         if block := _read_block(mirror, number, data):
             return block[0].edition
@@ -133,7 +135,10 @@ def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
 
 
 def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
-    """The bitmap, and the position after the last good block; None if the dump is torn. Raises JournalDamaged."""
+    """Parse one half of the journal. Return its bitmap and end position, or None if its dump is incomplete.
+
+    Raises JournalDamaged if appended lines follow a bad block.
+    """
     bitmap, end, bad_in_a_row = Bitmap(), BlockPosition(edition, 0, dump_blocks=1), 0
     for number, data in enumerate(half):
         block = _read_block(mirror, number, data)
@@ -152,16 +157,17 @@ def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitm
 
 
 def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition, bytes] | None:
-    """The position after block `number` of a half, and the packed lines in the block; None if the block is bad."""
+    """Verify journal block `number`. Return the position after it and its packed lines, or None if it is bad."""
     if len(data) < JOURNAL_BLOCK_BYTES:
         return None
-    magic, crc, owner, edition, at, dump_blocks, length = _HEAD.unpack_from(data)
-    if magic != _MAGIC or owner != mirror or at != number or zlib.crc32(data[_CRC_END:]) != crc:
+    magic, crc, owner, edition, stored_number, dump_blocks, length = _HEAD.unpack_from(data)
+    if magic != _MAGIC or owner != mirror or stored_number != number or zlib.crc32(data[_CRC_END:]) != crc:
         return None
     return BlockPosition(edition, number + 1, dump_blocks), data[_HEAD.size : _HEAD.size + length]
 
 
 def _chunks(lines: Sequence[JournalLine]) -> Iterator[bytes]:
+    """Pack `lines`, and yield them in chunks that each fit into one journal block."""
     chunk = b""
     for line in lines:
         packed = _pack(line)
@@ -174,6 +180,7 @@ def _chunks(lines: Sequence[JournalLine]) -> Iterator[bytes]:
 
 
 def _pack(line: JournalLine) -> bytes:
+    """Serialize one journal line. The inverse of `_lines`."""
     if isinstance(line, EverythingMark):
         return _LINE.pack(_EVERYTHING, _OFF * (not line.on), 0, 0, 0)
     if isinstance(line, LastSeen):
@@ -190,13 +197,14 @@ def _pack(line: JournalLine) -> bytes:
 
 
 def _lines(chunk: bytes) -> Iterator[JournalLine]:
-    at = 0
-    while at < len(chunk):
-        kind, flags, handle_bytes, mask_bytes, number = _LINE.unpack_from(chunk, at)
-        at += _LINE.size
-        handle = chunk[at : at + handle_bytes]
-        rest = chunk[at + handle_bytes : at + handle_bytes + mask_bytes]
-        at += handle_bytes + mask_bytes
+    """Yield the journal lines that are packed in `chunk`."""
+    offset = 0
+    while offset < len(chunk):
+        kind, flags, handle_bytes, mask_bytes, number = _LINE.unpack_from(chunk, offset)
+        offset += _LINE.size
+        handle = chunk[offset : offset + handle_bytes]
+        rest = chunk[offset + handle_bytes : offset + handle_bytes + mask_bytes]
+        offset += handle_bytes + mask_bytes
         if kind == _EVERYTHING:
             yield EverythingMark(not flags & _OFF)
         elif kind == _LAST_SEEN:

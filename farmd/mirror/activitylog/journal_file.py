@@ -37,19 +37,21 @@ class JournalFile:
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC)
 
     def read(self) -> Bitmap:
-        """The bitmap that an earlier run has left. Raises JournalDamaged or OSError."""
+        """Return the bitmap that an earlier run left in the journal. Raises JournalDamaged or OSError."""
         bitmap, self._position = journal.read(self._mirror, [partial(self._blocks, half) for half in (0, 1)])
         return bitmap
 
     def _blocks(self, half: int) -> Iterator[bytes]:
-        """The blocks of a half, read 64 KiB at a time: most of a half is usually unused, and need not be read."""
+        """Yield the blocks of half 0 or 1 of the journal. Reads 64 KiB at a time, as most of a half
+        is usually unused.
+        """
         for start in range(0, HALF_BYTES, _READ_BYTES):
             data = os.pread(self._fd, _READ_BYTES, half * HALF_BYTES + start)
             yield from journal.blocks_of(data)()
 
     @property
     def wants_dump(self) -> bool:
-        """The half in use is more than three quarters full."""
+        """Whether the journal should be rewritten, because the half in use is more than three quarters full."""
         return self._position.number > _HALF_BLOCKS * 3 // 4
 
     def begin(self, bitmap: Bitmap) -> bool:
@@ -61,7 +63,7 @@ class JournalFile:
         return self._write(*journal.begin(self._mirror, edition, bitmap), _HALF_BLOCKS // 2)
 
     def append(self, lines: Sequence[JournalLine]) -> bool:
-        """Add lines. False: there is no room, and nothing was written; call `begin`."""
+        """Append `lines` to the journal. Return False, having written nothing, if it is full; call `begin` then."""
         return self._write(*journal.append(self._mirror, self._position, lines), _HALF_BLOCKS)
 
     def close(self) -> None:
@@ -69,7 +71,9 @@ class JournalFile:
         os.close(self._fd)
 
     def _write(self, blocks: Sequence[Block], end: BlockPosition, most: int) -> bool:
-        """Write the blocks up to `end`. False: the half would exceed `most` blocks, so nothing was written."""
+        """Write `blocks`, which end at `end`. Return False, having written nothing, if the half would exceed `most`
+        blocks.
+        """
         if end.number > most:
             return False
         if blocks:
@@ -81,7 +85,7 @@ class JournalFile:
 
 
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
-    """The journal, ready for `begin`, and its bitmap. The bitmap is None for a new or damaged file. Raises OSError.
+    """Open the journal, and return it with its bitmap, which is None for a new or damaged file. Raises OSError.
 
     A damaged file is replaced, because the writer then counts editions from 0 again. If the file were kept, a reader
     could take one of its old editions for the newest.
@@ -108,7 +112,7 @@ def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> bool:
 
 
 def load(path: Path, mirror: bytes) -> Bitmap:
-    """The bitmap that the journal holds. Raises OSError, or JournalDamaged if the journal is damaged or missing."""
+    """Read the journal at `path` and return its bitmap. Raises OSError, or JournalDamaged if damaged or missing."""
     if not path.exists():
         raise JournalDamaged("there is no journal")
     with closing(JournalFile(path, mirror)) as file:

@@ -112,7 +112,7 @@ class LogManager:
             thread.start()
 
     def close(self) -> None:
-        """Take the last events, write the journal, and end. No change may be under way any more."""
+        """Process the last events, stop the threads and close the journal. No change may be under way any more."""
         self._over.set()
         self._wants_fewer_hot.set()
         self._checkpoint_ended.set()
@@ -130,12 +130,12 @@ class LogManager:
 
     @property
     def everything(self) -> bool:
-        """The log says only "everything", not what differs."""
+        """Whether the log has stopped tracking single extents, so that a resync must compare everything."""
         with self._lock:
             return self._log.everything
 
     def counts(self) -> dict[str, int | bool]:
-        """What the peer may lack: bytes (in blocks of 64 KiB), files and names. `dirty_more`: anything may differ.
+        """Return how many bytes and files the peer may lack. The key `dirty_more` says that anything may differ.
 
         Only DATA extents count as bytes. A file that is marked as a whole, or a moved directory, adds none.
         """
@@ -144,12 +144,14 @@ class LogManager:
             return {"dirty_bytes": blocks * BLOCK_BYTES, "dirty_files": files, "dirty_more": self._log.everything}
 
     def named(self) -> tuple[list[Extent], dict[bytes, NameInFolder]]:
-        """See `ActivityLog.named`."""
+        """Return all extents in the log, and the directory and name under which each file was last seen."""
         with self._lock:
             return self._log.named()
 
     def has_little(self, extents: int, blocks: int) -> bool:
-        """See `ActivityLog.has_little`."""
+        """Return whether at most `extents` extents and `blocks` blocks are left to resync
+        (`ActivityLog.has_little`).
+        """
         with self._lock:
             return self._log.has_little(extents, blocks)
 
@@ -161,18 +163,19 @@ class LogManager:
             self._log.write_to(self._file)
 
     def take(self) -> Batch:
-        """Take the batch for a round of a resync (`ActivityLog.take`), between two changes. Raises KernelError."""
-        found: list[Batch] = []
+        """Return the blocks for the next round of a resync, taken between two changes. Raises KernelError."""
+        batches: list[Batch] = []
 
         def take() -> None:
+            """Cool the log, and move its differences into a batch."""
             self._log.cool()
-            found.append(self._log.take())
+            batches.append(self._log.take())
 
         self._do_between_changes(take)
-        return found[0]
+        return batches[0]
 
     def give_back(self) -> None:
-        """The resync failed: everything that it took must be sent again."""
+        """Put the blocks that a failed resync had taken back into the log, to be sent again."""
         with self._lock:
             self._log.give_back()
 
@@ -192,6 +195,7 @@ class LogManager:
             self._forget_synced()
 
     def _forget_synced(self) -> None:
+        """Drop from the log what the checkpoint has synced. Raises KernelError if the peer was lost meanwhile."""
         with self.changing_for("the checkpoint") as log:
             if self._last_synced_event is None:
                 raise CHECKPOINT_WITHOUT_PEER.error()
@@ -199,7 +203,10 @@ class LogManager:
 
     @contextmanager
     def changing_for(self, what: str) -> Iterator[ActivityLog]:
-        """Like `changing`, but if the journal cannot be written, call `failed` and raise KernelError about `what`."""
+        """Lock the log for a change, and write the journal afterwards.
+
+        If the journal cannot be written, call `failed` and raise a KernelError that names the operation `what`.
+        """
         try:
             with self.changing() as log:
                 yield log
@@ -208,7 +215,7 @@ class LogManager:
             raise ACTIVITY_LOG_UNWRITABLE.error(what=what) from error
 
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
-        """Both disks are synced. Wait until the log may forget what they have: see `farmd.mirror.protocol.tally`.
+        """Report a sync of both disks, and wait until both nodes have recorded it (`farmd.mirror.protocol.tally`).
 
         Raises KernelError if the peer is lost first, or if `close` is called.
         """
@@ -223,12 +230,13 @@ class LogManager:
             raise CHECKPOINT_WITHOUT_PEER.error()
 
     def may_forget(self, number: int) -> None:
-        """Both nodes have raised their tally after the sync with this number."""
+        """Let the log forget what sync `number` covered, because both nodes have raised their tally."""
         self._may_forget = max(number, self._may_forget)
 
     # ---- the thread that takes events ----
 
     def _take_events(self) -> None:
+        """Write the data path's events to the journal until `close` is called. Runs in its own thread."""
         poll = select.poll()
         poll.register(self.fs, select.POLLIN)
         poll.register(self._stop_read, select.POLLIN)
@@ -242,6 +250,7 @@ class LogManager:
             self._failed(f"{_UNWRITABLE}: {reason(error)}")
 
     def _take_some(self) -> int:
+        """Write the pending events to the journal, and release the changes that wait. Return the number of events."""
         events = self.fs.events()
         for_agent: list[DataEvent] = []
         with self._lock:
@@ -261,7 +270,7 @@ class LogManager:
         return len(events)
 
     def _apply(self, event: DataEvent) -> bool:
-        """Act on the event, if it concerns the log. Returns False if the caller must pass it on to the agent."""
+        """Apply a data path event to the log. Return False if the caller must pass the event on to the agent."""
         log, handle = self._log, event.handle
         where = (event.parent, event.name) if event.parent else None
         match event.kind:
@@ -292,6 +301,7 @@ class LogManager:
         return True
 
     def _mark(self, event: DataEvent, extents: dict[Extent, int], where: NameInFolder | None) -> None:
+        """Mark `extents` in the log: as hot if the change waits for `event`, otherwise with their exact blocks."""
         for extent, mask in extents.items():
             if event.waits:
                 self._log.note_coarse(extent, where)
@@ -301,6 +311,9 @@ class LogManager:
     # ---- the thread that keeps the number of hot extents low ----
 
     def _keep_few_hot(self) -> None:
+        """Limit the hot extents until `close`: by checkpoints with the peer, by cooling without. Runs in its own
+        thread.
+        """
         next_s = time.monotonic() + CHECKPOINT_S
         while True:
             is_due = self._wants_fewer_hot.wait(COOL_S)
@@ -318,6 +331,7 @@ class LogManager:
                 continue  # The agent hears of a lost peer or a failed disk by an event. Or this process is ending.
 
     def _has_work(self) -> bool:
+        """Return whether a checkpoint or cooling would change the log."""
         with self._lock:
             return self._log.hot_extents > 0 or not self._log.is_quiet
 
@@ -330,6 +344,7 @@ class LogManager:
         done, given_up = threading.Event(), False
 
         def run() -> None:
+            """Run `act`, unless the caller has stopped waiting."""
             if not given_up:
                 act()
                 done.set()

@@ -42,7 +42,9 @@ def layout(
 
 
 def _next_data(file: int, offset: int, end: int, block_bytes: int) -> tuple[int, int]:
-    """Start and end of the next data between `offset` and `end`, rounded out to blocks; (end, end) if there is none."""
+    """Return start and end of the next data between `offset` and `end`, in whole blocks; (end, end)
+    if there is none.
+    """
     try:
         start = os.lseek(file, offset, os.SEEK_DATA)
         stop = os.lseek(file, start, os.SEEK_HOLE)
@@ -55,24 +57,24 @@ def _next_data(file: int, offset: int, end: int, block_bytes: int) -> tuple[int,
 
 
 def runs(numbers: Iterable[int]) -> list[tuple[int, int]]:
-    """Join consecutive numbers. Each result is (first number, last number + 1)."""
-    found: list[tuple[int, int]] = []
+    """Group consecutive `numbers` into runs. Return each run as (first number, last number + 1)."""
+    spans: list[tuple[int, int]] = []
     for number in numbers:
-        if found and found[-1][1] == number:
-            found[-1] = (found[-1][0], number + 1)
+        if spans and spans[-1][1] == number:
+            spans[-1] = (spans[-1][0], number + 1)
         else:
-            found.append((number, number + 1))
-    return found
+            spans.append((number, number + 1))
+    return spans
 
 
 def of_masks(masks: dict[Extent, int], extents: list[Extent], size: int) -> list[Range]:
-    """The byte ranges that `masks` marks in the DATA extents of one file. They end at the file's `size` in bytes."""
-    found: list[Range] = []
+    """Return the byte ranges that `masks` marks in the DATA extents of one file, cut off at the file's `size`."""
+    byte_ranges: list[Range] = []
     for extent in sorted(extent for extent in extents if extent.kind is ExtentKind.DATA):
         mask, first = masks.get(extent, 0), extent.number * BLOCKS_PER_EXTENT
         for start, end in runs(block for block in range(mask.bit_length()) if mask >> block & 1):
             offset = (first + start) * BLOCK_BYTES
             length = min((first + end) * BLOCK_BYTES, size) - offset
             if length > 0:
-                found.append((offset, length))
-    return found
+                byte_ranges.append((offset, length))
+    return byte_ranges

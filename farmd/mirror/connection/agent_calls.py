@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the daemon, and the test start of an application (`trial`), may ask of a mirror's agent."""
+"""The calls that a mirror's agent accepts from the daemon and from a drill (`trial`)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from farmd.base.net.rpc_format import Message
 
 @dataclass(frozen=True, slots=True)
 class StreamWrites:
-    """The 64 KiB ranges that the stream has written."""
+    """The 64 KiB ranges of the standby's replica that the replication stream has written."""
 
     pieces: list[int]
     turn: int
@@ -45,7 +45,7 @@ NO_OPTIONS = VerbOptions()
 
 @dataclass(frozen=True, slots=True)
 class TrialRequest:
-    """What the daemon leaves in `TRIAL_WANTED` for the test start."""
+    """The parameters of a drill, which the daemon writes to the file `TRIAL_WANTED`."""
 
     script: str
     within_s: float
@@ -76,7 +76,7 @@ class RunVerb(MirrorAgentCall[Message], name="order", reply_key="data"):
 
 
 class PauseReplica(MirrorAgentCall[None], name="pause"):
-    """Keep a secondary's replica as it is for this long; 0: go on at once."""
+    """Stop applying changes to a secondary's replica for `ms` milliseconds. 0 resumes at once."""
 
     ms: int
 

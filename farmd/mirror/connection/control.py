@@ -45,7 +45,7 @@ class Control:
         return None
 
     def say(self, message: Message) -> None:
-        """Send a message, after all earlier ones. If the connection breaks, `listen` reports it."""
+        """Send `message` to the peer, after all earlier messages. If the connection breaks, `listen` reports that."""
         if self.lost is None:
             data = json.dumps(message, separators=(",", ":")).encode()
             self._writer.write(_FRAMING.frame(data))
@@ -79,12 +79,13 @@ class Control:
         await self._heard.wait()
 
     def close(self, why: str) -> None:
-        """End the connection. `listen` returns soon after."""
+        """Abort the connection, with `why` as the reason that `listen` returns soon after."""
         self.lost = self.lost or why
         with contextlib.suppress(OSError, RuntimeError):
             self._writer.transport.abort()
 
     async def _beat(self) -> None:
+        """Send an empty frame as a heartbeat five times per timeout, until the connection is lost."""
         while self.lost is None:
             self._writer.write(_FRAMING.frame(b""))
             await asyncio.sleep(self._timeout_s / 5)

@@ -74,7 +74,9 @@ class MirrorPeer:
     """
 
     def __init__(self, config: MirrorConfig, keys: Keys | None, post: Callable[[on.MirrorInput], None]) -> None:
-        """`post` gets PeerConnected, PeerSaid and PeerLost, for the core."""
+        """Set up the link without connecting. `post` passes PeerConnected, PeerSaid and PeerLost to
+        the state machine.
+        """
         self.config, self._keys, self._post = config, keys, post
         self._mirror = bytes.fromhex(config.mirror)
         self._listener: socket.socket | None = None
@@ -97,16 +99,16 @@ class MirrorPeer:
     # ---- messages ----
 
     def say(self, message: Message) -> None:
-        """Send a message, if the peer is connected."""
+        """Send `message` over the control connection. Do nothing if the peer is not connected."""
         if self.control is not None:
             self.control.say(message)
 
     def say_from_core(self, message: MirrorMessage) -> None:
-        """Send a message of the core."""
+        """Send a message of the role protocol (`MirrorCore`) to the peer, if it is connected."""
         self.say({"core": message.encode()})
 
     def drop(self, why: str) -> None:
-        """Close the control connection, if there is one: the peer is lost."""
+        """Close the control connection, if there is one, and report the peer as lost for the reason `why`."""
         control, self.control, self.hello = self.control, None, None
         if control is not None:
             _log.info("the peer is lost: %s", why)
@@ -115,7 +117,7 @@ class MirrorPeer:
             self._post(on.PeerLost(self.session))
 
     def on_stream_end(self, code: int, why: str) -> None:
-        """The primary's stream has ended: drop the peer. If the peer closed it, delay that for its last messages.
+        """Drop the peer because the replication stream has ended. If the peer closed it, wait for its last messages.
 
         Without that delay: 1. the farm moves the VIP's clients to the peer, which sends `takes-over` and disconnects;
         2. this node sees the stream's end first, and misses the message; 3. this node claims the register to stay
@@ -144,25 +146,27 @@ class MirrorPeer:
             self.drop(why + refused if self.hello is None and self.config.node == 2 else why)
 
     def _hear(self, control: Control, message: Message) -> None:
+        """Pass a message from the peer to the state machine or to its handler. Ignore messages of old connections."""
         if control is not self.control:
             return  # a late message of an old connection
         if "core" in message:
             self.failure = ""
-            said = decode(message["core"])
-            if isinstance(said, Hello):
-                self.hello = said
-            self._post(on.PeerSaid(self.session, said))
+            core_message = decode(message["core"])
+            if isinstance(core_message, Hello):
+                self.hello = core_message
+            self._post(on.PeerSaid(self.session, core_message))
         elif (handle := self.handlers.get(message[MESSAGE_NAME])) is not None:
             handle(message)
 
     # ---- connections to the peer ----
 
     def connect(self) -> None:
-        """Node 2 calls the peer from now on, and again whenever the control connection ends. Node 1 only waits."""
+        """On node 2, start connecting to the peer, and reconnect after each loss. Node 1 only listens."""
         if self.config.node == 2:
             self._tasks.start(self._keep_calling())
 
     async def _keep_calling(self) -> None:
+        """Open the control connection to the peer in an endless loop, and keep the last error in `failure`."""
         while True:
             began = time.monotonic()
             try:
@@ -213,6 +217,7 @@ class MirrorPeer:
             raise MIRROR_PORT_HELD.error(address=self.config.listen, holder=who) from error
 
     def _listen_at(self, place: str) -> None:
+        """Open the listening socket at `place` (HOST:PORT), and start accepting connections."""
         host, port = address(place)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._listener = socket.create_server((host, port), family=family, backlog=16)
@@ -221,7 +226,7 @@ class MirrorPeer:
         self._acceptor.begin()
 
     async def move(self, place: str) -> None:
-        """Accept connections at this HOST:PORT instead. Raises OSError; the node then keeps its old address."""
+        """Move the listener to `place` (HOST:PORT). Raises OSError; the node then keeps its old address."""
         old, acceptor = self._listener, self._acceptor
         self._listen_at(place)
         self.config = replace(self.config, listen=place)
@@ -230,14 +235,14 @@ class MirrorPeer:
             old.close()
 
     async def close(self) -> None:
-        """Stop listening and calling."""
+        """Stop listening for the peer and connecting to it."""
         self._tasks.cancel()
         if self._listener is not None:
             await self._acceptor.end(0)
             self._listener.close()
 
     async def _greeted(self, sock: socket.socket) -> None:
-        """Read a caller's greeting. Listen to a control connection; give any other to `on_socket`."""
+        """Check the greeting of an accepted connection. Serve a control connection; pass any other to `on_socket`."""
         caller, data = "", b""
         try:
             caller = sock.getpeername()[0]
@@ -276,7 +281,9 @@ class MirrorPeer:
             sock.close()
 
     async def _secured(self, sock: socket.socket, *, server: bool) -> Control:
-        """Begin TLS on a connection for control, if there are keys."""
+        """Wrap `sock` as a control connection. If the nodes have keys, do the TLS handshake and
+        check the peer's name.
+        """
         loop = asyncio.get_running_loop()
         reader = asyncio.StreamReader(limit=2 * MAX_BYTES)
         protocol = asyncio.StreamReaderProtocol(reader)

@@ -40,21 +40,23 @@ def start_in_pid_namespace(
     """
 
     def start() -> subprocess.Popen[bytes]:
+        """Create the PID namespace, and start the child in it."""
         try:
             libc.call("unshare", _CLONE_NEWPID)
         except OSError as error:
             raise NO_PID_NAMESPACE.error(cause=error.strerror) from error
         return subprocess.Popen(command, pass_fds=fds, stdout=stdout)
 
-    with ThreadPoolExecutor(1) as own:  # Use a new thread: all later children of that thread join the namespace.
-        return own.submit(start).result()
+    with ThreadPoolExecutor(1) as executor:  # Use a new thread: all later children of that thread join the namespace.
+        return executor.submit(start).result()
 
 
 def pipe_to_log() -> int:
-    """The write end of a pipe, for `confine`'s `log`. The caller closes it. This process logs each line that comes."""
+    """Return the write end of a new pipe whose lines this process logs, for `confine`. The caller closes it."""
     reading, writing = os.pipe()
 
     def pass_on() -> None:
+        """Log each line from the pipe until its write end is closed."""
         with open(reading, "rb") as pipe:
             while line := pipe.readline(_LINE_BYTES):
                 _log.warning("the receiving process says: %s", repr(line.rstrip())[2:-1])

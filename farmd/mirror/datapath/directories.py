@@ -68,7 +68,9 @@ def lock(path: Path, wait_s: float = 10.0) -> int:
 
 
 def is_running(folder: Path) -> bool:
-    """Whether an agent or one of its children holds the lock of this mirror. Raises OSError and NotFound."""
+    """Return whether an agent or one of its children holds the lock in the mirror's `folder`. Raises OSError and
+    NotFound.
+    """
     try:
         os.close(lock(folder / "lock", wait_s=0))
     except Refused:
@@ -77,7 +79,9 @@ def is_running(folder: Path) -> bool:
 
 
 def flag_unguarded_replicas(state: Path, *, at_boot: bool) -> None:
-    """Before guarding: set MUST_COMPARE_ALL for each mirror in `state` whose replica programs could have written to.
+    """Force a full comparison (MUST_COMPARE_ALL) for each mirror in `state` whose replica was open to writes.
+
+    Call this function before the guard mounts are made.
 
     Otherwise: 1. somebody unmounts the guard mount of a stopped mirror, and a program writes there; 2. the directory is
     guarded again; 3. the next start finds a guard mount, and trusts the activity log, which does not name those writes.
@@ -94,8 +98,10 @@ def flag_unguarded_replicas(state: Path, *, at_boot: bool) -> None:
             set_watched(folder, is_watched=False)
             continue
         with contextlib.suppress(FarmError, OSError):  # `guard_all` or the agent's start reports such a fault.
-            found = read_record(record)
-            if not (found and found.is_blank) and guard_mounts.unguarded(config := reader.load_or_recall(folder)):
+            stored_record = read_record(record)
+            if not (stored_record and stored_record.is_blank) and guard_mounts.unguarded(
+                config := reader.load_or_recall(folder)
+            ):
                 guard_mounts.note_unmounted_guard_mounts(config, folder)
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
@@ -118,7 +124,7 @@ def guard_all(state: Path) -> Iterator[tuple[str, FarmError | OSError | None]]:
     for folder in sorted(path.parent for path in state.glob("*/record")):
         try:
             if is_running(folder) and not guard_mounts.unguarded(config := reader.load_or_recall(folder)):
-                yield from ((each.path, None) for each in config.directories)
+                yield from ((directory.path, None) for directory in config.directories)
                 continue
             with scoped(lock(folder / "lock")):
                 yield from _guard_mirror(folder)
@@ -133,14 +139,14 @@ def _guard_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
     except FarmError:
         guard_mounts.note_bypass(folder)
         raise
-    for each in config.directories:
+    for directory in config.directories:
         try:
-            guard_mounts.guard(replace(config, directories=(each,)), folder)
+            guard_mounts.guard(replace(config, directories=(directory,)), folder)
         except FarmError as error:
-            guard_mounts.note_bypass(folder, each.path)
-            yield each.path, error
+            guard_mounts.note_bypass(folder, directory.path)
+            yield directory.path, error
         else:
-            yield each.path, None
+            yield directory.path, None
 
 
 def clear(config: MirrorConfig, folder: Path) -> None:
@@ -159,34 +165,39 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
     """
     if (clash := reader.clash(config, folder.parent)) is not None:
         raise clash
-    for each in config.directories:
-        os.close(_open(Path(each.path), config))
+    for directory in config.directories:
+        os.close(_open(Path(directory.path), config))
     guard_mounts.guard(config, folder)
     refuse_if_disk_missing(config)
     guard_mounts.open_replicas(config, folder)
     guard_mounts.refuse_if_inside(config, folder)
     with contextlib.ExitStack() as stack:
-        places = (guard_mounts.backing(folder, each) for each in config.directories)
+        places = (guard_mounts.backing(folder, directory) for directory in config.directories)
         opened = [stack.enter_context(scoped(_open(place, config))) for place in places]
         fuse_point(folder).mkdir(mode=0o700, exist_ok=True)
-        return compose([each.name for each in config.directories], opened) if config.several else os.dup(opened[0])
+        return (
+            compose([directory.name for directory in config.directories], opened)
+            if config.several
+            else os.dup(opened[0])
+        )
 
 
 @contextlib.contextmanager
 def opened(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
-    """Open the replicated directories below `root`: descriptors by path. Raises OSError."""
+    """Open the replicated directories below `root`, and yield their descriptors by path. Raises OSError."""
     with contextlib.ExitStack() as stack:
-        found = {}
-        for each in config.directories:
-            found[each.path] = beneath.open_part(root, os.fsencode(each.name) or b".")
-            stack.callback(os.close, found[each.path])
-        yield found
+        descriptors = {}
+        for directory in config.directories:
+            descriptors[directory.path] = beneath.open_part(root, os.fsencode(directory.name) or b".")
+            stack.callback(os.close, descriptors[directory.path])
+        yield descriptors
 
 
 def _open(path: Path, config: MirrorConfig) -> int:
+    """Open the directory `path` for reading, and return its descriptor. Raises DIRECTORY_UNREACHABLE."""
     try:
-        with scoped(open_folder(path)) as found:
-            return os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=found)
+        with scoped(open_folder(path)) as path_fd:
+            return os.open(".", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=path_fd)
     except OSError as error:
         raise DIRECTORY_UNREACHABLE.error(path=path, cause=error.strerror, mirror=config.name) from error
 
@@ -197,24 +208,24 @@ def refuse_if_disk_missing(config: MirrorConfig) -> None:
     Without this check: 1. the empty directory below counts as this node's replica; 2. a resync deletes the peer's files
     to match.
     """
-    for each in config.directories:
-        if each.own_mount and all(mount.source == GUARD_MOUNT for mount in layers(Path(each.path))):
-            raise MOUNT_POINT_EMPTY.error(path=each.path)
+    for directory in config.directories:
+        if directory.own_mount and all(mount.source == GUARD_MOUNT for mount in layers(Path(directory.path))):
+            raise MOUNT_POINT_EMPTY.error(path=directory.path)
 
 
 def refuse_subvolumes(config: MirrorConfig) -> None:
-    """Before this node holds a replica: raise Refused if a subvolume of Btrfs lies below a directory.
+    """Raise Refused if a Btrfs subvolume lies below a mirrored directory. Call before this node holds a replica.
 
     A subvolume repeats the inode numbers of other files, so the data path does not enter it. Later no check is needed:
     nobody can make a subvolume through the mounted mirror.
     """
     for path in filter(Path.is_dir, config.paths):
-        if (found := btrfs.subvolume_below(path)) is not None:
-            raise NESTED_SUBVOLUME.error(path=found)
+        if (subvolume := btrfs.subvolume_below(path)) is not None:
+            raise NESTED_SUBVOLUME.error(path=subvolume)
 
 
 def namespace_warnings(mounted: Mapping[str, str]) -> list[str]:
-    """A warning for each path at which this process does not see what the agent has `mounted` (devices by path).
+    """Return a warning for each path at which this process does not see the agent's mount (`mounted`: devices by path).
 
     That is so if the agent was started in its own mount namespace (`ip netns exec`, `unshare -m`, PrivateMounts in a
     unit). Writes from here then do not reach the mirror.
