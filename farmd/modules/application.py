@@ -38,7 +38,7 @@ _SLOW_S = 5.0
 
 
 class ApplicationRunner:
-    """Carries out one transition at a time."""
+    """Runs the scripts, services and OCF agents of a module's state transitions, one transition at a time."""
 
     def __init__(
         self,
@@ -60,18 +60,18 @@ class ApplicationRunner:
 
     @property
     def slow_stop(self) -> WaitReason | None:
-        """Mode `mirror`: the service that takes long to stop, if any. No server has the clients meanwhile."""
+        """The wait reason for a mirror module's service that is slow to stop, or None. No node serves meanwhile."""
         if self._stopping is None or time.monotonic() - self._stopping[0] < _SLOW_S:
             return None
         step = f"Wait, or run `farmctl module stop --force {self._config.name}`: the service then ends as in a crash"
         return WaitReason(self._stopping[1], step)
 
     async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
-        """Run all steps of `row`; what went wrong with one that had to succeed, or "".
+        """Run all steps of the transition `row`, and return the failure of a step that had to succeed, or "".
 
-        `only` are the services that a restart is about; empty: all. `ill`: the application does not do its work.
-        With `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too.
-        If farmd lacks a process, a descriptor or memory for a start, that error is raised.
+        `only` limits a restart to these services; empty means all. `ill` says that the application is unhealthy. With
+        `strict_scripts`, a start ends at its first failure. A stop always goes on, so that the rest stops, too. If
+        farmd lacks a process, a descriptor or memory for a start, that error is raised.
         """
         for call in row.scripts:
             try:
@@ -88,16 +88,16 @@ class ApplicationRunner:
         return ""
 
     async def abandon(self) -> None:
-        """End whatever runs: scripts, what they started, and the services. For `forcestop` and other kills."""
+        """Kill the module's scripts, their child processes and its services, as `forcestop` does."""
         with suppress(FarmError):
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 
     async def prepare(self) -> None:
-        """Give the services their settings. Raises FarmError."""
+        """Write the systemd drop-ins with the module's settings for its services. Raises FarmError."""
         after = ""
         if self._config.mode is ModuleMode.MIRROR:
-            # At a shutdown the service needs its files to the end, and the lease to say goodbye to its clients.
+            # At a shutdown the service needs its files to the end, and the lease to close its clients' connections.
             after = f"farm-mirror@{self._config.name}.service farm-engine.service"
         for unit, settings in _overrides(self._config).items():
             await systemd.override(unit, settings, after)
@@ -109,7 +109,7 @@ class ApplicationRunner:
                 await systemd.start(unit)
 
     def last_will(self) -> str:
-        """A shell script that ends the application when no farmd runs any more."""
+        """Return a shell script that stops the application, for use when farmd no longer runs."""
         scripts, words = self._scripts, ["env", "-C", str(self._config.scripts)]
         stops = [name for name in ("stop_sec", "stop_prim", _STOP) if scripts.has(name)]
         lines = [f"systemctl stop --no-block -- {shlex.quote(unit)}" for unit in reversed(self._config.services)]
@@ -122,14 +122,21 @@ class ApplicationRunner:
         return "\n".join([*lines, ""])
 
     async def end_services(self, units: Iterable[str], before: Callable[[], None] = lambda: None) -> list[str]:
-        """Stop those of `units` that run, and return their names. If any runs, call `before`. Raises FarmError."""
-        if found := [unit for unit in units if (await systemd.show(unit)).runs]:
+        """Stop those of `units` that run, and return their names.
+
+        `before` is called first if any unit runs. Raises FarmError.
+        """
+        if running_units := [unit for unit in units if (await systemd.show(unit)).runs]:
             before()
-        for unit in reversed(found):
+        for unit in reversed(running_units):
             await systemd.stop(unit, self._config.guard.script_s)
-        return found
+        return running_units
 
     async def _step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
+        """Run one script of a transition, and start or stop the services and agents that go with the script.
+
+        Return the failure's text, or "" on success.
+        """
         services = [unit for unit in self._config.services if not only or unit in only]
         if call.name == _START:
             if self._before_start is not None and len(services) == len(self._config.services):
@@ -147,14 +154,16 @@ class ApplicationRunner:
                 else:
                     with suppress(TimedOut):  # The second stop, by force, kills the service.
                         await self._stop(unit, ill=ill)
-            if call.force and (left := await self._scripts.group.kill()):
-                self._emit("module.ended", f"had to end {counted(left, 'process', 'processes')} that did not stop", "")
+            if call.force and (killed_count := await self._scripts.group.kill()):
+                self._emit(
+                    "module.ended", f"had to end {counted(killed_count, 'process', 'processes')} that did not stop", ""
+                )
             if not only:
                 failure = "; ".join(filter(None, (failure, await self._agents.stop(again=call.force))))
         return failure
 
     async def _stop(self, unit: str, *, ill: bool) -> None:
-        """Stop a service in order. Raises TimedOut if it has to be killed."""
+        """Stop the service `unit` gracefully. Raises TimedOut if the service has to be killed."""
         guard_s = self._config.guard.script_s
         if self._config.mode is not ModuleMode.MIRROR:
             await systemd.stop(unit, min(guard_s, _ILL_S) if ill else guard_s)
@@ -171,7 +180,7 @@ class ApplicationRunner:
             self._stopping = None
 
     async def _find_data(self) -> None:
-        """Raises FarmError if the application works with other data than those that are replicated."""
+        """Raise FarmError if the first service's working directory stays outside the replicated directory."""
         pair = self._config.pair
         if pair is None or not pair.works_in or not self._config.services:
             return
@@ -184,6 +193,7 @@ class ApplicationRunner:
         raise WORKS_OUTSIDE_MIRROR.error(unit=unit, path=place, replicated=pair.works_in)
 
     async def _run(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:
+        """Run the module's script `call`, if the module has it. Return the failure's text, or "" on success."""
         if not self._scripts.has(call.name):
             return ""
         arguments = [*(["force"] if call.force else []), row.source, row.target, row.action]
@@ -199,8 +209,8 @@ class ApplicationRunner:
 
 
 async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
-    """Take back what `prepare` did for the last earlier version of the modules `names`, unless `modules` need it."""
-    needed = {unit for one in modules for unit in _with_settings(one)}
+    """Remove the systemd drop-ins of the previous version of the modules `names`, unless `modules` need them."""
+    needed = {unit for module in modules for unit in _with_settings(module)}
     for name in names:
         with suppress(FarmError):  # The module has no earlier version.
             for unit in _with_settings(load_any(store.earlier(farm_toml, name))) - needed:
@@ -208,24 +218,26 @@ async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Itera
 
 
 def _is_start(call: ScriptCall, row: Transition) -> bool:
+    """Return whether the script `call` is part of starting the application in the transition `row`."""
     return row.target in RUNNING and call.name.startswith(("start_", "transition"))
 
 
 def _overrides(config: ModuleConfig) -> dict[str, dict[str, str]]:
-    """What farmd adds to the [Service] section of each unit. The module's own settings win."""
+    """Return the settings that farmd adds to each unit's [Service] section. The module's own settings win."""
     if config.mode is ModuleMode.MIRROR:
         # Else: 1. MariaDB is killed, and systemd starts it again; 2. farmd stops it for a restart of its own, which
         # MariaDB ignores while it starts: it runs on for minutes, and serves nobody.
-        found = {unit: {"Restart": "no"} for unit in config.units}
+        defaults = {unit: {"Restart": "no"} for unit in config.units}
     else:
-        found = {unit: {} for unit in config.unit_settings}
+        defaults = {unit: {} for unit in config.unit_settings}
     for unit in filter(systemd.init_script, config.services):
         # Many scripts only send a signal, and none at all if the PID file is gone.
-        found.setdefault(unit, {})["KillMode"] = "control-group"
-    return {unit: {**ours, **config.unit_settings.get(unit, {})} for unit, ours in found.items()}
+        defaults.setdefault(unit, {})["KillMode"] = "control-group"
+    return {unit: {**unit_defaults, **config.unit_settings.get(unit, {})} for unit, unit_defaults in defaults.items()}
 
 
 def _with_settings(config: ModuleConfig) -> set[str]:
+    """Return the names, without `.service`, of the module's units that get a systemd drop-in."""
     return {unit.removesuffix(".service") for unit in _overrides(config)}
 
 

@@ -9,14 +9,20 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, Modul
 
 
 def clients_check(module: ModuleConfig) -> ModuleCheck | None:
-    """The module's check that asks at one of its VIPs. A check that needs an answer is preferred to a bare connect."""
+    """Return the module's check that targets one of its VIPs, or None if there is no such check.
+
+    A check that needs an answer is preferred to a bare TCP connect.
+    """
     vips = {str(vip) for vip in module.vips}
-    found = [check for check in module.checks if check.phase is CheckPhase.RUNNING and check.endpoint()[0] in vips]
-    return min(found, key=lambda check: check.kind is CheckKind.TCP and not check.speaks, default=None)
+    vip_checks = [check for check in module.checks if check.phase is CheckPhase.RUNNING and check.endpoint()[0] in vips]
+    return min(vip_checks, key=lambda check: check.kind is CheckKind.TCP and not check.speaks, default=None)
 
 
 async def why_unanswered(check: ModuleCheck, *, from_afar: bool) -> str:
-    """Ask once; "" if the application has answered. `from_afar`: it runs on another server."""
+    """Run `check` once, and return why it failed, or "" if the application has answered.
+
+    `from_afar` says that the application runs on another server.
+    """
     try:
         await poll_once(check, CheckContext(from_afar=from_afar))
     except CheckFailed as error:

@@ -18,7 +18,7 @@ class BackupRecord:
     """The backups of one module."""
 
     wanted_s: int = 0
-    """Since when the module has a backup command."""
+    """The time since which the module has had a backup command."""
     tries: int = 0
     command: str = ""
     """A digest of the command of the last try."""
@@ -34,25 +34,32 @@ class BackupRecord:
     """Nobody has confirmed the data of the new mirror. They may be an empty database beside an old repository."""
 
     def is_newer_than(self, other: BackupRecord) -> bool:
-        """Return whether a node that has `other` should take this one. Tries are counted, as clocks may differ."""
+        """Return whether this record should replace `other`. Tries are compared first, as clocks may differ."""
         return self._rank() > other._rank()
 
     def _rank(self) -> tuple[int, int, bool, int]:
+        """Return the sort key that decides which of two nodes' backup records is newer."""
         return (self.tries, self.tried_s, self.is_held, -self.wanted_s)
 
     def allowed(self, now_s: float) -> BackupRecord:
-        """Return the record after a person has confirmed the data. That counts as a try, so the peer takes it."""
+        """Return the record after an operator has confirmed a new mirror's data, so that backups may begin.
+
+        The confirmation counts as a try, so that the peer adopts the record.
+        """
         return replace(self, is_held=False, tries=self.tries + 1, wanted_s=int(now_s))
 
     def is_lacking(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
-        """Return whether the last time of the schedule, or a new `command`, has had no good backup yet."""
+        """Return whether a backup is due: none has succeeded since the last scheduled time or with `command`.
+
+        A backup is also due if the last try has failed.
+        """
         hour, minute = map(int, settings.at.split(":"))
         scheduled_s = int(now_s) - (int(now_s) + utc_offset_s - 3600 * hour - 60 * minute) % settings.every_s
         is_current = scheduled_s <= self.good_s <= now_s + _CLOCK_SLACK_S
         return not is_current or bool(self.failures) or command != self.command
 
     def may_try(self, settings: BackupSettings, command: str, now_s: float) -> bool:
-        """Return False during the pause after a failure."""
+        """Return whether a backup may be tried now: False during the pause after `command` has failed."""
         pause_s = min(_FIRST_RETRY_S * self.failures**2, _LAST_RETRY_S, settings.every_s)
         return command != self.command or not 0 <= now_s - self.tried_s < pause_s
 

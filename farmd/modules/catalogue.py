@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ready modules: an entry says which units to look for; what else a `module.toml` needs is found on this server."""
+"""Module templates: a template names the units to look for, and the rest of `module.toml` is discovered locally."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ _OWN_NAME = "localhost"
 
 @dataclass(frozen=True, slots=True)
 class ReadyModule:
-    """An entry of the catalogue. Ports are written `80/tcp`."""
+    """A module template, which is one entry of the catalogue. Ports are written `80/tcp`."""
 
     name: str
     title: str
@@ -90,7 +90,7 @@ class ReadyModule:
     local: tuple[str, ...] = ()
     """Mode `mirror`: what it writes for its own server, beside the module's `local`."""
     speaks: str = ""
-    """See `ModuleCheck`."""
+    """The protocol that the TCP check speaks; see `ModuleCheck`."""
     opened_by: str = ""
     """The setting that lets clients of other servers in, if neither the application's default nor `settings` do."""
     settings: Mapping[str, str] = field(default_factory=dict)
@@ -122,25 +122,27 @@ class ReadyModule:
     access_logs: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """By unit, where the distribution that names it so has its access logs."""
     replaces_farm: bool = False
-    """It is also used for `farm --service UNIT`, whose checks would miss how this application fails in a farm."""
+    """The template is also used for `farm --service UNIT`, whose generic checks would miss how this
+    application fails.
+    """
     layout: tuple[Mapping[str, Any], ...] = ()
     """Other values of these fields for a unit whose command line has the word `command_has`, as another distribution
     packages it. `program` is a pattern for the program in that line, which `settings` name as `{program}`."""
 
     def for_command(self, command: str) -> ReadyModule:
-        """This entry for a unit with this command line. Its `settings` are empty if they do not fit."""
+        """Return this template adapted to a unit's command line. Its `settings` are empty if they do not fit."""
         entry = self
-        if other := next((dict(one) for one in self.layout if one["command_has"] in command), None):
-            del other["command_has"]
-            program, settings = re.search(other.pop("program"), command), other.pop("settings")
+        if overrides := next((dict(layout) for layout in self.layout if layout["command_has"] in command), None):
+            del overrides["command_has"]
+            program, settings = re.search(overrides.pop("program"), command), overrides.pop("settings")
             filled = {name: value.replace("{program}", program[0]) for name, value in settings.items() if program}
-            entry = replace(self, **_with_tuples(other), settings=filled)
+            entry = replace(self, **_with_tuples(overrides), settings=filled)
         return entry if entry.settings_need in command else replace(entry, settings={})
 
 
 @dataclass(frozen=True, slots=True)
 class ModulePlan:
-    """What would be added: the text of a `module.toml`, and what to know about it."""
+    """The plan for a new module: the text of its `module.toml`, and notes for the operator."""
 
     text: str
     notes: tuple[str, ...]
@@ -157,61 +159,66 @@ class ModulePlan:
 
 @cache
 def entries() -> tuple[ReadyModule, ...]:
-    """The catalogue, by name. It is part of farmd's package, and changes only with the code."""
+    """Return all module templates, sorted by name. They ship with farmd, so the result is cached."""
     return tuple(_read(path) for path in sorted(_FOLDER.glob("*.toml")))
 
 
 async def found_here(taken: Collection[str]) -> dict[str, str]:
-    """For each entry, the name of its unit that runs on this server. Units in `taken` are left out."""
+    """Map each template's name to its unit that runs on this server. Units in `taken` are left out."""
     if not systemd.present():
         return {}
     units = [unit for unit in await systemd.running() if unit not in taken]
-    found = {entry.name: next((one for one in units if _fits(entry, one)), "") for entry in entries()}
-    return {name: unit for name, unit in found.items() if unit}
+    unit_by_template = {entry.name: next((unit for unit in units if _fits(entry, unit)), "") for entry in entries()}
+    return {name: unit for name, unit in unit_by_template.items() if unit}
 
 
 def entries_for(unit: str) -> list[ReadyModule]:
-    """The entries that know `unit`."""
+    """Return the templates whose unit patterns match `unit`."""
     return [entry for entry in entries() if _fits(entry, unit)]
 
 
 def without_template(units: Sequence[str]) -> list[str]:
-    """Those of `units` whose data and settings no entry knows."""
+    """Return those of `units` that no mirror template covers, so that their data and settings are unknown."""
     return [unit for unit in units if all(entry.mode != ModuleMode.MIRROR for entry in entries_for(unit))]
 
 
 def _fits(entry: ReadyModule, unit: str) -> bool:
+    """Return whether `unit` matches one of the unit patterns of the template `entry`."""
     return any(fnmatch(unit, pattern) for pattern in entry.units)
 
 
 def trial_script(services: Sequence[str]) -> str:
-    """The query for a standby drill of one of these units; "" if no entry has one."""
+    """Return the templates' script that reads all data of one of `services` in a standby drill, or ""."""
     return _script(services, lambda entry: entry.trial)
 
 
 def checkpoint_script(services: Sequence[str]) -> str:
-    """The command that has one of these units write its memory to disk; "" if no entry has one."""
+    """Return the templates' command that makes one of `services` flush its memory to disk, or ""."""
     return _script(services, lambda entry: entry.checkpoint)
 
 
 def validation_script(services: Sequence[str]) -> str:
-    """The command that prints why one of these units would not start again; "" if no entry has one."""
+    """Return the templates' command that prints why one of `services` would not start again, or ""."""
     return _script(services, lambda entry: entry.mistakes)
 
 
 def unsynced_script(services: Sequence[str]) -> str:
-    """The command that prints why one of these units does not sync each commit; "" if no entry has one."""
+    """Return the templates' command that prints why one of `services` does not sync each commit, or ""."""
     return _script(services, lambda entry: entry.unsynced)
 
 
 def is_database(unit: str) -> bool:
-    """Whether `unit` is a database whose protocol farmd speaks. Those recover from their log after a kill."""
+    """Return whether `unit` is a database whose protocol farmd speaks. Those recover from their log after a kill."""
     return any(entry.speaks and _fits(entry, unit) for entry in entries())
 
 
 def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str:
-    known = (entry for entry in entries() if which(entry))
-    for entry in known:
+    """Return the script that `which` picks from the first template that matches one of `services`, or "".
+
+    The script's placeholders are filled in for the matching unit.
+    """
+    templates = (entry for entry in entries() if which(entry))
+    for entry in templates:
         for unit in services:
             if _fits(entry, unit):
                 return _filled(which(entry).replace("{functions}", entry.functions), unit)
@@ -219,16 +226,17 @@ def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str
 
 
 def settings_of(services: Sequence[str]) -> dict[str, str]:
-    """A digest of each settings file that these units read when they start, and that is not replicated.
+    """Return a digest of each unreplicated settings file that `services` read when they start, by path.
 
     A standby of release 80bd2e1d compares them with its own.
     """
-    patterns = {one for unit in services for entry in entries_for(unit) for one in entry.settings_files}
+    patterns = {pattern for unit in services for entry in entries_for(unit) for pattern in entry.settings_files}
     files = sorted(path for pattern in patterns for path in Path("/").glob(pattern.lstrip("/")))
     return {str(path): digest for path in files if (digest := _digest(path))}
 
 
 def _digest(path: Path) -> str:
+    """Return a short SHA-256 of a file's content; "" if `path` is no file, "unreadable" if access is denied."""
     try:
         return hashlib.sha256(path.read_bytes()).hexdigest()[:16] if path.is_file() else ""
     except PermissionError:  # farmd may not read what only the database's user may, such as a file with a password.
@@ -238,13 +246,15 @@ def _digest(path: Path) -> str:
 async def plan(
     name: str, wanted: ReadyOptions, me: str, taken: Mapping[str, int], free_port: int = MIRROR_PORT
 ) -> ModulePlan:
-    """The ready module `name` for this server, whose name is `me`. `taken` are the mirrors' ports by their first unit.
+    """Plan a module from the template `name` for this server, whose node name is `me`.
+
+    `taken` maps each existing mirror's first unit to its port.
 
     Raises NotFound if there is no such entry or none of its units, BadRequest if something is missing.
     """
-    entry = next((one for one in entries() if one.name == name), None)
+    entry = next((template for template in entries() if template.name == name), None)
     if entry is None:
-        raise NO_READY_MODULE.error(module=name, known=[one.name for one in entries()])
+        raise NO_READY_MODULE.error(module=name, known=[template.name for template in entries()])
     is_mirror = entry.mode == ModuleMode.MIRROR
     if wanted.image and not is_mirror:
         raise IMAGE_WITHOUT_MIRROR.error(module=name)
@@ -260,15 +270,15 @@ async def plan(
         raise IMAGE_MISSING.error(name="--image", module=name, why=entry.needs_image)
     unit, state = await _unit(entry, wanted.service)
     if name == ModuleMode.FARM:
-        entry = next((known for known in entries_for(unit) if known.replaces_farm), entry)
+        entry = next((template for template in entries_for(unit) if template.replaces_farm), entry)
     entry = entry.for_command(state.exec_start)
     notes = [entry.note] if entry.note else []
     ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
-    checked = [one for one in ports if one == _NAMES or one.endswith("/tcp")]
-    checks = [_spoken(vip, one, entry.speaks) if entry.speaks else await _check(vip, one, notes) for one in checked]
+    checked = [port for port in ports if port == _NAMES or port.endswith("/tcp")]
+    checks = [_spoken(vip, port, entry.speaks) if entry.speaks else await _check(vip, port, notes) for port in checked]
     if "80/tcp" in checked:  # A check is named after its URL without the scheme.
-        checks = [f'{one}\nname = "https"' if re.fullmatch(_USUAL_HTTPS, one) else one for one in checks]
-    if unchecked := [one for one in ports if one not in checked and one.replace("/udp", "/tcp") not in checked]:
+        checks = [f'{check}\nname = "https"' if re.fullmatch(_USUAL_HTTPS, check) else check for check in checks]
+    if unchecked := [port for port in ports if port not in checked and port.replace("/udp", "/tcp") not in checked]:
         notes.append(
             f"farmd could not find out how to check {listed(unchecked)}. To notice a hang there, add a check "
             "with `farmctl module edit`"
@@ -302,9 +312,9 @@ async def plan(
 
 
 def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
-    """A port that the person names is the one that the checks ask."""
+    """Plan a module with a floating VIP from a template. The checks use the port that the operator named, if any."""
     port = int((wanted.ports or entry.ports)[0].partition("/")[0])
-    bound = [one.address for one in listeners(Protocol.TCP) if one.port == port]
+    bound = [listener.address for listener in listeners(Protocol.TCP) if listener.port == port]
     is_local = not bound or any(address.is_unspecified or str(address) == "127.0.0.1" for address in bound)
     checks = entry.checks.replace("{at}", f"{'127.0.0.1' if is_local else THIS_NODE}:{port}")
     checks = checks.replace("{vip}", str(ip_address(wanted.vip)))
@@ -315,7 +325,10 @@ def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
 
 
 async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
-    """What becomes of a unit that systemd starts at boot: see `farmd.daemon.modules.boot`."""
+    """Return a note that farmd disables the start of `unit` at boot, or [] if systemd does not start it then.
+
+    See `farmd.daemon.modules.boot`.
+    """
     if not (starter := await systemd.starter_at_boot(unit)):
         return []
     note = f"farmd disables {starter} on {me} and {other}: from now on only farmd starts {unit}"
@@ -324,7 +337,10 @@ async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
 
 
 def _behind_link(path: str, state: systemd.UnitState) -> str:
-    """`path` without systemd's link to a dynamic user's directory. A server that has never run the unit lacks it."""
+    """Return `path` with systemd's link to a dynamic user's state directory resolved.
+
+    A server that has never run the unit lacks that link.
+    """
     if not Path(path).is_relative_to(systemd.PRIVATE_STATE.parent):
         return path
     real = systemd.PRIVATE_STATE / Path(path).relative_to(systemd.PRIVATE_STATE.parent)
@@ -334,13 +350,13 @@ def _behind_link(path: str, state: systemd.UnitState) -> str:
 def _ports(
     entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions, notes: list[str]
 ) -> tuple[str, ...]:
-    """The module's ports: those that the person named, else those that the unit listens on, else the usual ones."""
+    """Return the module's ports: those that the operator named, else those the unit listens on, else the usual."""
     groups = [state.cgroup, *_containers(state.main_pid)]
     chosen = wanted.ports or _open_ports(groups, entry.only)
-    own = _open_ports(groups, entry.only, is_own=True) if entry.opened_by and not wanted.ports else ()
+    loopback_ports = _open_ports(groups, entry.only, is_own=True) if entry.opened_by and not wanted.ports else ()
     if chosen:  # Another port may be open while the usual one is not: MySQL's port 33060 has a setting of its own.
-        own = tuple(port for port in own if port in entry.ports and port not in chosen)
-    if own:
+        loopback_ports = tuple(port for port in loopback_ports if port in entry.ports and port not in chosen)
+    if loopback_ports:
         # The unit listens on loopback only. The check at the VIP would fail on each server, and stop the module.
         if not _settings(entry, unit):
             raise LISTENS_ON_LOOPBACK.error(unit=unit, setting=entry.opened_by)
@@ -348,7 +364,7 @@ def _ports(
             f"{unit} listens only for programs on this node now. farmd will make it listen on the network, too. "
             "Check that its own access rules let your clients in, and nobody else"
         )
-        return (*own, *chosen)
+        return (*loopback_ports, *chosen)
     if not chosen and entry.ports:
         chosen = entry.ports
         notes.append(f"{unit} listens on no external port now, so its ports are a guess: {', '.join(chosen)}")
@@ -360,38 +376,41 @@ def _ports(
 async def _directories(
     entry: ReadyModule, unit: str, state: systemd.UnitState, named: Sequence[str], notes: list[str]
 ) -> tuple[list[str], str]:
-    """What to mirror, and the directory in which the unit must work, or "". Raises BadRequest if nothing is found."""
+    """Return the directories to mirror for `unit`, and the directory in which it must work (or "").
+
+    Raises BadRequest if no data directory is found.
+    """
     package = await package_files.of_unit(unit) if without_template([unit]) else package_files.PackageFiles()
-    packaged = [one for one in package.data if not datafolders.is_in_memory(one)]
+    packaged = [folder for folder in package.data if not datafolders.is_in_memory(folder)]
     given = await datafolders.ask("linked", *named) if named else []
     # An entry that knows where data usually are always looks for them: --directory must not leave them out.
-    found = await _data(entry, unit, state) if entry.usual or not given else []
-    found, given = ([_behind_link(one, state) for one in some] for some in (found, given))
-    declared = [one for one in state.state_directories if not datafolders.is_in_memory(one)]
-    if not (data := discovery.outermost([*found, *given, *declared])):
+    discovered = await _data(entry, unit, state) if entry.usual or not given else []
+    discovered, given = ([_behind_link(folder, state) for folder in folders] for folders in (discovered, given))
+    declared = [folder for folder in state.state_directories if not datafolders.is_in_memory(folder)]
+    if not (data := discovery.outermost([*discovered, *given, *declared])):
         written = await discovery.written_folders(state.cgroup, (), entry.local)
         if hints := discovery.outermost([*packaged, *(written or ())]):
             raise DATA_NOT_CERTAIN.error(unit=unit, folders=hints)
         raise DATA_NOT_FOUND.error(unit=unit)
-    also = [one for one in _places(entry.also, unit) if not any(map(Path(one).is_relative_to, data))]
-    directories = [*data, *also]
+    extra_folders = [folder for folder in _places(entry.also, unit) if not any(map(Path(folder).is_relative_to, data))]
+    directories = [*data, *extra_folders]
     directories += await _settings_to_mirror(entry, unit, state, package.settings, directories, notes)
     written = await discovery.written_folders(state.cgroup, directories, entry.local)
     notes += discovery.data_notes(unit, directories, written, packaged)
-    return directories, found[0] if found else ""
+    return directories, discovered[0] if discovered else ""
 
 
 async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
-    """The directories of the unit's data, if it shows them. Raises BadRequest if the unit does not run.
+    """Return the data directories that the running `unit` reveals. Raises BadRequest if the unit does not run.
 
     The first is the working directory of the unit's main process: a database changes to the directory of its data.
     """
     if not (state.main_pid or state.runs):
         raise UNIT_NOT_RUNNING.error(unit=unit)
-    found: list[str] = []
+    directories: list[str] = []
     if state.main_pid:  # A unit has none if its script starts the application in a login session.
-        found = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
-    return found
+        directories = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
+    return directories
 
 
 async def _settings_to_mirror(
@@ -402,11 +421,11 @@ async def _settings_to_mirror(
     directories: Sequence[str],
     notes: list[str],
 ) -> list[str]:
-    """The folders with settings that the unit rewrites."""
+    """Return the folders with settings that `unit` rewrites itself, and that therefore have to be mirrored."""
     if entry.settings_files:
         return []
     folder = settings_files.own_folder(unit)
-    places = [folder] if folder and not any(overlap(one, folder) for one in directories) else []
+    places = [folder] if folder and not any(overlap(directory, folder) for directory in directories) else []
     if without_template([unit]):
         named = settings_files.named_in(await systemd.properties(unit, "EnvironmentFiles", "ExecStart"))
         places += [*packaged, *settings_files.of_init_script(unit), *filter(os.path.isfile, named)]
@@ -418,17 +437,18 @@ async def _settings_to_mirror(
 
 
 def _places(paths: Sequence[str], unit: str) -> list[str]:
-    """The directories on this server that fit the patterns `paths`, with %i and %I filled in for `unit`."""
-    return [path for one in paths for path in _folders(_filled(one, unit))]
+    """Return the local directories that match the patterns `paths`, with %i and %I filled in for `unit`."""
+    return [path for pattern in paths for path in _folders(_filled(pattern, unit))]
 
 
 def _folders(pattern: str) -> list[str]:
-    """The directories that fit a pattern, even one whose dead mirror is still mounted in farmd's own namespace.
+    """Return the directories that match `pattern`, even one whose dead mirror is still mounted for farmd.
 
     That happens over a guard mount of release 80bd2e1d: see `farmd.mirror.datapath.guard_mounts`.
     """
 
     def is_folder(path: str) -> bool:
+        """Return whether `path` is a directory, or the mount point of a disconnected FUSE file system."""
         try:
             return stat.S_ISDIR(os.stat(path).st_mode)
         except OSError as error:
@@ -438,13 +458,14 @@ def _folders(pattern: str) -> list[str]:
 
 
 def _filled(text: str, unit: str) -> str:
-    """`text` with %i and %I replaced by the unit's instance, which stands behind the `@`, and %N by its name."""
+    """Return `text` with %i and %I replaced by the instance of `unit` (behind the `@`), and %N by its name."""
     instance = unit.removesuffix(".service").partition("@")[2]
-    plain = re.sub(r"\\x([0-9a-f]{2})", lambda found: chr(int(found[1], 16)), instance.replace("-", "/"))
-    return text.replace("%i", instance).replace("%I", plain).replace("%N", unit.removesuffix(".service"))
+    unescaped = re.sub(r"\\x([0-9a-f]{2})", lambda escape: chr(int(escape[1], 16)), instance.replace("-", "/"))
+    return text.replace("%i", instance).replace("%I", unescaped).replace("%N", unit.removesuffix(".service"))
 
 
 def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
+    """Return the lines of `module.toml` that configure the mirror: nodes, directories, port, image or excludes."""
     lines = [f"nodes = {json.dumps(nodes)}", f"directories = {json.dumps(directories)}"]
     lines += [] if port == MIRROR_PORT else [f"mirror_port = {port}"]
     if image:  # An image also holds the files that the entry excludes. They are there after a power cut, too.
@@ -453,44 +474,52 @@ def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], 
 
 
 def _containers(pid: int) -> Iterator[str]:
-    """Control groups of the children of a unit's main process: Podman gives each container one of its own."""
+    """Yield the control groups of the children of process `pid`: Podman gives each container its own."""
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
             yield group_of(child)
 
 
 def _open_ports(cgroups: Sequence[str], only: Collection[str], *, is_own: bool = False) -> tuple[str, ...]:
-    """`80/tcp` for each port that control groups serve for other hosts, lowest first; `is_own`: for this one only."""
+    """Return the ports on which `cgroups` listen for other hosts, written `80/tcp`, lowest first.
+
+    With `is_own`, return the TCP ports on loopback instead. A non-empty `only` limits the result to those ports.
+    """
     groups = paths_by_id(filter(None, cgroups))
-    found = {
-        (one.port, one.protocol)
-        for one in listeners(*((Protocol.TCP,) if is_own else Protocol))
-        if one.cgroup in groups and one.address.is_loopback is is_own
+    listening = {
+        (listener.port, listener.protocol)
+        for listener in listeners(*((Protocol.TCP,) if is_own else Protocol))
+        if listener.cgroup in groups and listener.address.is_loopback is is_own
     }
-    names = (f"{port}/{protocol}" for port, protocol in sorted(found))
+    names = (f"{port}/{protocol}" for port, protocol in sorted(listening))
     return tuple(name for name in names if not only or name in only)
 
 
 def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
-    """The entry's settings; none if they use %I and the unit has no instance behind an `@`."""
+    """Return the template's [Service] settings for `unit`; none if they use %I and the unit has no instance."""
     return entry.settings if "@" in unit or "%I" not in "".join(entry.settings.values()) else {}
 
 
 def _instances(entry: ReadyModule) -> list[str]:
+    """Return the application's instances as `VERSION-NAME`, read from the template's `instances` folder."""
     folders = [*map(Path, _folders(f"{entry.instances}/*/*"))] if entry.instances else []
-    return [f"{one.parent.name}-{one.name}" for one in folders]
+    return [f"{folder.parent.name}-{folder.name}" for folder in folders]
 
 
 async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitState]:
+    """Return the name and state of the unit to use: `service` if given, else the template's first installed unit.
+
+    Raises NotFound if no such unit is installed.
+    """
     instances = _instances(entry)
     if instances and service.removesuffix(".service") in entry.units:  # That unit only starts the instances.
         service = ""
     for name in (service,) if service else entry.units:
-        found = [name]
+        candidates = [name]
         if "*" in name:  # Debian's postgresql.service is active whether any cluster runs or not.
-            found = await systemd.running(name) or await systemd.running(name, "inactive,failed")
-            found = found or [name.replace("*", one) for one in instances]
-        unit = next(iter(found), "")
+            candidates = await systemd.running(name) or await systemd.running(name, "inactive,failed")
+            candidates = candidates or [name.replace("*", instance) for instance in instances]
+        unit = next(iter(candidates), "")
         if not unit:
             continue
         state = await systemd.show(unit)
@@ -501,20 +530,27 @@ async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitStat
 
 
 async def _behind_wrapper(unit: str, state: systemd.UnitState) -> tuple[str, systemd.UnitState]:
-    """The unit that does the work. Debian's postfix and openvpn, for example, only start their instances."""
+    """Return the name and state of the unit that does the work, if `unit` only starts another, else of `unit`.
+
+    Debian's postfix and openvpn, for example, only start their instances.
+    """
     parts = await systemd.active_relatives(unit, "ConsistsOf", ".service") if state.sub == "exited" else []
-    parts = [one.removesuffix(".service") for one in parts]
+    parts = [part.removesuffix(".service") for part in parts]
     if len(parts) > 1:
         raise UNIT_HAS_PARTS.error(unit=unit, parts=parts)
     return (parts[0], await systemd.show(parts[0])) if parts else (unit, state)
 
 
 def _spoken(vip: Address, port: str, speaks: str) -> str:
+    """Return the TOML lines of a TCP check that speaks the protocol `speaks` to `vip` at `port`."""
     return f'tcp = "{at_port(vip, port.partition("/")[0])}"\nspeaks = "{speaks}"'
 
 
 async def _check(vip: Address, port: str, notes: list[str]) -> str:
-    """The check for a port: a DNS question, else a page, a TLS handshake or a connection. "": no check."""
+    """Try the local `port`, and return the TOML of the best check for it, or "" for no check.
+
+    That is a DNS query for port 53, and otherwise an HTTP request, a TLS handshake or a plain connection.
+    """
     if port == _NAMES:
         return await _name_check(vip, notes)
     number = port.partition("/")[0]
@@ -536,7 +572,10 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
 
 
 async def _name_check(vip: Address, notes: list[str]) -> str:
-    """A DNS check; "" if the server does not answer it now. A TCP check would also pass when the server hangs."""
+    """Return the TOML of a DNS check at `vip`, or "" if the local name server does not answer the query now.
+
+    A TCP check is no substitute: it would also pass when the server hangs.
+    """
     try:
         async with asyncio.timeout(_POLL_S):
             await DnsCheck(_OWN_NAME, "127.0.0.1", 53, None).poll()
@@ -549,6 +588,7 @@ async def _name_check(vip: Address, notes: list[str]) -> str:
 def _render(
     entry: ReadyModule, unit: str, vip: Address, ports: Sequence[str], checks: Sequence[str], pair: Sequence[str]
 ) -> str:
+    """Return the text of `module.toml` for `unit`, with its VIP, rules, checks and the mirror lines `pair`."""
     lines = [f"# {entry.title}"]
     if entry.mode != "farm":
         lines.append(f'mode = "{entry.mode}"')
@@ -568,8 +608,10 @@ def _render(
 
 
 def _read(path: Path) -> ReadyModule:
+    """Load a module template from its TOML file."""
     return ReadyModule(name=path.stem, **_with_tuples(tables(read_text(path), path)))
 
 
 def _with_tuples(data: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a copy of `data` whose list values are tuples."""
     return {key: tuple(value) if isinstance(value, list) else value for key, value in data.items()}

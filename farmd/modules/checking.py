@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A module's checks on this node: which of them look now, what they see, and what its scripts say by themselves."""
+"""A module's checks on this node: which ones run, their results, and the resource states that scripts set."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class ModuleChecks:
         agents: OcfCalls | None = None,
         was_held: WasHeld = never_held,
     ) -> None:
-        """`group`: the control group of scripts that check."""
+        """Create the checks of a module. `group` is the control group in which check scripts run."""
         self._config, self._scripts, self._outside = config, scripts, outside
         self._group, self._on_news, self._agents = group, on_news, agents
         self.untried = untried
@@ -72,7 +72,7 @@ class ModuleChecks:
         self._percentages.clear()
 
     def set(self, name: str, state: ResourceState) -> None:
-        """A script sets the state of the resource `name`."""
+        """Record the `state` that a script reports for the resource `name`."""
         if any(check.goes_on and check.resource == name for check in self._config.checks):
             # Ignore a checker that was ended: its report that the application has stopped may arrive late.
             watch = self._watches.get(name, (None, None))[1]
@@ -83,16 +83,16 @@ class ModuleChecks:
         self._on_news()
 
     def states(self) -> dict[str, ResourceState]:
-        """What checks and scripts say now."""
+        """Return the current state of each resource, from its check or as a script has set it."""
         return {name: watch.state for name, (_, watch) in self._watches.items()} | self._said
 
     def for_rules(self) -> dict[str, ResourceState]:
-        """The states that failover rules go by: an untried check counts as up."""
+        """Return the resource states that failover rules evaluate: an untried check counts as up."""
         untried = self.untried.resources
         return {name: ResourceState.UP if name in untried else state for name, state in self.states().items()}
 
     def seen(self) -> dict[str, str]:
-        """What each check saw last, in words."""
+        """Return the message of each running check's last result, by resource."""
         return {name: watch.text for name, (_, watch) in self._watches.items()}
 
     def not_run(self) -> dict[str, str]:
@@ -101,7 +101,7 @@ class ModuleChecks:
         return {name: one.not_run for name, (_, one) in watches if isinstance(one, CheckWatch) and one.not_run}
 
     def blind(self) -> dict[str, str]:
-        """Return the checks that decide about clients and see only a redirect, each with the redirect's URL."""
+        """Return the checks that decide about clients and get only an HTTP redirect, each with the redirect's URL."""
         redirects = {}
         seeing = []
         for name in self.deciding():
@@ -118,50 +118,56 @@ class ModuleChecks:
         }
 
     def took_ms(self, resource: str) -> list[float]:
-        """How long the last good looks of a check took, oldest first."""
+        """Return the durations of the last successful runs of the check of `resource`, oldest first."""
         watch = self._watches.get(resource, (None, None))[1]
         return list(watch.took_ms) if isinstance(watch, CheckWatch) else []
 
     def verdict(self) -> tuple[bool | None, str]:
-        """Whether the application may have clients, and what is bad. None: not known yet."""
+        """Return whether the checks allow the application to have clients, and the first failing check's message.
+
+        The first value is None while no check fails and some check has no result yet.
+        """
         counted = self._counted()
         bad = next((watch.text for watch in counted if watch.good is False), "")
         is_known = bad or all(watch.good is not None for watch in counted)
         return (not bad if is_known else None), bad
 
     def awaits_answer(self) -> bool:
-        """Whether a check that decides about clients still waits for the application's first good answer."""
+        """Return whether a check that decides about clients still waits for the application's first good answer."""
         return any(watch.state is ResourceState.INIT and not watch.good for watch in self._counted())
 
     def lacks_a_part(self) -> bool:
-        """Whether more is wrong than the application's answers: a service or a process is gone, for example."""
+        """Return whether a check fails that does not query the application: a service or process is gone, say."""
         others = [watch for check, watch in self._watches.values() if check.kind not in ANSWERS]
         return any(watch.good is False and watch in others for watch in self._counted())
 
     def times_out(self) -> bool:
-        """Whether a check that decides about clients has got no answer at all."""
+        """Return whether a check that decides about clients has timed out."""
         return any(isinstance(watch, CheckWatch) and watch.has_timed_out for watch in self._counted())
 
     def symptom(self, resources: Collection[str]) -> CheckSymptom:
-        """Return the gravest symptom that the checks of these resources have seen."""
+        """Return the gravest symptom that the checks of `resources` have seen."""
         watches = [self._watches.get(name, (None, None))[1] for name in resources]
         seen = [watch.symptom if isinstance(watch, CheckWatch) else CheckSymptom.UNKNOWN for watch in watches]
         return min(seen, default=CheckSymptom.UNKNOWN)
 
     def recheck(self, *, passing: bool) -> None:
-        """Run the checks that decide about clients now: those that pass, or those that fail."""
+        """Rerun the checks that decide about clients now: the passing ones if `passing`, else the failing ones."""
         for watch in self._counted():
             if isinstance(watch, CheckWatch) and watch.good is passing:
                 watch.recheck()
 
     def deciding(self) -> list[str]:
         """Return the resources of the checks that decide about clients, also while these do not run."""
-        running = (one for one in self._config.checks if one.phase is CheckPhase.RUNNING)
-        acting = (one.resource for one in running if one.action is not ModuleAction.NONE)
+        running = (check for check in self._config.checks if check.phase is CheckPhase.RUNNING)
+        acting = (check.resource for check in running if check.action is not ModuleAction.NONE)
         return [name for name in acting if name not in self.untried.resources]
 
     async def poll_now(self, resource: str) -> tuple[bool, str]:
-        """Return whether a new probe passes, and its words. A script that never ends counts with its last word."""
+        """Run the check of `resource` now, and return whether it passes, and its message.
+
+        A looping script is not run again: its last report counts.
+        """
         if resource not in self._watches:
             return False, f"{resource} does not run"
         watch = self._watches[resource][1]
@@ -169,11 +175,11 @@ class ModuleChecks:
         return passes, watch.text
 
     def may_pass(self, resources: Collection[str]) -> bool:
-        """Whether all of these resources are down but may be up in a moment: they rise, or are being rechecked."""
+        """Return whether all `resources` are down but may be up in a moment: they rise, or are being rechecked."""
         watches = [self._watches.get(name, (None, None))[1] for name in resources]
         return bool(watches) and all(
-            isinstance(one, CheckWatch) and one.state is ResourceState.DOWN and (one.good or one.is_stale)
-            for one in watches
+            isinstance(watch, CheckWatch) and watch.state is ResourceState.DOWN and (watch.good or watch.is_stale)
+            for watch in watches
         )
 
     def lowest_percentage(self) -> tuple[int, str]:
@@ -181,20 +187,22 @@ class ModuleChecks:
         return min(((percent, name) for name, percent in self._percentages.items()), default=(100, ""))
 
     def _note_percentage(self, resource: str, percent: int) -> None:
+        """Record the percentage of its weight that the check of `resource` leaves this node, and notify the owner."""
         self._percentages[resource] = percent
         self._on_news()
 
     def _counted(self) -> list[CheckWatch | LoopingScript]:
+        """Return the watches of the running checks that decide about clients."""
         return [self._watches[name][1] for name in self.deciding() if name in self._watches]
 
     def follow(self, machine: ModuleMachine, *, is_new: bool) -> None:
-        """Run the checks that belong to the module's state now, and stop the others.
+        """Start the checks that belong to the module's current state, and stop the others.
 
-        `is_new`: this farmd has started the application, so its first good answer may take a while.
+        `is_new` says that this farmd has started the application, so its first good answer may take a while.
         """
         before = machine.state is not ModuleState.STOP or machine.busy is not None
         phases = {CheckPhase.BEFORE: before, CheckPhase.RUNNING: machine.serves}
-        known = set(self._watches)
+        watched_before = set(self._watches)
         for check in self._config.checks:
             name, wanted = check.resource, phases[check.phase]
             if wanted and name not in self._watches:
@@ -202,11 +210,14 @@ class ModuleChecks:
             elif not wanted and name in self._watches:
                 self._watches.pop(name)[1].stop()
                 self._percentages.pop(name, None)
-        if known != set(self._watches):
+        if watched_before != set(self._watches):
             self._on_news()
 
     def _fault(self, check: ModuleCheck) -> str:
-        """Why `check` cannot be built; "" if it can. `module add` refuses such a check, but a stored one may be so."""
+        """Return why `check` cannot be built, or "" if it can.
+
+        `module add` refuses such a check, but a stored module may have one.
+        """
         if fault := build_fault(check):
             return private(fault.as_error().cause)  # It quotes the check's arguments.
         if check.goes_on and not os.path.isfile(self._config.scripts / check.target):
@@ -214,7 +225,10 @@ class ModuleChecks:
         return ""
 
     def _watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
-        """Never raises: the module's commands pass through here."""
+        """Start running `check`, and return its watch. A check that cannot be built gets a watch that always fails.
+
+        Never raises, because the module's commands pass through this method.
+        """
         if not (fault := self._fault(check)):
             try:
                 return self._built(check, patience)
@@ -224,6 +238,7 @@ class ModuleChecks:
         return CheckWatch(BrokenCheck(fault), pace, lambda: self._news(check.resource))
 
     def _built(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
+        """Build and start the watch that runs `check`. `patience` multiplies the wait for the first good answer."""
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
         first_s = _FIRST_GOOD_S * patience if check.kind in ANSWERS and not self._is_condition(check) else 0.0
@@ -233,11 +248,11 @@ class ModuleChecks:
             argv = [str(script), self._config.name, check.resource, *check.argument_words()]
             return LoopingScript(argv, group, environment, self._polled, first_s, was_held)
         daemon = self._outside
-        around = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
+        context = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
         if self._agents is not None and check.kind is CheckKind.OCF:
             check, probe = self._agents.monitor(check)
         else:
-            probe = build(check, around)
+            probe = build(check, context)
         # The kernel's fence knows the checks of a database by their control group.
         if check.kind is CheckKind.COMMAND and self._config.pair is None:
             probe = daemon.commands.join(self._config, check, probe, environment["PATH"])
@@ -247,24 +262,31 @@ class ModuleChecks:
         return CheckWatch(probe, pace, lambda: self._news(check.resource), subject_of(check), was_held or never_held)
 
     def _is_condition(self, check: ModuleCheck) -> bool:
-        """Whether it says where the module should run, and is not about an application that farmd has started."""
+        """Return whether `check` decides where the module should run, instead of testing the started application."""
         is_chosen_by = self._config.floating or check.weight or check.elects or check.kind is CheckKind.COMMAND
         return check.phase is CheckPhase.BEFORE and bool(is_chosen_by)
 
     def _news(self, resource: str) -> None:
+        """Emit an event with the new state of the check of `resource`, and notify the module's supervisor."""
         if resource in self._watches:
             watch = self._watches[resource][1]
             self._outside.note("module.check", f"{resource} is {watch.state}: {watch.text}")
         self._polled()
 
     def _polled(self) -> None:
+        """Mark the checks that pass as tried, and notify the module's supervisor."""
         watches = self._watches.items()
-        self.untried.passed({name for name, (_, one) in watches if one.good and one.state is not ResourceState.DOWN})
+        self.untried.passed(
+            {name for name, (_, watch) in watches if watch.good and watch.state is not ResourceState.DOWN}
+        )
         self._on_news()
 
 
 def _stands_in_for(seeing: ModuleCheck, blind: ModuleCheck, redirect_url: str) -> bool:
-    """Return whether `seeing` asks for the page that `blind` is kept from, as a check of port 443 does for port 80."""
+    """Return whether the check `seeing` requests the page for which the check `blind` gets only a redirect.
+
+    A check of port 443 usually does that for port 80.
+    """
     path = urlsplit(blind.target).path or "/"
     if path == "/" and not blind.host:  # It asks for no site and no page, only whether the port answers.
         return True

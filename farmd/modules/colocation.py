@@ -26,14 +26,16 @@ def followed_by(module: ModuleConfig, modules: Sequence[ModuleConfig]) -> str:
     # SafeKit's check asks the other module at an address, which may be another server's.
     if not (module.has_one_owner and module.strict_scripts):
         return ""
-    mirrors = {one.name for one in modules if one.pair is not None}
-    needed = (one.target for one in module.checks if one.kind is CheckKind.MODULE and one.action is ModuleAction.WAIT)
+    mirrors = {other.name for other in modules if other.pair is not None}
+    needed = (
+        check.target for check in module.checks if check.kind is CheckKind.MODULE and check.action is ModuleAction.WAIT
+    )
     return next((name for name in needed if name in mirrors), "")
 
 
 @dataclass(frozen=True, slots=True)
 class FollowedSeen:
-    """What one of its two nodes sees of the followed module."""
+    """The state of the followed mirror module, as seen from one of its two nodes."""
 
     runs_here: bool = False
     """Its application runs on this node, or starts."""
@@ -57,7 +59,10 @@ class Colocation:
         self._apart_since_s: float | None = None
 
     def poll(self, now_s: float, seen: FollowedSeen, *, is_chosen: bool, runs: bool) -> None:
-        """Decide anew. `is_chosen`: the follower is this node's to run. `runs`: its application runs here."""
+        """Update `goes_to`, `waits_for` and `finding` from where the followed module runs.
+
+        `is_chosen` says that this node is to run the follower, and `runs` that the follower's application runs here.
+        """
         self._chosen_since_s, chosen_s = _lasted(self._chosen_since_s, now_s, holds=is_chosen)
         self._apart_since_s, apart_s = _lasted(self._apart_since_s, now_s, holds=is_chosen and bool(seen.elsewhere))
         self.goes_to = seen.elsewhere if apart_s >= MOVES_AFTER_S else ""
@@ -70,7 +75,7 @@ class Colocation:
 
 
 def _lasted(since_s: float | None, now_s: float, *, holds: bool) -> tuple[float | None, float]:
-    """Return since when something holds, and for how long."""
+    """Return since when a condition has held and for how many seconds; (None, 0.0) if `holds` is False."""
     if not holds:
         return None, 0.0
     return (now_s, 0.0) if since_s is None else (since_s, now_s - since_s)

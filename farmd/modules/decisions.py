@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From what checks say to what is due: default rules, the module's own, and the values that decided. Pure."""
+"""Evaluates a module's own and default failover rules against the states of its checks. Pure."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class RuleVerdict:
 
 @dataclass(frozen=True, slots=True)
 class Due:
-    """What rules ask for now."""
+    """The actions that a module's failover rules call for now, with their causes."""
 
     waits_for: str
     """The cause of the first `wait` that holds; "" if none does."""
@@ -49,18 +49,21 @@ class Due:
     @property
     def resources(self) -> set[str]:
         """The resources because of which `action` is due."""
-        return {name for one in self.verdicts if one.rule.action is self.action for name, _ in one.causes}
+        return {name for verdict in self.verdicts if verdict.rule.action is self.action for name, _ in verdict.causes}
 
     def why(self, action: ModuleAction) -> dict[str, object]:
-        """For an event's data: the label of the rule that asks for `action`, and the values that make it do so."""
-        for one in self.verdicts:
-            if one.rule.action is action:
-                return {"failover_rule": one.rule.label, "resources": {name: str(state) for name, state in one.causes}}
+        """Return an event's data for `action`: the label of the rule that calls for it, and that rule's causes."""
+        for verdict in self.verdicts:
+            if verdict.rule.action is action:
+                return {
+                    "failover_rule": verdict.rule.label,
+                    "resources": {name: str(state) for name, state in verdict.causes},
+                }
         return {}
 
 
 def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
-    """The module's own rules, then a default rule for each check, unless an own rule has the same label."""
+    """Return the module's own rules, then a default rule for each check, unless an own rule has the same label."""
     own = parse_rules(config.failover)
     if not config.default_rules:
         return own
@@ -71,11 +74,14 @@ def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
 
 
 def decide(rules: tuple[FailoverRule, ...], resources: Resources, texts: dict[str, str]) -> Due:
-    """What is due. `texts` says in words what each resource's check saw last."""
+    """Evaluate the failover `rules`, and return the actions that are due.
+
+    `texts` has the last message of each resource's check, from which the causes are worded.
+    """
     verdicts = evaluate(rules, resources)
-    waits = [one for one in verdicts if one.rule.action is ModuleAction.WAIT]
-    others = [one for one in verdicts if one.rule.action is not ModuleAction.WAIT]
-    strongest = max(others, key=lambda one: one.rule.action.strength, default=None)
+    waits = [verdict for verdict in verdicts if verdict.rule.action is ModuleAction.WAIT]
+    others = [verdict for verdict in verdicts if verdict.rule.action is not ModuleAction.WAIT]
+    strongest = max(others, key=lambda verdict: verdict.rule.action.strength, default=None)
     asked = [name for rule in rules if rule.action is ModuleAction.WAIT for name in resources_of(rule.condition)]
     unsure = any(
         state is ResourceState.INIT and any(matches(name, resource) for name in asked)
@@ -91,23 +97,27 @@ def decide(rules: tuple[FailoverRule, ...], resources: Resources, texts: dict[st
 
 
 def is_about_answers(due: Due, checks: Sequence[ModuleCheck]) -> bool:
-    """Whether a restart is due only because the application, which runs, answers badly or not at all."""
+    """Return whether a restart is due only because the running application answers badly or not at all."""
     asked = {check.resource for check in checks if check.kind in ANSWERS}
     return due.action in (ModuleAction.RESTART, ModuleAction.STOPSTART, ModuleAction.SWAP) and due.resources <= asked
 
 
 def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[RuleVerdict]:
-    """Every rule whose condition is true for these resources, in the order of `rules`."""
-    found = []
+    """Return a verdict for every rule whose condition is true for `resources`, in the order of `rules`."""
+    verdicts = []
     for rule in rules:
         causes: dict[str, ResourceState] = {}
         if _holds(rule.condition, resources, causes):
-            found.append(RuleVerdict(rule, tuple(sorted(causes.items()))))
-    return found
+            verdicts.append(RuleVerdict(rule, tuple(sorted(causes.items()))))
+    return verdicts
 
 
 def _default(check: ModuleCheck, weighted: set[CheckKind]) -> FailoverRule:
-    """A rule for a whole class would also act on its checks with a weight, which only shift the priority."""
+    """Return the default failover rule for `check`.
+
+    Kinds in `weighted` get a rule per check: a rule for the whole class would also act on its checks with a weight,
+    which only shift the priority.
+    """
     if check.kind in _CLASS_LABELS and check.action is _class_action(check.kind):
         resource = check.resource if check.kind in weighted else f"{check.kind}.?"
         label = _CLASS_LABELS[check.kind]
@@ -117,16 +127,18 @@ def _default(check: ModuleCheck, weighted: set[CheckKind]) -> FailoverRule:
 
 
 def _class_action(kind: CheckKind) -> ModuleAction:
+    """Return the action of SafeKit's default rule for all checks of the class `kind`."""
     return ModuleAction.STOPSTART if kind is CheckKind.ADDRESS else ModuleAction.WAIT
 
 
 def _words(verdict: RuleVerdict, texts: dict[str, str]) -> str:
-    """The causes in words: what the checks saw, or the resources' values."""
-    said = [texts.get(name) or f"{name} is {state}" for name, state in verdict.causes]
-    return "; ".join(said) or f"rule {verdict.rule.label} holds"
+    """Return why a rule fired, as text: its checks' messages, or else its resources' states."""
+    messages = [texts.get(name) or f"{name} is {state}" for name, state in verdict.causes]
+    return "; ".join(messages) or f"rule {verdict.rule.label} holds"
 
 
 def _holds(expression: Expression, resources: Resources, causes: dict[str, ResourceState]) -> bool:
+    """Return whether a rule's `expression` is true, and add the resources that matched to `causes`."""
     if isinstance(expression, Comparison):
         return _compare(expression, resources, causes)
     if expression.operator == "!":
@@ -136,9 +148,13 @@ def _holds(expression: Expression, resources: Resources, causes: dict[str, Resou
 
 
 def _compare(comparison: Comparison, resources: Resources, causes: dict[str, ResourceState]) -> bool:
-    meant = {name: state for name, state in resources.items() if matches(comparison.resource, name)}
-    fitting = {name: state for name, state in meant.items() if (state is comparison.state) is comparison.equal}
-    holds = bool(fitting) and (len(fitting) == len(meant) or not comparison.resource.endswith(".*"))
+    """Return whether `comparison` is true for `resources`, and if so add the matching resources to `causes`.
+
+    A name that ends in `.*` needs all its resources to match; any other name needs one.
+    """
+    selected = {name: state for name, state in resources.items() if matches(comparison.resource, name)}
+    fitting = {name: state for name, state in selected.items() if (state is comparison.state) is comparison.equal}
+    holds = bool(fitting) and (len(fitting) == len(selected) or not comparison.resource.endswith(".*"))
     if holds:
         causes |= fitting
     return holds

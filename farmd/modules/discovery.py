@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `module add` finds out about the settings and data of a service, and its notes on what it does not."""
+"""Discovers a service's settings and data folders for `module add`, and words notes on what stays uncertain."""
 
 from __future__ import annotations
 
@@ -14,24 +14,28 @@ from farmd.host import containers, datafolders, writes
 
 
 def outermost(folders: Sequence[str]) -> list[str]:
-    """`folders` in their order, each once. A folder that lies in another one is replaced by that one."""
-    real = {one: Path(os.path.realpath(one)) for one in folders}
-    tops = sorted(real, key=lambda one: len(real[one].parts))
-    return list(dict.fromkeys(next(top for top in tops if real[one].is_relative_to(real[top])) for one in folders))
+    """Return `folders` in order and without duplicates, with each nested folder replaced by its outermost parent."""
+    real = {folder: Path(os.path.realpath(folder)) for folder in folders}
+    tops = sorted(real, key=lambda folder: len(real[folder].parts))
+    return list(
+        dict.fromkeys(next(top for top in tops if real[folder].is_relative_to(real[top])) for folder in folders)
+    )
 
 
 def settings_to_mirror(
     unit: str, uid: int, places: Sequence[str], directories: Sequence[str], notes: list[str]
 ) -> list[str]:
-    """The folders at or right below `places` that the service's user `uid` owns. `notes` gets what becomes of all.
+    """Return the settings folders at or right below `places` that the service's user `uid` owns.
+
+    A note on whether each place is mirrored is appended to `notes`.
 
     Such a service rewrites its settings, as Redis and OpenLDAP do.
     """
-    places = [one for one in outermost(places) if not _is_inside(one, directories)]
-    owned = [one for place in places for one in _owned(Path(place), uid)] if uid else []
-    owned = [one for one in owned if not _overlaps(one, directories)]
+    places = [place for place in outermost(places) if not _is_inside(place, directories)]
+    owned = [folder for place in places for folder in _owned(Path(place), uid)] if uid else []
+    owned = [folder for folder in owned if not _overlaps(folder, directories)]
     notes += [f"{folder} is mirrored too, because {unit} can change its own settings" for folder in owned]
-    if others := [one for one in places if one not in owned]:
+    if others := [place for place in places if place not in owned]:
         notes.append(
             f"the settings in {listed(others)} are compared, but not mirrored. Keep them the same on both nodes, "
             "or add --directory for a folder"
@@ -40,14 +44,17 @@ def settings_to_mirror(
 
 
 def _owned(place: Path, uid: int) -> list[str]:
+    """Return `place` if the user `uid` owns that folder, else its direct subfolders that the user owns."""
     with suppress(OSError):
         candidates = [place] if place.stat().st_uid == uid else sorted(place.iterdir())
-        return [str(one) for one in candidates if not one.is_symlink() and one.is_dir() and one.stat().st_uid == uid]
+        return [
+            str(path) for path in candidates if not path.is_symlink() and path.is_dir() and path.stat().st_uid == uid
+        ]
     return []
 
 
 async def written_folders(cgroup: str, directories: Sequence[str], local: Sequence[str]) -> list[str] | None:
-    """The other folders in which a unit has a file open for writing. None if that cannot be seen."""
+    """Return the folders outside `directories` in which `cgroup` has a file open for writing; None if unknown."""
     scope = writes.WriteScope([cgroup], list(directories), [*local, *writes.ALWAYS_LOCAL])
     with suppress(FarmError, TimeoutError):
         if cgroup:
@@ -58,7 +65,10 @@ async def written_folders(cgroup: str, directories: Sequence[str], local: Sequen
 def data_notes(
     unit: str, directories: Sequence[str], written: Sequence[str] | None, packaged: Iterable[str]
 ) -> list[str]:
-    """What may be wrong with `directories`, by the `written_folders` and by the data folders of the unit's package."""
+    """Return warnings about the mirrored `directories`: they are in memory, or the unit may keep data elsewhere.
+
+    `written` is the result of `written_folders`, and `packaged` are the data folders of the unit's package.
+    """
     notes = [
         f"WARNING: {folder} is on a memory file system, so each node loses its replica when it reboots"
         for folder in filter(datafolders.is_in_memory, directories)
@@ -67,7 +77,7 @@ def data_notes(
         notes.append(f"farmd could not find out which files {unit} writes. `farmctl status` will name unmirrored ones")
     step = "If it needs those files after a failover, add --directory; else list them in the module's `local`"
     notes += [f"{unit} also writes in {folder}, which is not mirrored. {step}" for folder in written or ()]
-    if unsure := [one for one in packaged if not _overlaps(one, [*directories, *(written or ())])]:
+    if unsure := [folder for folder in packaged if not _overlaps(folder, [*directories, *(written or ())])]:
         notes.append(
             f"farmd could not find out whether {unit} keeps data in {listed(unsure)}, which its package brings. "
             "If it does, add --directory"
@@ -91,8 +101,10 @@ async def container_notes(unit: str, directories: Sequence[str], ports: Sequence
 
 
 def _is_inside(path: str, folders: Iterable[str]) -> bool:
-    return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(one)) for one in folders)
+    """Return whether `path` is one of `folders` or lies below one, with symbolic links resolved."""
+    return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)) for folder in folders)
 
 
 def _overlaps(path: str, folders: Sequence[str]) -> bool:
-    return _is_inside(path, folders) or any(_is_inside(one, [path]) for one in folders)
+    """Return whether `path` lies in one of `folders`, or contains one of them."""
+    return _is_inside(path, folders) or any(_is_inside(folder, [path]) for folder in folders)

@@ -17,16 +17,16 @@ class LoopCounter:
     """How many actions were counted since the application was last healthy."""
 
     def count(self, now_s: float) -> int:
-        """How many actions of the last interval are counted."""
+        """Return the number of recovery actions, such as restarts, within the last `interval_s`."""
         self._at = [at for at in self._at if now_s - at < self.interval_s]
         return len(self._at)
 
     def is_used_up(self, now_s: float) -> bool:
-        """Whether one more action would be one too many."""
+        """Return whether another recovery action would exceed `max_loop`."""
         return self.interval_s != 0 and self.count(now_s) >= self.max_loop
 
     def allow(self, now_s: float) -> bool:
-        """Count one more action; False if it is one too many. A module is then to stop."""
+        """Count one more recovery action. Return False, without counting, if it would exceed `max_loop`."""
         if self.interval_s == 0:
             return True
         if self.is_used_up(now_s):
@@ -36,27 +36,27 @@ class LoopCounter:
         return True
 
     def repaired(self) -> None:
-        """The application is healthy again: from now on, all actions against that fault count as one."""
+        """Record that the application is healthy again, so that all actions against that fault count as one."""
         if self.in_a_row:
             del self._at[-self.in_a_row : -1]
         self.in_a_row = 0
 
     def reset(self) -> None:
-        """A person gave a command: what went wrong before does not count any more."""
+        """Forget all counted actions, as after an operator's command."""
         self._at.clear()
         self.in_a_row = 0
 
     @property
     def too_many(self) -> str:
-        """Why `allow` has refused, in words."""
+        """The reason why `allow` has refused another action, as the end of a sentence."""
         if self.in_a_row >= self.max_loop:
             return f"after {self.in_a_row} restarts that did not help"
         return f"after more failures within {self.interval_s / 3600:.3g} h than max_loop = {self.max_loop} allows"
 
     def ages_s(self, now_s: float) -> list[float]:
-        """How long ago each counted action was, for the module's file."""
+        """Return how many seconds ago each counted action was, for the module's state file."""
         return [now_s - at for at in self._at if now_s - at < self.interval_s]
 
     def restore(self, ages_s: list[float], now_s: float) -> None:
-        """Count again the actions whose ages `ages_s` gave for the module's file."""
+        """Restore the counted actions from their ages, as stored in the module's state file."""
         self._at = sorted(now_s - age for age in ages_s)

@@ -72,6 +72,7 @@ class Transition:
 
 
 def _leave(source: ModuleState, target: ModuleState, action: str, *stops: str) -> Transition:
+    """Build the transition that stops a running application: the scripts `stops`, first gracefully, then by force."""
     graceful = tuple(ScriptCall(name) for name in stops)
     forced = tuple(ScriptCall(name, force=True) for name in stops)
     between = ScriptCall("transition")
@@ -79,6 +80,7 @@ def _leave(source: ModuleState, target: ModuleState, action: str, *stops: str) -
 
 
 def _scripts(*names: str) -> tuple[ScriptCall, ...]:
+    """Return an unforced `ScriptCall` for each of the script `names`."""
     return tuple(ScriptCall(name) for name in names)
 
 
@@ -127,7 +129,7 @@ RUNNING = (ModuleState.UP, ModuleState.ALONE, ModuleState.PRIM)
 
 @dataclass(frozen=True, slots=True)
 class RunScripts:
-    """Run the scripts of this row one after the other, then call `finished`."""
+    """Command: run the scripts of `transition` one after the other, then call `ModuleMachine.finished`."""
 
     transition: Transition
 
@@ -143,7 +145,7 @@ class Report:
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """Call `rested` after so long."""
+    """Command: call `ModuleMachine.rested` after `seconds`."""
 
     seconds: float
 
@@ -152,7 +154,10 @@ ModuleCommand = RunScripts | Report | Rest
 
 
 class ModuleMachine:
-    """One module on one node. Times are seconds of any one clock. Every method returns what is to be done, in order."""
+    """The state machine of one module on one node.
+
+    Times are seconds of any one clock. Methods return the commands to carry out, in order.
+    """
 
     def __init__(self, mode: ModuleMode, loops: LoopCounter) -> None:
         self._running_state, self._is_farm = _RUNS[mode], mode is ModuleMode.FARM
@@ -181,18 +186,18 @@ class ModuleMachine:
         self._in_vain = 0
         """How often the application has failed since it was last healthy."""
         self.has_failed_too_often = False
-        """Whether that is the cause of `failure`."""
+        """Whether too many failures are the cause of `failure`."""
         self._due = ModuleAction.NONE
 
     @property
     def runs(self) -> bool:
-        """The application runs, or scripts start or stop it."""
+        """Whether the application runs, or scripts are starting or stopping it."""
         row = self.busy
         return self.state in RUNNING or (row is not None and row.target in RUNNING)
 
     @property
     def gave_up(self) -> bool:
-        """The module was stopped because it failed too often, and nobody has started it since."""
+        """Whether the module was stopped because it failed too often, and nobody has started it since."""
         return not self.wanted and bool(self.failure) and self.has_failed_too_often
 
     @property
@@ -202,7 +207,7 @@ class ModuleMachine:
 
     @property
     def patience(self) -> int:
-        """How many times the usual wait a started application gets until it must answer.
+        """The factor by which a started application's time to give its first answer is extended.
 
         It grows with each failure, or a slow application would never get through its start. It does not grow while
         another node could run the application: that would delay the takeover.
@@ -210,19 +215,19 @@ class ModuleMachine:
         return 1 if self.others_can else max(self._in_vain, 1)
 
     def adopt(self, *, wanted: bool = True) -> None:
-        """The application runs already: farmd was restarted, the application was not. `wanted`: it should go on."""
+        """Take over an application that kept running while farmd restarted. `wanted` says whether it should go on."""
         self.state, self.readiness, self.wanted = self._running_state, Readiness.READY, wanted
         self.allowed = True
 
     def adopt_standby(self) -> None:
-        """The module was started, and stands by: farmd was restarted, and `prestart` must not run again."""
+        """Take over a module that stood by while farmd restarted, so that `prestart` does not run again."""
         self.state, self.wanted = ModuleState.WAIT, True
 
     def allow(self, allowed: bool, *, at_once: bool = False) -> list[ModuleCommand]:
-        """The application may run on this node, or must not. That is not a failure and is not counted as one.
+        """Set whether the application may run on this node. A stop for that reason does not count as a failure.
 
-        `at_once`: the application is killed, mostly because its files are gone. It may have failed for that reason,
-        so the count of its failures is reset.
+        `at_once` says that the application is killed, mostly because its files are gone. It may have failed for that
+        reason, so the count of its failures is reset.
         """
         if allowed is self.allowed:
             return []
@@ -234,31 +239,31 @@ class ModuleMachine:
         return self._advance()
 
     def start(self) -> list[ModuleCommand]:
-        """A person, or the boot, wants it to run."""
+        """Handle a start request from an operator or at boot, and forget earlier failures."""
         self._forgive()
         self.wanted, self.failure = True, ""
         return self._advance()
 
     def stop(self) -> list[ModuleCommand]:
-        """A person wants it stopped."""
+        """Handle an operator's stop request, and forget earlier failures."""
         self._forgive()
         self.wanted, self.failure = False, ""
         self._due = ModuleAction.NONE
         return self._advance()
 
     def command(self, action: ModuleAction) -> list[ModuleCommand]:
-        """A person wants `restart` or `stopstart`."""
+        """Handle an operator's `restart` or `stopstart`, and forget earlier failures."""
         self._forgive()
         self._take(action)
         return self._advance()
 
     def well(self) -> None:
-        """Its application has answered every check."""
+        """Record that the application has passed every check, which ends its run of failures."""
         self.loops.repaired()
         self.left_ill, self._in_vain = False, 0
 
     def note_others(self, *, can: bool) -> list[ModuleCommand]:
-        """Whether another node could run the application now, or, in mode farm, serves its clients."""
+        """Record whether another node could run the application now or, in mode farm, serves its clients."""
         before, self.others_can = self.others_can, can
         if can and not before:
             if self._is_farm:  # The fault may be over on all nodes, so the failures counted so far say little.
@@ -267,7 +272,7 @@ class ModuleMachine:
         return self.start() if self._is_farm and not can and self.gave_up else []
 
     def rested(self) -> list[ModuleCommand]:
-        """The time of a `Rest` is over."""
+        """End the pause that a `Rest` command began, and let the application start again."""
         self.rests_for = ""
         return self._advance()
 
@@ -281,13 +286,15 @@ class ModuleMachine:
         starts: bool = False,
         has_turn: bool = False,
     ) -> list[ModuleCommand]:
-        """Something is wrong, and `action` should fix it. After too many actions the module is stopped instead.
+        """Handle a failure by the recovery `action`, or stop the module for good after too many such actions.
 
         The module is not stopped for that while `others_can` is False.
 
-        `may_stay_ill`: the application runs and gives bad answers. Then too many actions leave it running:
-        the cause may be a database, and the application recovers with it.
+        `may_stay_ill`: the application runs and gives bad answers. Then too many actions leave it running: the cause
+        may be a database, and the application recovers with it.
+
         `starts`: the application did not even start.
+
         `has_turn`: other nodes wait for the end of this restart, so it has no pause.
         """
         if action is ModuleAction.NONE or not self.wanted:
@@ -318,7 +325,10 @@ class ModuleMachine:
         return [Report(kind, f"{_VERBS[action]}: {cause}", cause), *rest, *self._advance()]
 
     def resources(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
-        """What rules with the action `wait` say now: a cause, or ""; `unsure` while one of their checks is `init`."""
+        """Record the cause for which failover rules make the application wait ("" for none), and react to a change.
+
+        `unsure` is true while a check of such a rule is still `init`.
+        """
         if (waits_for, unsure) == (self.waits_for, self.unsure):
             return []
         new = bool(waits_for) and not self.waits_for
@@ -328,9 +338,10 @@ class ModuleMachine:
         return self._advance()
 
     def finished(self, failure: str, now_s: float, *, is_lack: bool = False) -> list[ModuleCommand]:
-        """The scripts have ended; `failure` says what went wrong with one that had to succeed, or is "".
+        """Complete the running transition after its scripts have ended, and take the next step.
 
-        `is_lack`: farmd had no process, descriptor or memory to run it. That does not count against the application.
+        `failure` says what went wrong with a script that had to succeed, or is "". `is_lack` says that farmd had no
+        process, descriptor or memory to run the script, which does not count against the application.
         """
         row = self.busy
         if row is None:
@@ -346,7 +357,7 @@ class ModuleMachine:
         return self._advance()
 
     def _wait_out(self, lack: str) -> list[ModuleCommand]:
-        """Stop what has begun, and start again after a pause that grows."""
+        """Stop a start that failed because farmd lacked a resource, and start again after a growing pause."""
         self._in_vain = min(self._in_vain + 1, 10)
         self.rests_for = f"it is tried again and again: {lack}"
         self._take(ModuleAction.STOPSTART)
@@ -354,19 +365,22 @@ class ModuleMachine:
         return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
     def _forgive(self) -> None:
-        """A person gave a command: what went wrong before does not count any more."""
+        """Forget the application's earlier failures and end any pause, as after an operator's command."""
         self.loops.reset()
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
 
     def _give_up(self, kind: str, text: str, cause: str) -> list[ModuleCommand]:
+        """Mark the module as stopped by the failure `text`, and return the event that reports the stop."""
         self.wanted, self.failure = False, text
         self.has_failed_too_often = kind == ModuleEventType.GAVE_UP
         return [Report(kind, text, cause)]
 
     def _take(self, action: ModuleAction) -> None:
-        self._due = max(self._due, action, key=lambda one: one.strength)
+        """Make `action` the pending recovery action, unless a stronger action is already pending."""
+        self._due = max(self._due, action, key=lambda candidate: candidate.strength)
 
     def _advance(self) -> list[ModuleCommand]:
+        """Begin the next transition towards the module's goal. Return [] if scripts still run or nothing is due."""
         if self.busy is not None:
             return []
         if self.state is ModuleState.STOP:
@@ -393,6 +407,7 @@ class ModuleMachine:
         return [] if due is ModuleAction.NONE else self._go(ModuleState.STOP, "stopstart")
 
     def _go(self, target: ModuleState, action: str) -> list[ModuleCommand]:
+        """Begin the transition to the state `target` for `action`, and return the command that runs its scripts."""
         self.busy = _TABLE[self.state, target, action]
         self.readiness = Readiness.TRANSIENT
         return [RunScripts(self.busy)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module's supervisor must know again after a restart of farmd or of the server: one small file a module."""
+"""A module's state file: what its supervisor must know after a restart of farmd or of the server."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ WRITTEN = "written.json"
 
 @dataclass(frozen=True, slots=True)
 class ModuleMemory:
-    """The file's content. Invariant: it is written before scripts run that change what it says."""
+    """The content of a module's state file. It is written before scripts run that change what it says."""
 
     boot: str = ""
     """The boot of the server in which this was written."""
@@ -72,10 +72,10 @@ class ModuleMemory:
 
 
 class MemoryFile:
-    """A supervisor's memory, and the writing of it. A disk that is full or hangs does not stop the supervisor."""
+    """Holds a module's persistent state and writes its file. A full or hanging disk does not stop the supervisor."""
 
     def __init__(self, folder: Path, complain: Callable[[str], None]) -> None:
-        """`complain` gets the reason why the file could not be written."""
+        """Load the state file in `folder`. `complain` is called with the reason when a write fails."""
         self.now = load(folder)
         self.is_held = False
         """This version of the module cannot start. The file goes on saying what was wanted, for the next version."""
@@ -85,26 +85,28 @@ class MemoryFile:
 
     @property
     def is_of_this_boot(self) -> bool:
-        """The server has not been rebooted since the file was written."""
+        """Whether the state file was written since the server's last boot."""
         return self.now.boot == boot_id()
 
     @property
     def may_run(self) -> bool:
-        """When the file was written, in this boot, the application ran, or scripts started or stopped it."""
+        """Whether the application may still run: in this boot, it ran or was starting or stopping at the last write."""
         return self.is_of_this_boot and self.now.wanted is not None and not self.now.rests
 
     @property
     def unsettle_command(self) -> str:
-        """A shell command after which the next farmd does not take the application for one that runs."""
+        """A shell command that edits the state file, so that the next farmd does not adopt the
+        application as running.
+        """
         return f'sed -i \'s/"settled": true/"settled": false/\' {shlex.quote(str(self._folder))}/{_FILE}\n'
 
     def follow(self, machine: ModuleMachine, services: tuple[str, ...], since: str) -> None:
-        """Write what `machine` says, if that is new."""
+        """Write the state of `machine` to the module's state file, if it has changed."""
         if self.is_held:
             return
-        was = self.now
+        previous = self.now
         now = replace(
-            was,
+            previous,
             boot=boot_id(),
             wanted=machine.wanted,
             settled=machine.busy is None and machine.state in RUNNING,
@@ -113,18 +115,20 @@ class MemoryFile:
             trouble=machine.failure,
             services=services,
             since=since,
-            ran_in=boot_id() if machine.runs else was.ran_in,
+            ran_in=boot_id() if machine.runs else previous.ran_in,
         )
-        if replace(now, loops=was.loops) != was or len(now.loops) != len(was.loops):  # The ages grow by themselves.
+        if replace(now, loops=previous.loops) != previous or len(now.loops) != len(
+            previous.loops
+        ):  # The ages grow by themselves.
             self.write(now)
 
     def note_displaced(self) -> None:
-        """farmd is about to stop an application that it has not started."""
+        """Record that farmd is about to stop an application that somebody else has started in this boot."""
         if self.now.displaced_in != boot_id():
             self.write(replace(self.now, displaced_in=boot_id()))
 
     def write(self, now: ModuleMemory) -> None:
-        """Remember `now`, even if it cannot be written."""
+        """Save `now` as the module's state. It is kept in memory even if the file cannot be written."""
         try:
             self._disk.do(lambda: save(self._folder, now))
         except FarmError as error:
@@ -137,13 +141,16 @@ class MemoryFile:
 
 
 def digest_of(folder: Path) -> str:
-    """What `ModuleMemory.configured` is for the module whose files are in `folder`."""
+    """Return a digest of all files of the module in `folder`, as stored in `ModuleMemory.configured`."""
     files = sorted(path for path in folder.rglob("*") if path.is_file())
     return hashlib.sha256(b"".join(map(content_of, files))).hexdigest()[:16]
 
 
 def content_of(path: Path) -> bytes:
-    """The file's content, or its time of change if farmd may not read the file. Scripts may: they have all rights."""
+    """Return a file's content, or its modification time if farmd may not read the file.
+
+    A module can have such files, because its scripts run with all rights.
+    """
     try:
         return path.read_bytes()
     except PermissionError:
@@ -151,7 +158,7 @@ def content_of(path: Path) -> bytes:
 
 
 def load(folder: Path) -> ModuleMemory:
-    """What the module's file says; a new `ModuleMemory` if the file is missing or cannot be understood.
+    """Read the module's state file in `folder`; return a new `ModuleMemory` if it is missing or invalid.
 
     Raises OSError if farmd lacks descriptors or memory: a new `ModuleMemory` would overwrite what the file says.
     """
@@ -161,7 +168,7 @@ def load(folder: Path) -> ModuleMemory:
 
 
 def forget(folder: Path, *, is_left: bool = False) -> None:
-    """Forget a module that is not in the configuration any more: a later module of that name starts afresh.
+    """Delete the state files of a removed module, so that a later module of that name starts afresh.
 
     `is_left`: the module's mirror is still there. Then the state file stays: to end the mirror, farmd needs to know
     whether the module ran.
@@ -171,12 +178,12 @@ def forget(folder: Path, *, is_left: bool = False) -> None:
 
 
 def save(folder: Path, memory: ModuleMemory) -> None:
-    """Write the module's file; durably if it says something new to the next boot. Raises FarmError."""
+    """Write the module's state file, with a sync if the change matters after a reboot. Raises FarmError."""
     text, before = json.dumps(asdict(memory)), load(folder)
-    passing = replace(memory, settled=before.settled, rests=before.rests, loops=before.loops, since=before.since)
-    passing = replace(passing, ran_in=before.ran_in, standby_in=before.standby_in)
+    lasting_part = replace(memory, settled=before.settled, rests=before.rests, loops=before.loops, since=before.since)
+    lasting_part = replace(lasting_part, ran_in=before.ran_in, standby_in=before.standby_in)
     with writing(folder / _FILE, MAKE_ROOM):
-        if memory.wanted and passing == before and len(memory.loops) == len(before.loops):
+        if memory.wanted and lasting_part == before and len(memory.loops) == len(before.loops):
             # No sync: it would delay a takeover. Until a reboot farmd reads the new file without a sync. If a power
             # cut loses the file, the module counts as new, and the boot policy `auto` starts a new module.
             new = folder / f"{_FILE}.new"
