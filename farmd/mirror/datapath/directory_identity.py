@@ -53,35 +53,37 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_replica: bool) 
     Refused if a directory was replaced since then, and FarmError if the remembered identities cannot be read.
     """
     path = folder / FILE
-    found = [identity(fd) for fd in directories.values()]
-    known = _read(path) if holds_replica else []
-    for directory, now, before in zip(directories, found, known, strict=False):
+    current = [identity(fd) for fd in directories.values()]
+    remembered = _read(path) if holds_replica else []
+    for directory, now, before in zip(directories, current, remembered, strict=False):
         if not _is_same(now, before):
             raise REPLICA_DIRECTORY_REPLACED.error(
                 path=directory, now=_shown(now), before=_shown(before), mirror=folder.name
             )
-    if found != known:
-        replace_file(path, json.dumps([astuple(one)[: 3 if one.volume else 2] for one in found]).encode())
+    if current != remembered:
+        replace_file(path, json.dumps([astuple(entry)[: 3 if entry.volume else 2] for entry in current]).encode())
 
 
 def refuse_if_replaced_since_create(config: MirrorConfig, directories: Mapping[str, int]) -> None:
-    """Before this node holds a replica: raise Refused if a directory is not the one that `mirror create` has found.
+    """Raise Refused if a directory was replaced since `mirror create`. Call before this node holds a replica.
 
     Without this check: 1. A user who owns the parent directory renames another directory in it, which belongs to root,
     to the replicated directory's name. 2. The first resync deletes root's files, which that user could not delete.
     """
-    for each in config.directories:
-        if each.created_with and each.created_with != label(directories[each.path]):
-            raise DIRECTORY_REPLACED.error(path=each.path, mirror=config.name, mirror_id=config.mirror)
+    for directory in config.directories:
+        if directory.created_with and directory.created_with != label(directories[directory.path]):
+            raise DIRECTORY_REPLACED.error(path=directory.path, mirror=config.name, mirror_id=config.mirror)
 
 
 def label(fd: int) -> str:
-    """Inode number and time of birth, for `Directory.created_with`. `fd` may be opened with O_PATH. Raises OSError."""
+    """Return "INODE-BIRTH_NS" of the directory `fd` (may be O_PATH), for `Directory.created_with`. Raises OSError."""
     return "-".join(map(str, _inode_and_birth(fd)))
 
 
 def is_remembered(folder: Path, directory: Path) -> bool:
-    """Whether the path `directory` leads to a directory that `folder` remembers. Raises FarmError as `check` does."""
+    """Return whether `directory` has an identity that the mirror's `folder` has stored. Raises
+    FarmError if unreadable.
+    """
     try:
         with scoped(os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
             now = identity(fd)
@@ -96,7 +98,7 @@ def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
 
 
 def identity(fd: int) -> DirectoryIdentity:
-    """The identity of an open directory. Raises OSError."""
+    """Return the inode number, birth time and volume of the open directory `fd`. Raises OSError."""
     inode, born_ns = _inode_and_birth(fd)
     is_ext4_root = inode == _EXT4_ROOT and libc.file_system_magic(fd) == _EXT4_MAGIC
     volume = os.fstatvfs(fd).f_fsid if is_ext4_root else btrfs.subvolume(fd)
@@ -104,7 +106,7 @@ def identity(fd: int) -> DirectoryIdentity:
 
 
 def _inode_and_birth(fd: int) -> tuple[int, int]:
-    """Ask the kernel by statx(2), which Python does not offer. Raises OSError."""
+    """Return the inode number and birth time in ns (0 if unknown) of `fd`, by statx(2). Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
     libc.call("statx", fd, b"", _EMPTY_PATH, _INO | _BTIME, answer)
     (mask,) = struct.unpack_from("=I", answer)
@@ -114,8 +116,9 @@ def _inode_and_birth(fd: int) -> tuple[int, int]:
 
 
 def _read(path: Path) -> list[DirectoryIdentity]:
+    """Return the directory identities stored at `path`; an empty list if the file is missing. Raises FarmError."""
     try:
-        return [DirectoryIdentity(*map(int, one)) for one in json.loads(path.read_bytes())]
+        return [DirectoryIdentity(*map(int, numbers)) for numbers in json.loads(path.read_bytes())]
     except FileNotFoundError:
         return []  # not written yet, or removed as the error below advises
     except (OSError, ValueError, TypeError) as error:
@@ -123,6 +126,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
 
 
 def _shown(one: DirectoryIdentity) -> str:
+    """Describe a directory's identity for an error message: inode, volume and time of creation."""
     where = f" of volume {one.volume}" if one.volume else ""
     born = utc_of_s(one.born_ns // 1_000_000_000, "seconds")
     return f"inode {one.inode}{where}, made {born}"

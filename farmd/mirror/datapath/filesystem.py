@@ -79,7 +79,7 @@ _KINDS = list(EventKind)
 
 @dataclass(frozen=True, slots=True)
 class DataEvent:
-    """One report. `handle` is the inode's (`beneath.pack`); offset and length are bytes.
+    """An event of the data path. `handle` is the inode's file handle (`beneath.pack`); offset and length are bytes.
 
     `waits`: a change waits until this event is confirmed. `parent` and `name`: the file's directory and its name there,
     if known. `text`: `name` as a string, or a reason. In a NAME event, `handle` is the directory that holds `name`. In
@@ -150,7 +150,7 @@ class MirrorFileSystem:
     """
 
     def __init__(self, settings: MountSettings) -> None:
-        """Mount. Raises KernelError without root or /dev/fuse, or if the file system has no file handles."""
+        """Mount the FUSE file system. Raises KernelError without root, /dev/fuse or support for file handles."""
         ffi, lib = self._ffi, self._lib = library()
         error = ffi.new("char[200]")
         with scoped(os.open(settings.backing, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as backing:
@@ -187,6 +187,7 @@ class MirrorFileSystem:
             raise
 
     def _check(self, code: int, what: str, step: str) -> None:
+        """Raise DATA_PATH_CALL_FAILED about `what`, with the remedy `step`, if the C call's `code` is negative."""
         if code < 0:
             name = errno.errorcode.get(-code, -code)
             raise DATA_PATH_CALL_FAILED.error(what=what, cause=os.strerror(-code), errno_name=name, remedy=step)
@@ -219,7 +220,7 @@ class MirrorFileSystem:
         self._lib.mirror_detach(self._fs)
 
     def limit_stall(self, stall_ms: int) -> None:
-        """Treat a peer as lost that has held up a program's change for this long."""
+        """Make the data path treat the peer as lost once it has held up a program's change for `stall_ms`."""
         self._lib.mirror_limit_stall(self._fs, min(stall_ms, 2**32 - 1))
 
     def set_ack_mode(self, mode: AckMode) -> None:
@@ -238,11 +239,11 @@ class MirrorFileSystem:
         self._lib.mirror_thaw(self._fs)
 
     def unknown_names(self) -> set[bytes]:
-        """Handles (`beneath.pack`) of files that are still linked, but only under names unknown to the data path."""
+        """Return the handles of files that are still linked, but only under names that the data path does not know."""
         buffer = self._ffi.new("struct mirror_handle[]", _MOST_UNKNOWN_NAMES)
         count = self._lib.mirror_unknown_names(self._fs, buffer, _MOST_UNKNOWN_NAMES)
         self._check(count, "files without a known name", "Make sure that this node has free memory.")
-        return {self._handle(each) for each in buffer[0:count]}
+        return {self._handle(raw_handle) for raw_handle in buffer[0:count]}
 
     def look_up(self, path: bytes) -> None:
         """Let the data path learn that a file is at `path`. Nothing happens if no file is there."""
@@ -261,7 +262,9 @@ class MirrorFileSystem:
         self._check(self._lib.mirror_checkpoint(self._fs), "the checkpoint", "It needs a peer and a disk that syncs.")
 
     def confirm(self, number: int) -> None:
-        """The events up to `number` are durable in the activity log: let the changes begin that waited for this."""
+        """Tell the data path that events up to `number` are durable in the activity log, so waiting
+        changes may begin.
+        """
         self._lib.mirror_confirm(self._fs, number)
 
     def report_again(self) -> None:
@@ -272,16 +275,19 @@ class MirrorFileSystem:
         self._lib.mirror_report_again(self._fs)
 
     def fileno(self) -> int:
-        """A descriptor that is readable when `events` has something."""
+        """Return a descriptor that is readable while the data path has events to fetch with `events`."""
         return int(self._lib.mirror_event_fd(self._fs))
 
     def events(self) -> list[DataEvent]:
-        """The events since the last call, 256 at most. `fileno` stays readable while there are more."""
+        """Return the data path's events since the last call, 256 at most. `fileno` stays readable
+        while there are more.
+        """
         count = self._lib.mirror_next_events(self._fs, self._events, 256)
         self._check(count, "events", "This is a defect: report it.")
         return [self._event(self._events[i]) for i in range(count)]
 
     def _event(self, raw: Any) -> DataEvent:
+        """Convert the C struct `raw` into a `DataEvent`."""
         name: bytes = self._ffi.string(raw.text)
         return DataEvent(
             _KINDS[raw.kind],
@@ -297,18 +303,18 @@ class MirrorFileSystem:
         )
 
     def _handle(self, raw: Any) -> bytes:
-        """The C handle `raw` as bytes (`beneath.pack`); empty if `raw` holds no handle."""
+        """Convert the C file handle `raw` to bytes (`beneath.pack`); empty if `raw` holds no handle."""
         return pack(raw.type, bytes(self._ffi.buffer(raw.bytes, raw.size))) if raw.size else b""
 
     def stats(self) -> Stats:
-        """The counters now."""
+        """Return the data path's current state and counters."""
         raw = self._ffi.new("struct mirror_stats *")
         self._lib.mirror_read_stats(self._fs, raw)
         numbers = {name: int(getattr(raw, name)) for name in Stats.__dataclass_fields__.keys() - {"state"}}
         return Stats(state=_STATES[raw.state], **numbers)
 
     def unmount(self, force: bool = False) -> None:
-        """Unmount. Raises KernelError if programs have files open there; with `force` they get errors instead."""
+        """Unmount the mirrored directories. Raises KernelError if programs use them; with `force` they get errors."""
         busy = self._binds.unmount_unused()
         code = -errno.EBUSY if busy else self._lib.mirror_stop(self._fs, False)
         if code < 0 and force:
@@ -317,7 +323,7 @@ class MirrorFileSystem:
         self._check(code, busy or "the mounted directory", "Stop the programs that use it, or force the end.")
 
     def close(self) -> None:
-        """Free everything. Only after `unmount`."""
+        """Free the data path's memory and its TLS connection. Call `unmount` first."""
         fs, self._fs = self._fs, None
         if fs is not None:
             self._lib.mirror_free(fs)
@@ -350,15 +356,16 @@ class Tls:
         texts = [ffi.new("char[]", os.fsencode(text)) for text in (certificate, key, authority, peer_name)]
         config = ffi.new("struct mirror_tls_config *", [*texts, server, 10_000])
         error = ffi.new("char[200]")
-        own = os.dup(fd)
-        handle = lib.mirror_tls_open(own, config, error, len(error))
+        own_fd = os.dup(fd)
+        handle = lib.mirror_tls_open(own_fd, config, error, len(error))
         if handle == ffi.NULL:
-            os.close(own)
+            os.close(own_fd)
             raise STREAM_TLS_FAILED.error(cause=ffi.string(error).decode(errors="replace"))
 
         def free(handle: Any) -> None:
+            """Close the TLS connection and its descriptor."""
             lib.mirror_tls_close(handle)
-            os.close(own)
+            os.close(own_fd)
 
         self.handle = ffi.gc(handle, free)
 

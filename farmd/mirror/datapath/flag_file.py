@@ -65,6 +65,7 @@ class FlagFile:
             self._write(_CLEAR)
 
     def _read(self) -> bytes:
+        """Return the flag file's content: that of a clear flag if it is missing, and b"" if it is unreadable."""
         with suppress(OSError):
             try:
                 with regular_file(
@@ -76,6 +77,7 @@ class FlagFile:
         return b""
 
     def _write(self, content: bytes) -> None:
+        """Durably overwrite the flag file with `content`: in place if possible, which works on a full disk."""
         with SuppressGone(errno.EINVAL), regular_file(self.path, os.O_WRONLY) as fd:
             if os.fstat(fd).st_size == _FILE_BYTES:
                 write_all(fd, content, 0)

@@ -85,17 +85,17 @@ The flag stays set until this replica is promoted, or a resync has overwritten i
 
 
 def backing(folder: Path, directory: Directory) -> Path:
-    """Where the mirror's processes reach the backing directory. What others write there is not replicated."""
+    """Return the path at which the mirror's processes reach the real `directory`. Writes there are not replicated."""
     return mounts(folder) / BACKING / directory.name
 
 
 def replica_path(folder: Path, directory: Directory) -> Path:
-    """Where people can read this node's replica, and the excluded files on this node."""
+    """Return the read-only path at which people can see this node's replica of `directory`, with excluded files."""
     return folder / COPY / directory.name
 
 
 def guard(config: MirrorConfig, folder: Path) -> None:
-    """Guard every directory that is not guarded yet. The caller must hold the agent's lock.
+    """Put a guard mount over each mirrored directory that lacks one. The caller must hold the agent's lock.
 
     Raises Refused if something uses a backing directory (see `in_use.users`): what it writes there would be lost.
     """
@@ -107,8 +107,8 @@ def guard(config: MirrorConfig, folder: Path) -> None:
             if is_guarded(path) and (path / NOTICE).read_text() == text:  # else the guard mount is another mirror's
                 make_shared(path)  # Release 80bd2e1d has made private guard mounts: see `_hide`.
                 continue
-            if found := users(path, BACKING):
-                raise _note_use(folder, path, found)
+            if programs := users(path, BACKING):
+                raise _note_use(folder, path, programs)
         bare.append(path)
     for path in bare:
         unmount_all(path, _is_guard_mount)
@@ -120,7 +120,7 @@ def guard(config: MirrorConfig, folder: Path) -> None:
 
 
 def had_guard_mount(folder: Path) -> bool:
-    """Whether this mirror has had a guard mount since the server booted."""
+    """Return whether the mirror in `folder` has had a guard mount since the server booted."""
     with suppress(OSError):
         return (folder / _GUARDED_IN).read_text() == boot_id()
     return False
@@ -134,12 +134,12 @@ def open_replicas(config: MirrorConfig, folder: Path) -> None:
             made.mkdir(mode=0o700, exist_ok=True)
         mount_empty_tmpfs(apart)
         (apart / _WARNING).touch()
-    for each in config.directories:
-        place, readable = backing(folder, each), replica_path(folder, each)
-        with _explained(Path(each.path)):
+    for directory in config.directories:
+        place, readable = backing(folder, directory), replica_path(folder, directory)
+        with _explained(Path(directory.path)):
             for made in (place, readable):
                 made.mkdir(mode=0o700, parents=True, exist_ok=True)
-            bind_below(Path(each.path), _is_guard_mount, place)
+            bind_below(Path(directory.path), _is_guard_mount, place)
             bind(place, readable, read_only=True)
 
 
@@ -148,9 +148,9 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
 
     Call it between `open_replicas` and `close_replicas`.
     """
-    for each in config.directories:
-        if found := users(Path(each.path), BACKING, backing(folder, each)):
-            raise _note_use(folder, Path(each.path), found)
+    for directory in config.directories:
+        if programs := users(Path(directory.path), BACKING, backing(folder, directory)):
+            raise _note_use(folder, Path(directory.path), programs)
 
 
 def note_bypass(folder: Path, path: Path | str = "") -> None:
@@ -174,22 +174,22 @@ def note_unmounted_guard_mounts(config: MirrorConfig, folder: Path) -> None:
 
 
 def _note_use(folder: Path, path: Path, programs: list[str]) -> FarmError:
-    """Set the flag BYPASSED, and return the refusal."""
+    """Set the flag BYPASSED, and return the error that says which `programs` use the backing directory `path`."""
     note_bypass(folder, path)
     return BACKING_DIRECTORY_IN_USE.error(path=path, programs=some_of(programs))
 
 
 def own_mounts(folder: Path) -> list[Path]:
-    """What is mounted in the mirror's folder, and in its MOUNTS. Each list ends with its latest mount."""
+    """Return the mount points in the mirror's folder below /run, then those in `folder`, each oldest first."""
     return [*mounted_in(new_mounts(folder)), *mounted_in(folder)]
 
 
 def close_replicas(folder: Path) -> None:
-    """Unmount all of `own_mounts`. Else a stopped mirror would keep the directory's file system in use."""
+    """Unmount everything in the mirror's own folders, so that a stopped mirror keeps no file system in use."""
     homes = (folder, new_mounts(folder))  # Release 80bd2e1d mounts in `folder`.
     for place in reversed(own_mounts(folder)):
         unmount_all(place)
-        if any(each.path in [home / APART for home in homes] for each in MountTable().way_to(place)[-1:]):
+        if any(entry.path in [home / APART for home in homes] for entry in MountTable().way_to(place)[-1:]):
             # A sandboxed service that started after the mirror has a copy of this mount, and no unmount in `apart`
             # reaches that copy. The kernel unmounts all copies when their mount point is removed.
             with suppress(OSError):
@@ -201,7 +201,7 @@ def close_replicas(folder: Path) -> None:
 
 @contextmanager
 def close_replicas_on_failure(folder: Path) -> Iterator[None]:
-    """If the agent cannot start, call `close_replicas`. The mounts would keep a wrongly mounted disk in use."""
+    """Unmount the backing directories if the block raises, so that they keep no wrongly mounted disk in use."""
     try:
         yield
     except (FarmError, OSError):
@@ -217,11 +217,11 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
     replica.
     """
     table = MountTable()
-    for each in config.directories:
-        path = Path(each.path)
-        if _hides(table, each):
+    for directory in config.directories:
+        path = Path(directory.path)
+        if _hides(table, directory):
             continue
-        place = backing(folder, each)
+        place = backing(folder, directory)
         locations = [entry.location(place) for entry in table.entries if entry.path == place]
         if (location := table.location(path)) is not None and location not in locations:
             raise _moved(table, path)
@@ -248,30 +248,32 @@ def refuse_if_guard_mount_moved(folder: Path, directory: Directory) -> None:
         # The guard mount was made while the replica's disk was missing, so no replica lies below it. A disk is mounted
         # over it now, and `directory_identity` judges whether that is the right disk.
         return
-    guarded = [table.location_below(each) for each in guard_mounts]
+    guarded = [table.location_below(entry) for entry in guard_mounts]
     if table.location(path) not in guarded:
         raise _moved(table, path)
 
 
 def places_of_guard_mount(path: Path) -> list[Path]:
-    """Where the guard mount that was made for `path` is now."""
-    return [each.path for each in _guard_mounts_for(MountTable(), path)]
+    """Return the current mount points of the guard mounts that were made for `path`; they move with a rename."""
+    return [entry.path for entry in _guard_mounts_for(MountTable(), path)]
 
 
 def _guard_mounts_for(table: MountTable, path: Path) -> list[MountEntry]:
-    return [each for each in table.entries if _is_guard_mount(each.mount) and each.root == path]
+    """Return the entries of `table` that are guard mounts made for `path`, wherever they are now."""
+    return [entry for entry in table.entries if _is_guard_mount(entry.mount) and entry.root == path]
 
 
 def _moved(table: MountTable, path: Path) -> FarmError:
-    own = _guard_mounts_for(table, path)
-    here = [each for each in own if each.path == path]
-    if here:
-        return GUARD_MOUNT_HIDDEN.error(path=path, over=table.hidden_by(here[-1]) or path)
-    return GUARD_MOUNT_MOVED.error(path=path, now=own[-1].path) if own else GUARD_MOUNT_GONE.error(path=path)
+    """Return the error that says whether the guard mount of `path` is hidden, moved or gone."""
+    guards = _guard_mounts_for(table, path)
+    at_path = [entry for entry in guards if entry.path == path]
+    if at_path:
+        return GUARD_MOUNT_HIDDEN.error(path=path, over=table.hidden_by(at_path[-1]) or path)
+    return GUARD_MOUNT_MOVED.error(path=path, now=guards[-1].path) if guards else GUARD_MOUNT_GONE.error(path=path)
 
 
 def guard_again(config: MirrorConfig, folder: Path) -> list[Path]:
-    """While the agent runs: guard each directory that has lost its guard mount. Returns those paths. Raises FarmError.
+    """Put back the guard mounts that are missing while the agent runs, and return their paths. Raises FarmError.
 
     A person who finds the directory empty may mount its disk again, above the guard mount. That exposes it, too.
     """
@@ -279,6 +281,7 @@ def guard_again(config: MirrorConfig, folder: Path) -> list[Path]:
 
 
 def _hide_all(config: MirrorConfig, folder: Path, paths: list[Path]) -> list[Path]:
+    """Put a guard mount over each of `paths`, and return `paths`. Raises FarmError."""
     for path in paths:
         with _explained(path):
             _hide(folder, path, _notice(config, folder))
@@ -286,7 +289,7 @@ def _hide_all(config: MirrorConfig, folder: Path, paths: list[Path]) -> list[Pat
 
 
 def unguarded(config: MirrorConfig) -> list[Path]:
-    """The directories that neither a guard mount nor the mirror's own mount hides from programs.
+    """Return the mirrored directories that neither a guard mount nor the mirror's own mount hides from programs.
 
     systemd hides folders such as /home from farmd, with the guard mounts in them. So a guard mount that init sees
     counts, too.
@@ -298,27 +301,31 @@ def unguarded(config: MirrorConfig) -> list[Path]:
 
 
 def _bare(config: MirrorConfig, tables: list[MountTable]) -> list[Path]:
-    return [Path(each.path) for each in config.directories if not any(_hides(table, each) for table in tables)]
+    """Return the mirrored directories that are hidden in none of the mount `tables`."""
+    return [
+        Path(directory.path)
+        for directory in config.directories
+        if not any(_hides(table, directory) for table in tables)
+    ]
 
 
 def renew_writable_guard_mounts(config: MirrorConfig, folder: Path) -> list[Path]:
-    """Put a new guard mount over each guard mount that somebody has remounted writable. Returns those paths. Raises
-    FarmError.
+    """Put a new guard mount over each one that was remounted writable, and return their paths. Raises FarmError.
 
     Programs would take such a guard mount for the directory, and write into memory. The guard mount cannot simply be
     made read-only again: the kernel refuses that while a file is open for writing.
     """
     table = MountTable()
-    uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
-    found = [each.path for each in uppermost if _is_guard_mount(each.mount) and "ro" not in each.options]
-    return _hide_all(config, folder, found)
+    uppermost = [entry for path in config.paths for entry in table.layers(path)[-1:]]
+    writable = [entry.path for entry in uppermost if _is_guard_mount(entry.mount) and "ro" not in entry.options]
+    return _hide_all(config, folder, writable)
 
 
 def remounted_read_only(config: MirrorConfig) -> list[Path]:
-    """The directories whose uppermost mount is read-only, though it is not a guard mount."""
+    """Return the mirrored directories whose uppermost mount is read-only, though it is not a guard mount."""
     table = MountTable()
-    uppermost = [each for path in config.paths for each in table.layers(path)[-1:]]
-    return [each.path for each in uppermost if not each.is_writable and not _is_guard_mount(each.mount)]
+    uppermost = [entry for path in config.paths for entry in table.layers(path)[-1:]]
+    return [entry.path for entry in uppermost if not entry.is_writable and not _is_guard_mount(entry.mount)]
 
 
 def unguard(config: MirrorConfig, folder: Path) -> None:
@@ -335,11 +342,11 @@ def unguard(config: MirrorConfig, folder: Path) -> None:
 
 
 def _hides(table: MountTable, directory: Directory) -> bool:
-    """Whether the mounts at its path hide the backing directory: the uppermost is a guard mount or the mirror's own."""
-    found = [layer.mount for layer in table.layers(Path(directory.path))]
-    if directory.image_bytes and found and found[-1].kind == "ext4" and found[-1].source.startswith("/dev/loop"):
-        return any(map(_is_guard_mount, found))  # On the primary the image's ext4 is mounted over the guard mount.
-    return bool(found) and (_is_guard_mount(found[-1]) or found[-1].kind == FUSE_TYPE)
+    """Return whether a guard mount or the mirror's own mount hides the real `directory` in the mount `table`."""
+    stacked = [layer.mount for layer in table.layers(Path(directory.path))]
+    if directory.image_bytes and stacked and stacked[-1].kind == "ext4" and stacked[-1].source.startswith("/dev/loop"):
+        return any(map(_is_guard_mount, stacked))  # On the primary the image's ext4 is mounted over the guard mount.
+    return bool(stacked) and (_is_guard_mount(stacked[-1]) or stacked[-1].kind == FUSE_TYPE)
 
 
 def is_guarded(path: Path) -> bool:
@@ -353,7 +360,7 @@ def _is_guard_mount(mount: Mount) -> bool:
 
 @contextmanager
 def _explained(path: Path) -> Iterator[None]:
-    """For an OSError in this context raise a FarmError that says what to do."""
+    """Turn an OSError in the block into a GUARD_MOUNT_REFUSED error about `path`."""
     try:
         yield
     except OSError as error:
@@ -361,6 +368,7 @@ def _explained(path: Path) -> Iterator[None]:
 
 
 def _hide(folder: Path, path: Path, text: str) -> None:
+    """Mount a guard over `path`: a read-only tmpfs that holds only a notice with `text`. Raises OSError."""
     staged, inside = folder / "cover", path.relative_to("/")
     staged.mkdir(mode=0o700, exist_ok=True)
     mount_tmpfs(GUARD_MOUNT, staged, {inside / NOTICE: text})
@@ -373,6 +381,7 @@ def _hide(folder: Path, path: Path, text: str) -> None:
 
 
 def _notice(config: MirrorConfig, folder: Path) -> str:
+    """Return the text of the notice file in a guard mount, which tells people why the directory is empty."""
     # `guard` knows a mount by this text, also after an upgrade: do not reword it.
     step = f"`farmctl promote {config.name}` makes this server the primary."
     if config.has_module(folder):

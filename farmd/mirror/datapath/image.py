@@ -71,7 +71,7 @@ class Image:
     """
 
     def __init__(self, directory: Path, folder: Path, name: str = "") -> None:
-        """`name`: the directory's name in the mirror, if the mirror has several directories."""
+        """Describe the image in `directory`. `name` is the directory's name in a mirror that has several."""
         self._directory, self._file = directory, Path(name, IMAGE_FILE)
         self._folder = folder
         self._mounting = threading.Lock()
@@ -80,7 +80,7 @@ class Image:
 
     @property
     def point(self) -> Path:
-        """Where the mirror's own file system is mounted."""
+        """The mount point of the mirror's FUSE file system, which holds the image file."""
         return fuse_point(self._folder)
 
     def mount(self) -> bool:
@@ -148,6 +148,7 @@ class Image:
             _umount(self._directory, _DETACH)
 
     def _shut_down(self, how: int) -> None:
+        """Shut the mounted ext4 down with the FS_IOC_SHUTDOWN flag `how`, and thaw it. Errors are ignored."""
         with contextlib.suppress(OSError), self._root() as fd:
             fcntl.ioctl(fd, _FS_IOC_SHUTDOWN, struct.pack("I", how))
         self._thaw()
@@ -174,7 +175,7 @@ class Image:
         return bool(self._mounted_device())
 
     def _mounted_device(self) -> str:
-        """The number of the ext4's device, as `7:2`. Empty unless this image is mounted at the directory."""
+        """Return the ext4's device number, such as `7:2`, or "" unless this image is mounted at the directory."""
         kind, source, device = top(self._directory)
         if kind != "ext4" or not source.startswith("/dev/loop"):
             return ""
@@ -186,7 +187,7 @@ class Image:
         return device if behind in (str(self.point / self._file), f"/{self._file}") else ""
 
     def device(self) -> str:
-        """The number of the ext4's device, as `7:2`, also after `umount -l`. Empty if there is no such device."""
+        """Return the number of the image's loop device, such as `7:2`, also after `umount -l`; "" if there is none."""
         if (loop := self._open_loop()) is None:
             return ""
         with scoped(loop):
@@ -205,10 +206,10 @@ class Image:
         """Whether the ext4 has become read-only, as after a failed write to its journal. Mounting it again helps."""
         if not self.is_mounted():
             return False
-        return any(_READ_ONLY.intersection(each.options) for each in MountTable().layers(self._directory)[-1:])
+        return any(_READ_ONLY.intersection(entry.options) for entry in MountTable().layers(self._directory)[-1:])
 
     def _attach(self) -> int:
-        """Open a loop device on the image."""
+        """Attach a new loop device to the image file, and return its descriptor. Raises KernelError."""
         try:
             file = open_image(self.point / self._file.parent, os.O_RDWR | os.O_DIRECT)
         except FileNotFoundError as error:
@@ -223,6 +224,7 @@ class Image:
 
 
 def _ext4_bytes(device: int) -> int:
+    """Return the size of the ext4 on the open `device`, from its superblock."""
     low, high = _BLOCK_COUNT.unpack(os.pread(device, _BLOCK_COUNT.size, _SUPERBLOCK_AT))
     return int(high << 32 | low) * BLOCK_BYTES
 
@@ -235,7 +237,7 @@ def open_image(folder: Path, flags: int) -> int:
     """
     try:
         with regular_file(folder / IMAGE_FILE, flags) as file:
-            if (about := os.fstat(file)).st_uid == 0 and not about.st_mode & 0o022:
+            if (status := os.fstat(file)).st_uid == 0 and not status.st_mode & 0o022:
                 return os.dup(file)
     except OSError as error:
         if error.errno != errno.EINVAL:
@@ -270,6 +272,7 @@ def mount_device(device: str, directory: Path) -> None:
 
 
 def _umount(directory: Path, flags: int) -> None:
+    """Unmount the image at `directory` with the umount2(2) `flags`. Raises IMAGE_STAYS_MOUNTED."""
     try:
         unmount(directory, flags)
     except OSError as error:

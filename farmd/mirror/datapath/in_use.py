@@ -33,7 +33,7 @@ _MAP_OF_A_FILE = re.compile(rb"^0*([0-9a-f]+)-0*([0-9a-f]+) \S+ \S+ (\S+ [1-9]\d
 
 
 def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = None) -> list[str]:
-    """What holds files of a backing directory, such as "name (pid N)"; ten at most. Raises OSError if it is not there.
+    """Return up to ten holders of files in `directory`, such as "name (pid N)". Raises OSError if it is missing.
 
     `ignored`: a part of a path, such as `mount_places.BACKING`. Paths with it are the mirror's own, and do not count.
 
@@ -42,12 +42,13 @@ def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = N
     show the directory at another place are reported, because no guard mount lies over them.
     """
     real = path_under_guard_mount or directory
-    device, own, table = _device_of(real), _own_processes() if path_under_guard_mount else set(), MountTable()
-    processes, home = [each for each in _processes() if each not in own], table.location(real.resolve())
+    device, own_pids, table = _device_of(real), _own_processes() if path_under_guard_mount else set(), MountTable()
+    processes, home = [process for process in _processes() if process not in own_pids], table.location(real.resolve())
     prefix = os.path.join(directory, "")
     files_at_tails = cache(partial(_files_at_tails, real=str(real.resolve())))  # Most processes map the same libraries.
 
     def counts(link: str) -> bool:
+        """Return whether the /proc `link` leads to a file of the backing directory, outside the mirror's own mounts."""
         target = os.readlink(link)
         if f"{target}/".startswith(prefix):
             # In another mount namespace this path may show other files, such as a clone on the same disk.
@@ -60,23 +61,24 @@ def users(directory: Path, ignored: str, path_under_guard_mount: Path | None = N
         return (status.st_dev, status.st_ino) in files_at_tails(target) and not os.statvfs(link).f_flag & os.ST_RDONLY
 
     def inside(path: Path) -> Path | None:
+        """Return `path` relative to the backing directory, or None if it lies outside."""
         if path.is_relative_to(directory):
             return path.relative_to(directory)
         return _inside(table.location(path), home)
 
-    found = _programs(processes, lambda link: _device_of(link) == device and counts(link))
+    holders = _programs(processes, lambda link: _device_of(link) == device and counts(link))
     tables = [("", table), *_other_tables(processes)]
     for name, path, root in _held_by_kernel(tables):
         below = inside(path)
         if below is not None and os.path.lexists(real / below) and not (root and _has_other_upper(root, real / below)):
-            found.append(name)
+            holders.append(name)
     if path_under_guard_mount:
-        found += _other_writable_mounts(tables, directory, home, ignored)
-    return list(dict.fromkeys(found))[:_MOST_NAMED]
+        holders += _other_writable_mounts(tables, directory, home, ignored)
+    return list(dict.fromkeys(holders))[:_MOST_NAMED]
 
 
 def users_of_device(device: str, own: Path, below: Path = Path("/"), until_s: float = math.inf) -> list[str]:
-    """As `users`, for a mounted file system (`Mount.device`). Never waits for its disk, which may hang.
+    """Return up to ten holders of files on the file system `device`. Never waits for its disk, which may hang.
 
     `own`: the mirror's FUSE mount; the loop device of its image does not count. `below`: only paths below it count.
     With the default `below` it also finds programs that stayed after `umount -l`.
@@ -85,20 +87,23 @@ def users_of_device(device: str, own: Path, below: Path = Path("/"), until_s: fl
     table = MountTable()
 
     def counts(link: str) -> bool:
+        """Return whether the /proc `link` leads to a file on `device` under `below`. Raises
+        TimedOut after `until_s`.
+        """
         if time.monotonic() > until_s:
             raise SEARCH_TIMED_OUT.error(cause=why_slow())
         return _device_of(link) == device and Path(link).readlink().is_relative_to(below)
 
-    found = _programs(_processes(), counts)
+    holders = _programs(_processes(), counts)
     for name, path, _ in _held_by_kernel([("", table)]):
         location = table.location(path)
         if location and location.device == device and path.is_relative_to(below) and not path.is_relative_to(own):
-            found.append(name)
-    return found[:_MOST_NAMED]
+            holders.append(name)
+    return holders[:_MOST_NAMED]
 
 
 def users_of_dead_mounts(within_s: float) -> list[str]:
-    """The programs that hold files of a FUSE file system that has ended and is no longer mounted here.
+    """Return the programs that hold files of a FUSE file system that has ended and is no longer mounted.
 
     The kernel does not tell whose file system that was. The search asks each file system that is in use but not
     mounted here. One of them may hang, so the result is empty if the search takes longer than `within_s`.
@@ -106,6 +111,7 @@ def users_of_dead_mounts(within_s: float) -> list[str]:
     skipped = {entry.mount.device for entry in MountTable().entries}
 
     def counts(link: str) -> bool:
+        """Return whether the /proc `link` leads into a FUSE file system whose server has ended."""
         if (device := _device_of(link)) not in skipped:
             try:
                 os.statvfs(link)
@@ -114,22 +120,22 @@ def users_of_dead_mounts(within_s: float) -> list[str]:
                 return error.errno == errno.ENOTCONN
         return False
 
-    found: list[str] = []
-    search = threading.Thread(target=lambda: found.extend(_programs(_processes(), counts)), daemon=True)
+    holders: list[str] = []
+    search = threading.Thread(target=lambda: holders.extend(_programs(_processes(), counts)), daemon=True)
     search.start()
     search.join(within_s)
-    return found[:_MOST_NAMED]
+    return holders[:_MOST_NAMED]
 
 
 def why_slow() -> str:
-    """Name the user who has so many descriptors that a search takes long, and the next step; "" if there is none."""
+    """Return advice about the user whose many open files slow down the search, or "" if there is no such user."""
     by_user = defaultdict[int, Counter[str]](Counter)
     for process in _processes():
         with suppress(OSError):  # it has ended meanwhile
             fields = dict(re.findall(rb"\n(Uid|FDSize):\t(\d+)", (process / "status").read_bytes()))
             # Before Linux 6.2 the folder has no size. FDSize is the room for descriptors, so it is too large.
             by_user[int(fields[b"Uid"])][_name(process)] = (process / "fd").stat().st_size or int(fields[b"FDSize"])
-    user = max(by_user, key=lambda each: by_user[each].total(), default=0)
+    user = max(by_user, key=lambda uid: by_user[uid].total(), default=0)
     if (total := by_user[user].total()) < _MANY_DESCRIPTORS:
         return ""
     most = ", ".join(name for name, _ in by_user[user].most_common(3))
@@ -143,57 +149,63 @@ def why_slow() -> str:
 
 
 def _processes() -> list[Path]:
+    """Return the /proc folders of all processes."""
     return list(Path("/proc").glob("[0-9]*"))
 
 
 def _own_processes() -> set[Path]:
-    found = {Path(f"/proc/{os.getpid()}")}
+    """Return the /proc folders of this process and its children."""
+    family = {Path(f"/proc/{os.getpid()}")}
     for process in _processes():
         with suppress(OSError):  # it has ended meanwhile
             if int((process / "stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
-                found.add(process)
-    return found
+                family.add(process)
+    return family
 
 
 def _name(process: Path) -> str:
+    """Return "COMMAND (pid N)" for the /proc folder `process`, with unprintable characters replaced."""
     name = (process / "comm").read_text(errors="replace").strip()  # A user may put terminal escapes into the name.
-    return f"{''.join(each if each.isprintable() else '?' for each in name)} (pid {process.name})"
+    return f"{''.join(character if character.isprintable() else '?' for character in name)} (pid {process.name})"
 
 
 def _programs(processes: list[Path], counts: Callable[[str], bool]) -> list[str]:
+    """Return the names of those `processes` that hold a file for whose /proc link `counts` is true."""
+
     def surely_counts(link: str) -> bool:
+        """Return `counts(link)`, or False if the link cannot be read."""
         try:
             return counts(link)
         except OSError:  # it was closed meanwhile, or its file system has failed
             return False
 
-    found: list[str] = []
+    names: list[str] = []
     for process in processes:
         with suppress(OSError):  # it has ended meanwhile
             if any(map(surely_counts, _links(process))):
-                found.append(_name(process))
-    return found
+                names.append(_name(process))
+    return names
 
 
 def _links(process: Path) -> Iterator[str]:
-    """The links in /proc to all files that a process holds. Its memory maps include its own executable.
+    """Yield the /proc links to all files that `process` holds, including its executable and other mapped files.
 
     A thread may have descriptors and a working directory of its own, and may outlive the first thread.
     The links are strings: there may be millions, and a `Path` costs as much as the system call.
     """
     last, maps = 0, b""
-    for number in [int(each.name) for each in (process / "task").iterdir()]:
+    for number in [int(task.name) for task in (process / "task").iterdir()]:
         thread = Path(f"/proc/{number}")  # This folder has `map_files`; the thread's folder below `task` has none.
         yield from (f"{thread}/cwd", f"{thread}/root")
         if not _share_descriptors(last, number):
             with suppress(OSError):  # it has ended meanwhile
-                yield from [each.path for each in os.scandir(thread / "fd")]
+                yield from [entry.path for entry in os.scandir(thread / "fd")]
                 last = number
         if not maps:
             with suppress(OSError):
                 maps = (thread / "maps").read_bytes()
                 ranges = {file: b"%s-%s" % (begin, end) for begin, end, file in _MAP_OF_A_FILE.findall(maps)}
-                yield from (f"{thread}/map_files/{each.decode()}" for each in ranges.values())
+                yield from (f"{thread}/map_files/{address_range.decode()}" for address_range in ranges.values())
 
 
 def _share_descriptors(thread: int, other: int) -> bool:
@@ -207,24 +219,24 @@ def _share_descriptors(thread: int, other: int) -> bool:
 
 
 def _device_of(link: Path | str) -> str:
-    """The device of the file that `link` leads to. Raises OSError."""
+    """Return the device number ("major:minor") of the file that `link` leads to. Raises OSError."""
     return "{}:{}".format(*struct.unpack_from("=II", _statx(link), _DEVICE_AT))
 
 
 def _statx(link: Path | str, mask: int = 0) -> bytes:
-    """Uses only the kernel's cache, because the disk below a mirror may hang or fail. Raises OSError."""
+    """Return the raw statx(2) result for `link`, from the kernel's cache only, as the disk may hang. Raises OSError."""
     answer = libc.buffer(_STATX_BYTES)
     libc.call("statx", _AT_FDCWD, os.fsencode(link), _DONT_SYNC, mask, answer)
     return answer.raw
 
 
 def _files_at_tails(target: str, real: str) -> set[tuple[int, int]]:
-    """Device and inode of each file in the backing directory `real` that another mount may show as `target`.
+    """Return device and inode of each file in the backing directory `real` that another mount may show as `target`.
 
     A container may see `real`/a/b as /data/a/b. So this function looks below `real` at each tail of `target`: data/a/b,
     a/b, b, and the empty path. `real` has no symbolic links.
     """
-    names, found = target.split("/"), set()
+    names, inodes = target.split("/"), set()
     for begin in range(1, len(names) + 1):
         place = "/".join([real, *names[begin:]])
         try:
@@ -233,15 +245,15 @@ def _files_at_tails(target: str, real: str) -> set[tuple[int, int]]:
             continue
         # A symbolic link in the directory may lead to a file outside of it.
         if place == real or Path(os.path.realpath(place)).is_relative_to(real):
-            found.add((status.st_dev, status.st_ino))
-    return found
+            inodes.add((status.st_dev, status.st_ino))
+    return inodes
 
 
 # ---- the kernel ----
 
 
 def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str, Path, Path | None]]:
-    """Each loop device, swap file and overlay: its description for people, and the path that the kernel writes to.
+    """Yield each loop device, swap file and overlay, as its description and the path that the kernel writes to.
 
     The third value is a path to an overlay's root, if there is one.
     """
@@ -267,7 +279,7 @@ def _held_by_kernel(tables: list[tuple[str, MountTable]]) -> Iterator[tuple[str,
 
 
 def _path_to_root(table: MountTable, entry: MountEntry) -> Path | None:
-    """Where this process reaches the root of a file system. None: its mount is hidden, or shows only a part of it."""
+    """Return a path to the root of the file system `entry`, or None if its mount is hidden or shows only a part."""
     is_shown = entry.root == Path("/") and table.way_to(entry.path)[-1:] == [entry]
     return table.process / f"root{entry.path}" if is_shown else None
 
@@ -284,7 +296,7 @@ def _has_other_upper(root: Path, place: Path) -> bool:
 
 
 def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
-    """For every other mount namespace: " of NAME (pid N)" for a process in it, and its mount table."""
+    """Yield the mount table of every other mount namespace, labelled " of NAME (pid N)" after a process in it."""
     seen = {Path("/proc/self/ns/mnt").readlink()}
     for process in processes:
         with suppress(OSError):  # it has ended meanwhile
@@ -296,7 +308,7 @@ def _other_tables(processes: list[Path]) -> Iterator[tuple[str, MountTable]]:
 def _other_writable_mounts(
     tables: list[tuple[str, MountTable]], directory: Path, home: DirectoryLocation | None, ignored: str
 ) -> Iterator[str]:
-    """Names of the writable mounts that show the directory, or something in it, at another place.
+    """Yield descriptions of the writable mounts that show `directory`, or a part of it, at another place.
 
     `tables`: the mount tables, beginning with that of this process. `home`: where the backing directory is.
 
@@ -304,9 +316,11 @@ def _other_writable_mounts(
     that they are mounted on, because paths mislead: a container may see the directory below /host, and may have an
     unrelated volume at the directory's own path.
     """
-    own = tables[0][1]
+    own_table = tables[0][1]
     # Where this process has mounts at `directory` or inside it: the directories that they are mounted on.
-    mount_points = {own.location_below(each) for each in own.entries if each.path.is_relative_to(directory)} - {None}
+    mount_points = {
+        own_table.location_below(mounted) for mounted in own_table.entries if mounted.path.is_relative_to(directory)
+    } - {None}
     for whose, table in tables:
         for entry in table.entries:
             if entry.is_writable and _inside(entry.location(entry.path), home) is not None:
@@ -317,11 +331,12 @@ def _other_writable_mounts(
 
 
 def _contains(path: Path | str, names: str) -> bool:
+    """Return whether `path` contains the consecutive components `names`, such as "apart/backing"."""
     return f"/{names.strip('/')}/" in f"{path}/"
 
 
 def _inside(location: DirectoryLocation | None, home: DirectoryLocation | None) -> Path | None:
-    """The path of `location` below `home`. None: it lies elsewhere."""
+    """Return the path of `location` relative to `home`, or None if it lies elsewhere."""
     if location and home and location.device == home.device and location.inside.is_relative_to(home.inside):
         return location.inside.relative_to(home.inside)
     return None

@@ -59,8 +59,8 @@ class BindMounts:
                 _look_up_from_outside(source)
                 bind(source, path)
             except OSError as error:
-                for each in done:
-                    _unmount(each, _DETACH)
+                for mounted in done:
+                    _unmount(mounted, _DETACH)
                 raise DIRECTORY_NOT_MOUNTED.error(path=path, cause=error.strerror) from error
             done.append(path)
 
@@ -79,8 +79,8 @@ class BindMounts:
                 if code == 0:
                     gone.append(path)
                 elif is_second_round or code != errno.EAGAIN:
-                    for each in gone:  # a program began to use `path` between the rounds: mount the others again
-                        bind(self._sources[each], each)
+                    for unmounted in gone:  # a program began to use `path` between the rounds: mount the others again
+                        bind(self._sources[unmounted], unmounted)
                     return str(path)
         return ""
 
@@ -116,29 +116,28 @@ def is_ours(directory: Path) -> bool:
 
 
 def top(directory: Path) -> Mount:
-    """The uppermost mount at `directory`; an empty `Mount` if nothing is mounted there."""
+    """Return the uppermost mount at `directory`, or an empty `Mount` if nothing is mounted there."""
     return (Mount(), *layers(directory))[-1]
 
 
 def layers(directory: Path) -> list[Mount]:
-    """The mounts that the path `directory` leads to, the uppermost last. A dead file system cannot block this."""
-    return [each.mount for each in MountTable().layers(directory)]
+    """Return the mounts stacked at `directory`, the uppermost last. A dead file system cannot block this call."""
+    return [entry.mount for entry in MountTable().layers(directory)]
 
 
 def mounted_in(folder: Path) -> list[Path]:
-    """Where something is mounted at or below `folder`, hidden or not, the latest mount last."""
-    return [each.path for each in MountTable().entries if each.path.is_relative_to(folder)]
+    """Return the mount points at or below `folder`, hidden or not, the latest mount last."""
+    return [entry.path for entry in MountTable().entries if entry.path.is_relative_to(folder)]
 
 
 def restrictions_at(directory: Path) -> int:
-    """The flags nosuid, nodev and noexec of the mount that holds the files of `directory`, below guard mounts and
-    mirrors."""
-    way = [each for each in MountTable().way_to(directory) if each.mount.source != GUARD_MOUNT]
-    return next((each.restrictions for each in reversed(way) if each.mount.kind != FUSE_TYPE), 0)
+    """Return the nosuid, nodev and noexec flags of the real file system under `directory`'s guard and mirror mounts."""
+    way = [entry for entry in MountTable().way_to(directory) if entry.mount.source != GUARD_MOUNT]
+    return next((entry.restrictions for entry in reversed(way) if entry.mount.kind != FUSE_TYPE), 0)
 
 
 def bind(source: Path, directory: Path, *, read_only: bool = False) -> None:
-    """Show at `directory` what is at `source`. Later mounts below either path do not appear at the other path.
+    """Bind-mount `source` at `directory`, privately: later mounts below either path do not appear at the other.
 
     The new mount keeps the restrictions of `source`. It is `read_only`, or else gets the directory's flags, too
     (`restrictions_at`). Raises OSError; then nothing was mounted.
@@ -149,7 +148,7 @@ def bind(source: Path, directory: Path, *, read_only: bool = False) -> None:
 
 
 def bind_shared(source: Path, directory: Path) -> None:
-    """As `bind`, but each mount namespace that gets this mount also follows what is mounted over it, and unmounted.
+    """Bind-mount `source` at `directory` as a shared mount, so other namespaces follow later mounts and unmounts there.
 
     `source` must be private. Raises OSError.
     """
@@ -158,14 +157,14 @@ def bind_shared(source: Path, directory: Path) -> None:
 
 
 def make_shared(directory: Path) -> None:
-    """Give mount namespaces that begin from now on what `bind_shared` gives all of them. Raises OSError."""
+    """Make the mount at `directory` shared, which affects mount namespaces created from now on. Raises OSError."""
     with scoped(open_folder(directory)) as place:
         _mount(None, Path(through(place)), None, _SHARED)
 
 
 @contextmanager
 def _detached(source: Path, flags: int) -> Iterator[int]:
-    """A new mount of `source` that has `flags`, and is mounted nowhere. Raises OSError."""
+    """Yield the descriptor of a detached bind mount of `source` that has the mount `flags`. Raises OSError."""
     with scoped(fd := libc.call("open_tree", _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)):
         attributes = struct.pack("=4Q", flags, 0, 0, 0)
         libc.call("mount_setattr", fd, b"", _AT_EMPTY_PATH, attributes, len(attributes))
@@ -174,7 +173,7 @@ def _detached(source: Path, flags: int) -> Iterator[int]:
 
 @contextmanager
 def without_links(directory: Path) -> Iterator[Path]:
-    """A path to `directory` below which the kernel follows no symbolic link, also for child processes. Raises OSError.
+    """Yield a path to `directory` below which the kernel follows no symbolic link, also for children. Raises OSError.
 
     A user's process may still have a folder of a guarded replica open. That process could put a link in the place of a
     folder while root copies files into that folder.
@@ -184,19 +183,19 @@ def without_links(directory: Path) -> Iterator[Path]:
 
 
 def remount(directory: Path, *, read_only: bool) -> None:
-    """Make this mount read-only or writable. Its other restrictions stay. Raises OSError."""
+    """Remount `directory` read-only or writable, keeping its other restrictions. Raises OSError."""
     kept = os.statvfs(directory).f_flag & (_NOSUID | _NODEV | _NOEXEC)
     _mount(None, directory, None, _REMOUNT | _BIND | kept | (_READ_ONLY if read_only else 0))
 
 
 def bind_below(source: Path, above: Callable[[Mount], bool], directory: Path) -> None:
-    """Show at `directory` what lies hidden below the mounts at `source`. Raises OSError.
+    """Bind-mount at `directory` the files that lie hidden below the mounts at `source`. Raises OSError.
 
     Mounts are skipped from the top down, as long as `above` is true for them. The skipped mounts stay where they are.
     """
     count = len(list(takewhile(above, reversed(layers(source)))))
-    with ThreadPoolExecutor(1) as own:  # the thread's mount namespace ends with it
-        fd = own.submit(_copy_hidden_mount, source, count).result()
+    with ThreadPoolExecutor(1) as executor:  # the thread's mount namespace ends with it
+        fd = executor.submit(_copy_hidden_mount, source, count).result()
     with scoped(fd):
         _attach(fd, directory)
 
@@ -212,6 +211,7 @@ def _attach(fd: int, directory: Path) -> None:
 
 
 def _move(fd: int, directory: Path) -> None:
+    """Attach the detached mount `fd` at `directory`, following no symbolic link. Raises OSError."""
     with scoped(open_folder(directory)) as place:
         libc.call("move_mount", fd, b"", place, b"", _MOVE_MOUNT_F_EMPTY_PATH | _MOVE_MOUNT_T_EMPTY_PATH)
 
@@ -246,18 +246,19 @@ def mount_empty_tmpfs(directory: Path) -> None:
 
 
 def unmount(directory: Path, flags: int) -> None:
-    """umount2(2), through no symbolic link. Raises OSError."""
+    """Unmount `directory` with the umount2(2) `flags`, following no symbolic link. Raises OSError."""
     with scoped(open_folder(directory.parent)) as above:
         libc.call("umount2", os.fsencode(Path(through(above), directory.name)), flags | _NOFOLLOW)
 
 
 def unmount_all(directory: Path, which: Callable[[Mount], bool] = lambda _: True) -> None:
     """Unmount the uppermost mount at `directory`, as long as `which` is true for it. Open files there stay usable."""
-    while (found := layers(directory)) and which(found[-1]) and _unmount(directory, _DETACH) == 0:
+    while (stacked := layers(directory)) and which(stacked[-1]) and _unmount(directory, _DETACH) == 0:
         pass
 
 
 def _mount(source: Path | str | None, directory: Path, kind: str | None, flags: int, options: str = "") -> None:
+    """Call mount(2) with `source`, the target `directory` and the file system type `kind`. Raises OSError."""
     words = (None if word is None else os.fsencode(word) for word in (source, directory, kind))
     libc.call("mount", *words, flags, options.encode() or None)
 
@@ -268,7 +269,7 @@ def _unmark(directory: Path) -> None:
 
 
 def _unmount(directory: Path, flags: int) -> int:
-    """As `unmount`, but return the errno instead of raising; 0 on success."""
+    """Unmount `directory` with the umount2(2) `flags`. Return 0 on success, or else the errno."""
     try:
         unmount(directory, flags)
     except OSError as error:

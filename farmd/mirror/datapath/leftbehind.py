@@ -37,7 +37,7 @@ def _object(folders: list[Path]) -> None:
 
 
 def _warn(folders: list[Path]) -> None:
-    """Write to standard error what `farmctl mirror remove --force` would say of each replica, and flag it as BYPASSED.
+    """Flag the replica of each mirror in `folders` as BYPASSED, and print its removal warnings to standard error.
 
     Without its guard mount a half-synced replica looks like good data. Without the flag: 1. a database commits to the
     unguarded replica; 2. farmd is installed again, and says that either node may be promoted.

@@ -20,16 +20,19 @@ BACKING = f"{APART}/backing"
 
 
 def new_mounts(folder: Path) -> Path:
-    """MOUNTS of the mirror that has this folder. Several nodes of a lab share /run, so the name alone will not do."""
+    """Return the directory below /run for the mounts of the mirror in `folder`.
+
+    Its name includes a hash of `folder`, because the nodes of a lab share /run.
+    """
     real = folder.resolve()
     return ALL_MOUNTS / f"{real.name}-{hashlib.blake2b(bytes(real), digest_size=6).hexdigest()}"
 
 
 def mounts(folder: Path) -> Path:
-    """Where this mirror's mounts are now: in `folder` itself while an agent of release 80bd2e1d has them there."""
+    """Return the directory that holds the mirror's mounts now: below /run, or `folder` under release 80bd2e1d."""
     return folder if os.path.ismount(folder / APART) else new_mounts(folder)
 
 
 def fuse_point(folder: Path) -> Path:
-    """The mount point of the mirror's FUSE file system."""
+    """Return the mount point of the FUSE file system of the mirror in `folder`."""
     return mounts(folder) / POINT

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror has while a package manager updates its application: a mark, and on a standby scratch directories.
+"""Supports a package update of a mirror's application: a marker file, and on a standby scratch directories.
 
 A package's scripts expect to write to the data directory: MariaDB's check its free space, and create a database in it.
 On a standby they get a tmpfs over the guard mount, which is thrown away afterwards. It counts as a guard mount, as it
@@ -24,19 +24,19 @@ _NOSUID_NODEV = 2 | 4
 
 
 def begin(folder: Path, manager_pid: int) -> None:
-    """Mark the mirror in `folder` as being updated for as long as that process lives. Raises OSError."""
+    """Mark the mirror in `folder` as being updated while the process `manager_pid` lives. Raises OSError."""
     new = folder / f"{_MARK}.new"
     new.write_text(_identity(manager_pid))
     new.rename(folder / _MARK)
 
 
 def end(folder: Path) -> None:
-    """Remove the mark."""
+    """Remove the marker that says a package update is running for the mirror in `folder`."""
     (folder / _MARK).unlink(missing_ok=True)
 
 
 def manager(folder: Path) -> int:
-    """The process that updates the mirror's application now; 0 if there is none."""
+    """Return the pid of the package manager that is updating the mirror's application, or 0 if there is none."""
     with suppress(OSError, ValueError):
         mark = (folder / _MARK).read_text()
         if _identity(pid := int(mark.partition(" ")[0])) == mark:
@@ -45,7 +45,7 @@ def manager(folder: Path) -> int:
 
 
 def _identity(pid: int) -> str:
-    """Process ids are used again, so this has field 22 of proc_pid_stat(5), the time of the start."""
+    """Return a text that identifies a process even if `pid` is reused: the pid, its start time and the boot id."""
     started = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[19]
     return f"{pid} {int(started)} {boot_id()}"
 
@@ -53,7 +53,9 @@ def _identity(pid: int) -> str:
 def is_scratch(path: Path) -> bool:
     """Whether programs see a scratch directory at `path`. A guard mount shows only a folder of its tmpfs."""
     uppermost = MountTable().layers(path)[-1:]
-    return any(each.mount.source == GUARD_MOUNT and each.root == Path("/") and each.is_writable for each in uppermost)
+    return any(
+        entry.mount.source == GUARD_MOUNT and entry.root == Path("/") and entry.is_writable for entry in uppermost
+    )
 
 
 def mount_scratch(folder: Path, path: Path) -> None:

@@ -99,8 +99,9 @@ def unpack(backing: Path, folder: Path) -> None:
 
 
 def refuse_half_removed(folder: Path) -> None:
-    """Raise Refused if a removal has begun to unpack the image. The node's record no longer describes the replica
-    then."""
+    """Raise Refused if an interrupted removal has begun to unpack the image, so that the node's
+    record is out of date.
+    """
     if (folder / UNPACKING).exists():
         raise REMOVAL_INTERRUPTED.error(mirror=folder.name)
 
@@ -141,8 +142,8 @@ def _is_fsck_folder(path: Path) -> bool:
 
 def _check_room(source: Path, target: Path) -> None:
     """Raise Refused if the file system of `target` is too small for the files of `source`."""
-    found = (about for _, about in names_below(source) if not stat.S_ISDIR(about.st_mode))
-    needed = int(_SPARE * 512 * sum({about.st_ino: about.st_blocks for about in found}.values()))
+    files = (status for _, status in names_below(source) if not stat.S_ISDIR(status.st_mode))
+    needed = int(_SPARE * 512 * sum({status.st_ino: status.st_blocks for status in files}.values()))
     disk = os.statvfs(target)
     if (room := disk.f_bavail * disk.f_frsize) < needed:
         raise NO_ROOM_TO_COPY.error(needed=in_bytes(needed), free=in_bytes(room))
@@ -150,7 +151,7 @@ def _check_room(source: Path, target: Path) -> None:
 
 @contextmanager
 def _opened(file: int) -> Iterator[Path]:
-    """The root of the ext4 in `file`. It is mounted nowhere, so a crash leaves no mount and no loop device."""
+    """Yield a path to the root of the ext4 in `file`. The mount is detached, so a crash leaves nothing behind."""
     with scoped(loop_on(file)) as device, scoped(libc.call("fsopen", b"ext4", _CLOEXEC)) as new:
         for option in (f"source={os.readlink(through_for_others(device))}", OPTIONS):
             libc.call("fsconfig", new, _SET_STRING, *option.encode().split(b"="), 0)
@@ -160,7 +161,7 @@ def _opened(file: int) -> Iterator[Path]:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """Copy all files with owners, times, links, holes and attributes. Durable on return."""
+    """Copy all files from `source` to `target` with owners, times, links, holes and attributes, and sync them."""
     # Open the target before the copying: syncfs reports the failed writes since its descriptor was opened.
     with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as fd:
         # With --archive alone, cp says nothing if it cannot copy an attribute.
@@ -173,5 +174,5 @@ def _run(*words: str) -> None:
     """Run a program. It is killed if this process dies, so that it cannot change files while the next run works."""
     done = programs.run(["setpriv", "--pdeathsig", "KILL", *words])
     if done.status:
-        said = done.errors.strip().partition("\n")[0]
-        raise IMAGE_TOOL_FAILED.error(program=words[0], cause=said)
+        first_line = done.errors.strip().partition("\n")[0]
+        raise IMAGE_TOOL_FAILED.error(program=words[0], cause=first_line)

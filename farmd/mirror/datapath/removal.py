@@ -40,8 +40,8 @@ def remove(folder: Path) -> bool:
     """
     config, has_files = load(folder), True
     with scoped(lock(folder / "lock")):
-        for each in config.directories:
-            refuse_if_guard_mount_moved(folder, each)  # A moved guard mount would go on hiding the files forever.
+        for directory in config.directories:
+            refuse_if_guard_mount_moved(folder, directory)  # A moved guard mount would go on hiding the files forever.
         if config.image_bytes:
             Image(Path(config.directory), folder, config.directories[0].name).drop()
         clear(config, folder)
@@ -49,15 +49,18 @@ def remove(folder: Path) -> bool:
         if config.image_bytes and (folder / "record").exists():  # Else the agent has never touched the directory.
             has_files = _try_to_unpack(config, folder)
         unguard(config, folder)
-        for each in config.directories:
+        for directory in config.directories:
             with suppress(OSError):  # Most replicas have no snapshot.
-                beside(each, SNAPSHOT).rename(retired_snapshot(each, folder))
+                beside(directory, SNAPSHOT).rename(retired_snapshot(directory, folder))
         delete(folder)
     return has_files
 
 
 def _try_to_roll_back(config: MirrorConfig, folder: Path) -> None:
-    """Leave consistent files: an undo log is of no use without its mirror. A damaged replica must be removable, too."""
+    """Roll back an unfinished resync, so that the removal leaves consistent files.
+
+    A failure is only printed, because a damaged replica must be removable, too.
+    """
     snapshot = SnapshotFiles(folder, config)
     try:
         if snapshot.has_logs and (record := read_record(folder / "record")) is not None:
@@ -70,8 +73,10 @@ def _try_to_roll_back(config: MirrorConfig, folder: Path) -> None:
 
 
 def _try_to_unpack(config: MirrorConfig, folder: Path) -> bool:
-    """Unpack the image below its guard mount. If that fails the image stays: a damaged replica must be removable,
-    too."""
+    """Unpack the image below its guard mount. Return False, and keep the image, if that fails.
+
+    No error is raised, because a damaged replica must be removable, too.
+    """
     try:
         open_replicas(config, folder)
         unpack(backing(folder, config.directories[0]), folder)
@@ -96,7 +101,7 @@ def delete(folder: Path) -> None:
 
 
 def main() -> int:
-    """Return the exit status: 1 after an error, with its reason on standard error.
+    """Remove the mirror in the folder `sys.argv[1]`. Return the exit status: 1 after an error, which is printed.
 
     The status is also 1 if the files are still in the image. farmd learns this from the last line of output, and
     systemd keeps that line for farmd only if the unit has failed.

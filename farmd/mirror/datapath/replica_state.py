@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the files in a mirror's folder say about this node's replica. They can be read while no agent runs."""
+"""Reads the state of this node's replica from the files in a mirror's folder. Works while no agent runs."""
 
 from __future__ import annotations
 
@@ -50,35 +50,35 @@ it, too.
 
 
 def read_record(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if it is missing or damaged."""
+    """Return the mirror record stored at `path`, or None if it is missing or damaged."""
     with SuppressGone(errno.EINVAL), suppress(RecordDamaged):
         return _read(path)
     return None
 
 
 def _read(path: Path) -> MirrorRecord | None:
-    """The record in this file; None if none was ever written. Raises OSError or RecordDamaged.
+    """Return the mirror record at `path`, or None if none was ever written. Raises OSError or RecordDamaged.
 
     Opens only a regular file: a hostile receiving process could put a link or a FIFO in the place of BEFORE.
     """
     with regular_file(path, os.O_RDONLY) as fd:
-        found = decode_slots(os.read(fd, 2 * SLOT_BYTES))
-    return found[0] if found else None
+        slot = decode_slots(os.read(fd, 2 * SLOT_BYTES))
+    return slot[0] if slot else None
 
 
 def beside(directory: Directory, what: str) -> Path:
-    """A hidden folder beside a replicated directory, usually on the same file system."""
+    """Return the path of the hidden folder `.NAME.farmd-WHAT` beside a replicated `directory`."""
     path = Path(directory.path)
     return path.with_name(f".{path.name}.farmd-{what}")
 
 
 def retired_snapshot(directory: Directory, folder: Path) -> Path:
-    """Where a removal leaves the snapshot. A new mirror would delete it under its old name. Raises OSError."""
+    """Return the path to which a removal renames the snapshot, so that no new mirror deletes it. Raises OSError."""
     return beside(directory, f"{SNAPSHOT}-{(folder / SNAPSHOT).stat().st_mtime:.0f}")
 
 
 def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
-    """What people must know about the replica that a removal leaves, as sentences that each begin with ". ".
+    """Return the warnings about the replica that removing the mirror leaves, as sentences that each begin with ". ".
 
     Raises Refused for a half-synced replica, unless `force`: after the removal it would look like a consistent replica.
     """
@@ -89,26 +89,30 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
     is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
     if is_mixed and not force:
         raise REMOVAL_LEAVES_MIXTURE.error(mirror=config.name, has_snapshot=has_snapshot)
-    said = []
+    sentences = []
     if is_mixed or (record.is_blank and record.is_mixed):
-        said.append(f"Warning: {REMOVAL_LEAVES_MIXTURE.text}")
+        sentences.append(f"Warning: {REMOVAL_LEAVES_MIXTURE.text}")
     elif record.peer_stale:
-        said.append(
+        sentences.append(
             "Warning: this may be the only current replica, because the other node was not in sync with it. "
             "Save these files before you set the mirror up again: a resync may overwrite them"
         )
     if not is_mixed and (record.peer_stale or not record.was_primary):  # A claim that was denied leaves `peer_stale`.
-        said.append("If the other node has been primary without this one, this replica lacks what was written there")
+        sentences.append(
+            "If the other node has been primary without this one, this replica lacks what was written there"
+        )
     if FlagFile(folder / UNTRUSTED).is_set:
-        said.append("Warning: the disk of this replica has failed a read or a write, so files may be damaged")
+        sentences.append("Warning: the disk of this replica has failed a read or a write, so files may be damaged")
     if FlagFile(folder / VERIFY_FINDING).is_set:
-        said.append("Warning: the last verify found differences between the replicas, or could not compare all files")
+        sentences.append(
+            "Warning: the last verify found differences between the replicas, or could not compare all files"
+        )
     if has_snapshot and not (folder / SNAPSHOT_SUM).exists():
-        said.append("The removal rolls the unfinished resync back first, unless its undo log cannot be used")
+        sentences.append("The removal rolls the unfinished resync back first, unless its undo log cannot be used")
     elif has_snapshot:
-        places = ", ".join(str(retired_snapshot(each, folder)) for each in config.directories)
-        said.append(f"A snapshot of the replica's last consistent state stays in {places}, until you delete it")
-    return "".join(f". {each}" for each in said)
+        places = ", ".join(str(retired_snapshot(directory, folder)) for directory in config.directories)
+        sentences.append(f"A snapshot of the replica's last consistent state stays in {places}, until you delete it")
+    return "".join(f". {sentence}" for sentence in sentences)
 
 
 def has_generation(folder: Path) -> bool:
@@ -122,6 +126,7 @@ def has_generation(folder: Path) -> bool:
 
 
 def _if_readable(path: Path) -> MirrorRecord | None:
+    """Return the mirror record at `path`, or None if it is missing, damaged or unreadable."""
     with suppress(OSError):  # A mirror on a bad disk must be removable, too.
         return read_record(path)
     return None

@@ -40,23 +40,26 @@ class OpenUndoLog:
 
 
 class SnapshotFiles:
-    """Its methods block, and may raise OSError: EUCLEAN if the snapshot is damaged."""
+    """The undo logs that can return a replica to its state before a resync.
+
+    The methods block, and may raise OSError: EUCLEAN if the snapshot is damaged.
+    """
 
     def __init__(self, folder: Path, config: MirrorConfig) -> None:
         self._folder = folder
         self._directories = config.directories
         self.record = folder / SNAPSHOT
-        self.places = [beside(each, SNAPSHOT) for each in config.directories]
+        self.places = [beside(directory, SNAPSHOT) for directory in config.directories]
 
     @property
     def has_logs(self) -> bool:
-        """There is a snapshot, and it is not one of release f4aa1ade."""
+        """Whether there is a snapshot made of undo logs. Those of release f4aa1ade are full copies instead."""
         return self.record.exists() and not (self._folder / SNAPSHOT_SUM).exists()
 
     def make(self, record: MirrorRecord, at_s: int) -> None:
         """Begin empty logs for the replica as it is now, which `record` describes. Durable on return."""
-        for each, place in zip(self._directories, self.places, strict=True):
-            with private_folder(place) as private, _opened(backing(self._folder, each)) as replica:
+        for directory, place in zip(self._directories, self.places, strict=True):
+            with private_folder(place) as private, _opened(backing(self._folder, directory)) as replica:
                 (private / FILES).mkdir(mode=0o700)
                 with regular_file(private / FILES / LOG_NAME, os.O_RDWR | os.O_CREAT) as fd:
                     sync_file_system(replica)
@@ -68,52 +71,60 @@ class SnapshotFiles:
 
     @contextmanager
     def logs(self, flags: int = os.O_RDWR) -> Iterator[list[OpenUndoLog]]:
-        """Open the log of each directory."""
+        """Open the undo log of each replicated directory with `flags`, and yield the list of them."""
         with ExitStack() as stack:
-            found = []
-            for each, files in zip(self._directories, self._enter(stack), strict=True):
-                replica = stack.enter_context(_opened(backing(self._folder, each)))
+            undo_logs = []
+            for directory, files in zip(self._directories, self._enter(stack), strict=True):
+                replica = stack.enter_context(_opened(backing(self._folder, directory)))
                 attic = stack.enter_context(_opened(files))
                 file = stack.enter_context(scoped(open_regular(attic, LOG_NAME.encode(), flags)))
-                found.append(OpenUndoLog(each, replica, file, attic))
-            yield found
+                undo_logs.append(OpenUndoLog(directory, replica, file, attic))
+            yield undo_logs
 
     def check(self) -> tuple[int | None, int]:
-        """Look for damage that is cheap to find. Returns from when the snapshot is, and the bytes of its logs."""
+        """Check the snapshot for damage that is cheap to find. Return its time and the size of its logs in bytes.
+
+        A snapshot of release f4aa1ade gives (None, 0).
+        """
         if not self.has_logs:
             with ExitStack() as stack:
                 check_copies(self._enter(stack), self._folder / SNAPSHOT_SUM)
             return None, 0
         with self.logs(os.O_RDONLY) as logs:
-            files = [UndoFile(each.file) for each in logs]
-        return files[0].at_s, sum(each.end for each in files)
+            files = [UndoFile(log.file) for log in logs]
+        return files[0].at_s, sum(file.end for file in files)
 
     def restore(self) -> None:
-        """Return the replica to the snapshot, after checking all of that. Durable on return. Raises FarmError, too."""
+        """Check the whole snapshot, then roll the replica back to it. Durable on return. Raises
+        FarmError or OSError.
+        """
         if not self.has_logs:
             self._restore_copies()
             return
         with self.logs() as logs:
-            rollbacks = [Rollback(each.replica, UndoFile(each.file), each.attic) for each in logs]
+            rollbacks = [Rollback(log.replica, UndoFile(log.file), log.attic) for log in logs]
             for rollback in rollbacks:
                 rollback.run()
 
     def _restore_copies(self) -> None:
+        """Restore the replica from a snapshot of release f4aa1ade, which consists of full copies."""
         with ExitStack() as stack:
             copies = self._enter(stack)
             check_copies(copies, self._folder / SNAPSHOT_SUM)
-            for each, copy in zip(self._directories, copies, strict=True):
-                restore_copy(copy, backing(self._folder, each), each.exclude)
+            for directory, copy in zip(self._directories, copies, strict=True):
+                restore_copy(copy, backing(self._folder, directory), directory.exclude)
             check_copies(copies, self._folder / SNAPSHOT_SUM)  # Somebody may have changed them while they were read.
 
     def give_up(self) -> None:
-        """The snapshot counts no more, so the replica may change without it. Durable on return."""
+        """Invalidate the snapshot by deleting its record, so that the replica may change without
+        it. Durable on return.
+        """
         if self.record.exists():
             self.record.unlink(missing_ok=True)
             sync_folder(self._folder)
 
     def remove(self) -> None:
-        """Give the snapshot up, and free its room."""
+        """Invalidate the snapshot, and delete its files."""
         self.give_up()
         (self._folder / SNAPSHOT_SUM).unlink(missing_ok=True)
         for place in self.places:
@@ -121,8 +132,10 @@ class SnapshotFiles:
                 remove_private(place, FILES)
 
     def _enter(self, stack: ExitStack) -> list[Path]:
+        """Open each directory's private snapshot folder on `stack`, and return the paths of the files in them."""
         return [stack.enter_context(private_folder(place, make=False)) / FILES for place in self.places]
 
 
 def _opened(folder: Path) -> OpenFd[int]:
+    """Open `folder` for reading, as a context manager that closes the descriptor."""
     return scoped(os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC))

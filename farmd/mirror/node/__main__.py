@@ -34,6 +34,7 @@ from farmd.model.events import MirrorEventType
 
 
 async def _run(folder: Path) -> None:
+    """Run the agent of the mirror in `folder`, with its socket and watchdogs, until it stops."""
     take_next_layout(folder)
     config = load(folder)
     wall_offset_ns = core_settings(config).wall_offset_ns
@@ -52,7 +53,7 @@ async def _run(folder: Path) -> None:
     await server.start()
     agent.on_event = server.publish
     watching = AddressMonitor(agent, folder).run(), watch_for_hanging_disk(agent), watch_for_hanging_receiver(agent)
-    watches = [asyncio.create_task(each) for each in watching]
+    watches = [asyncio.create_task(watcher) for watcher in watching]
     await asyncio.wait([running])
     for watch in watches:
         watch.cancel()
@@ -71,10 +72,10 @@ async def _stop_by_signal(agent: Agent) -> None:
     """Stop the agent. If farmd will start it again, first publish an event that says how to stop it for good."""
     has_module = agent.config.has_module(agent.folder)
     if os.path.exists(agent.folder / WANTED):  # noqa: ASYNC240 - the agent ends
-        what, noun = ("the module's application", "module") if has_module else ("the mirror", "mirror")
+        subject, noun = ("the module's application", "module") if has_module else ("the mirror", "mirror")
         text = (
             "a signal stops this agent, as from `systemctl stop` or a shutdown. If farmd runs, it starts the agent "
-            f"again. To stop {what} here, run `farmctl {noun} stop {agent.config.name}`"
+            f"again. To stop {subject} here, run `farmctl {noun} stop {agent.config.name}`"
         )
         agent.publish_event(PublishEvent(MirrorEventType.SIGNALLED, text, {}))
     # systemd stops a module's services before its mirror (`After=`). Waiting for other services delays the failover.
@@ -84,7 +85,7 @@ async def _stop_by_signal(agent: Agent) -> None:
 
 
 def main() -> int:
-    """Return the exit status: 0 after a stop, 1 after an error, with its reason on standard error."""
+    """Run a mirror's agent from the command line. Return 0 after a stop, or 1 after an error, which is printed."""
     parser = argparse.ArgumentParser("farmd.mirror.node", description="A mirror's agent on this node.")
     parser.add_argument("folder", type=Path)
     parser.add_argument("--debug", action="store_true", help="log every command of the core")

@@ -146,7 +146,9 @@ class Agent:
         self._is_log_usable = self.journal.recover(is_new=self.files.record.record is None)
 
     async def run(self) -> None:
-        """After `prepare`: run until a request stops the agent. Then answer the requests that still wait."""
+        """Run the agent's event loop until a request stops it, then answer the waiting requests.
+        Call `prepare` first.
+        """
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
         self.failover.former_arbiters.note_current(self.config.arbiter, self.core.record.generation)
@@ -178,7 +180,7 @@ class Agent:
     # ---- the loop ----
 
     async def _step(self) -> None:
-        """Wait for an event, or for the core's next timer. Then carry out the core's commands."""
+        """Wait for one event or for the state machine's next timer, and carry out the resulting commands."""
         event, self._urgent = self._urgent, None
         wait_s = max(0.0, (self.core.next_wakeup_ns() - boot_ns()) / _S)
         with contextlib.suppress(TimeoutError):
@@ -199,6 +201,7 @@ class Agent:
         self._primary_monitor.note(event)
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
+        """End all work for the lost connection, then tell the state machine that the peer is gone."""
         # First end all work for that connection. A new connection may exist already: the core hears of it later.
         self._connection_tasks.cancel()
         await self._connection_tasks.wait()
@@ -213,6 +216,7 @@ class Agent:
         await self.primary.go_on_alone()
 
     async def _carry_out_all(self, commands: Sequence[do.MirrorCommand]) -> None:
+        """Carry out the state machine's `commands` in order, skipping those for an earlier connection."""
         self.is_mounting |= do.StartServing() in commands
         for command in commands:
             if isinstance(command, do.StartReceiving) and command.before is not None:
@@ -225,7 +229,7 @@ class Agent:
                     await self._carry_out(command)
 
     async def _carry_out(self, command: do.MirrorCommand) -> None:
-        """Do what the core commands, or start a task that does it."""
+        """Carry out one `command` of the state machine, or start a task that does."""
         match command:
             case do.Recover():
                 await self._recover()
@@ -298,6 +302,7 @@ class Agent:
             self.post(intact)
 
     def _persist(self, command: do.Persist) -> None:
+        """Write the mirror's record to disk, and update the snapshot and the arbiter to match."""
         replaced = self.files.record.record
         if replaced is not None and replaced.consistent:
             self._consistent_at_s = self.files.record.written_ns // _S
@@ -307,19 +312,21 @@ class Agent:
             self.arbiter.note_own_generation(command.record.generation)
 
     async def _ask_arbiter(self, question: do.ClaimRegister | do.ReadRegister) -> None:
+        """Claim or read the register at the arbiter, and set or clear the failure that the status shows."""
         if failure := await self.questions.ask(question):
             self.failure = failure
         elif self.questions.is_answered:
             self.forget(ARBITER_FAILED)
 
     def forget(self, kind: FindingKind) -> None:
-        """End the last failure, if it is of this kind."""
+        """Clear the failure that the status shows, if it is of this `kind`."""
         if self.failure is not None and self.failure.kind is kind:
             self.failure = None
 
     # ---- the replica ----
 
     async def _mount(self) -> None:
+        """Mount the mirror as primary. If that fails, report a local failure to the state machine."""
         self._mount_error, must_sync = None, self.journal.has_unsynced_data
         try:
             await self.primary.mount()
@@ -334,29 +341,40 @@ class Agent:
             self._tasks.start(self._sync_received())
 
     async def _start_receiving(self, command: do.StartReceiving) -> None:
-        """If this takes long, refuse the resync: the primary waits twice `peer_timeout_s`, and then tries again."""
+        """Prepare the replica for a resync: make its snapshot, and set this node's own files aside.
+
+        If that takes long, the resync is refused: the primary waits twice `peer_timeout_s`, and then tries again.
+        """
         has_snapshot = await self.snapshot.make(command.before, self._stale_since_s(command.before))
         self.secondary.why_not_receiving = await self.own_files.set_aside(self.config.peer_timeout_s)
         self.secondary.receiving = has_snapshot and not self.secondary.why_not_receiving
 
     def _stale_since_s(self, record: MirrorRecord | None) -> int:
-        """When the peer went on without the replica of this record; else when that was last known to be consistent."""
+        """Return the Unix time at which the peer went on without the replica that `record` describes.
+
+        If the peer's history does not say, return when the replica was last known to be consistent.
+        """
         for entry, following in pairwise(self.peer.hello.history if self.peer.hello else ()):
             if record is not None and entry.generation == record.generation:
                 return following.at_s
         return self._consistent_at_s
 
     def _emit_set_aside(self, path: str, place: Path) -> None:
+        """Publish the event that this node's own files in `path` were moved to `place`."""
         text = f"this node's own files in {path} are set aside in {place}. Delete them when you do not need them"
         self.publish_event(do.PublishEvent(MirrorEventType.SET_ASIDE, text, {"path": path, "place": place}))
 
     async def _warn_of_cut_off(self) -> None:
+        """Publish a warning that names the programs which the coming unmount will cut off, if there are any."""
         with contextlib.suppress(OSError, FarmError):  # The unmount must follow in any case.
             if cause := await asyncio.to_thread(who_is_cut_off, self.config, self.folder.resolve(), self.files.image):
                 text = f"{cause}. They get errors from now on, and lose what they have not written yet"
                 self.publish_event(do.PublishEvent(MirrorEventType.CUT_OFF, text, {}))
 
     async def _watch_directories(self) -> None:
+        """Check the mounts every second: repair the guard mounts on a standby, and report a failed
+        mount on a primary.
+        """
         while True:
             await asyncio.sleep(_WATCH_S)
             if (
@@ -391,11 +409,11 @@ class Agent:
         await self.primary.received_is_synced()
 
     def _post_disk_failed(self) -> None:
+        """Tell the state machine that this replica's disk has failed a read or a write."""
         self.post(on.DiskFailed(_WHY_UNTRUSTED))
 
     def _event_if_unchanged(self) -> on.ReplicaIsIntact | None:
-        """Return ReplicaIsIntact if an interrupted resync has changed nothing, so that the replica is still
-        consistent."""
+        """Return ReplicaIsIntact if an interrupted resync has changed nothing in the replica, otherwise None."""
         before = self.snapshot.record_if_unchanged
         # A former primary's replica counts as consistent even after a disk error: the peer may lack its writes.
         if before is not None and (before.was_primary or not self.journal.is_untrusted):  # see `core._on_disk_failed`
@@ -415,6 +433,7 @@ class Agent:
                 self.post(on.ReplicaIsIntact(record, from_snapshot=True))
 
     async def _resync_peer(self, command: do.StartResync) -> None:
+        """Resync the peer and report the end. After a failure, pause and drop the connection so that it starts over."""
         try:
             await self.resync.run(self.primary, self._epoch())
             self.failure = None
@@ -428,9 +447,11 @@ class Agent:
             self.peer.drop("the resync starts over")
 
     def _epoch(self) -> int:
+        """Return the epoch of this replica's generation."""
         return self.core.record.generation.epoch
 
     async def _flush(self, number: int) -> None:
+        """Sync the replica to disk, then report flush `number`, or the failure, to the state machine."""
         try:
             await asyncio.to_thread(self.journal.sync, ends_resync=self.secondary.receiving)
             self.post(on.Flushed(number))
@@ -438,6 +459,9 @@ class Agent:
             self.post(on.LocalFailure(f"the disk cannot be synced: {reason_and_file(error)}"))
 
     async def _mark_everything(self) -> None:
+        """Make the next resync compare all files: mark everything in the activity log, and delete the cached file
+        lists.
+        """
         try:
             await self.primary.mark_everything()
         except FarmError as error:  # An OSError is not caught: the caller must stop, as the journal may be wrong.
@@ -468,6 +492,7 @@ class Agent:
             del self._requests[id(request)]
 
     def _answer_request(self, command: do.RequestDone | do.RequestRefused) -> None:
+        """Wake the caller of `submit` with the result or the refusal of its request."""
         request = command.request
         mount_error = self._mount_error if isinstance(request, Promote) else None
         error = command.error if isinstance(command, do.RequestRefused) else mount_error
@@ -497,5 +522,6 @@ class Agent:
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 
     def _task_failed(self, error: BaseException) -> None:
+        """Log the exception of a background task, and report it to the state machine as a local failure."""
         _log.error("a task failed", exc_info=error)
         self.post(on.LocalFailure(f"a defect in farmd: {error!r}"))

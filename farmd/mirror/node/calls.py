@@ -79,7 +79,7 @@ class AgentCalls:
         agent.peer.handlers |= AskHandoverIfIdle.handled_by(self._on_handover_request)
 
     async def answer(self, what: str, arguments: Message) -> Message:
-        """Answer a `MirrorAgentCall`. Raises FarmError."""
+        """Decode the call named `what` with its `arguments`, carry it out, and return the reply. Raises FarmError."""
         match call := MirrorAgentCall[Any].decode(arguments, what):
             case GetAgentStatus():
                 return call.reply({**await agent_status(self._agent), **self._packing_status()})
@@ -115,6 +115,7 @@ class AgentCalls:
         return register.generation.epoch > agent.core.record.generation.epoch and register.holder != agent.config.node
 
     def _on_handover_request(self, question: AskHandover | AskHandoverIfIdle) -> None:
+        """Start handing the primary role over, because the peer has asked for it."""
         self._tasks.start(self._hand_over(force=isinstance(question, AskHandover)))
 
     async def _hand_over(self, *, force: bool) -> None:
@@ -131,6 +132,7 @@ class AgentCalls:
             await self._carry_out("swap", VerbOptions(force=force, lossless=True))
 
     async def _carry_out(self, verb: str, body: VerbOptions, until_s: float = math.inf) -> Message:
+        """Carry out the mirror command `verb` with the options `body`, and return its answer. Raises FarmError."""
         if verb in ("swap", "verify", "diff"):
             await self._agent.primary.refuse_if_moved()  # The agent's own check runs only once a second.
         if verb in ("verify", "diff"):
@@ -158,7 +160,7 @@ class AgentCalls:
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
     async def _change(self, verb: str, body: VerbOptions) -> Message | None:
-        """Carry out a step of `farmctl module change`; None if the request is no such step."""
+        """Carry out `verb` if it is a step of `farmctl module change`, and return its answer; otherwise return None."""
         if verb == "check-change":
             await changing.refuse_without_arbiter(self._agent)
         elif verb == "grow" and body.image_bytes is not None:
@@ -223,14 +225,14 @@ class AgentCalls:
         return reworded(refusal, cause=cause)
 
     def _warning_of_giving_up(self) -> str:
-        """A line that says how to undo the request, if this replica is the better one; else ""."""
-        theirs, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
+        """Return a warning with the way back if the replica being given up may be the newer one; otherwise ""."""
+        peer_hello, record, name = self._agent.peer.hello, self._agent.core.record, self._agent.config.name
         word = (Accept.FIRST if self._agent.config.arbiter == "operator" else Accept.STALE).word
-        if theirs is None and record.consistent and record.peer_stale:
+        if peer_hello is None and record.consistent and record.peer_stale:
             return ".\n" + _WAS_NEWER.format(name, "may have been", word)
-        if theirs is None or self._agent.core.status().newer != "this":
+        if peer_hello is None or self._agent.core.status().newer != "this":
             return ""
-        return ".\n" + (_WAS_LAST if theirs.generation == BLANK else _WAS_NEWER).format(name, "was", word)
+        return ".\n" + (_WAS_LAST if peer_hello.generation == BLANK else _WAS_NEWER).format(name, "was", word)
 
     async def _refuse_if_nobody_would_serve(self, verb: str, body: VerbOptions) -> None:
         """Raise Refused if nobody would be primary after the request, because the peer's claim would fail.
@@ -246,7 +248,7 @@ class AgentCalls:
             await agent.failover.refuse_stop()
 
     async def _prepared(self, request: Promote, *, force: bool) -> Promote:
-        """Do what a promotion needs before the core decides. Raises FarmError to refuse the promotion."""
+        """Run the checks and preparations for a promotion, and return the completed `request`. Raises FarmError."""
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:
             raise silence
@@ -318,6 +320,9 @@ class AgentCalls:
                     await control.wait_for_message()
 
     async def _limit(self, rate_bytes_s: object) -> Message:
+        """Limit resyncs from this node to `rate_bytes_s` (0: no limit), and return the answer.
+        Raises for a bad rate.
+        """
         if type(rate_bytes_s) is not int or not 0 <= rate_bytes_s < 1 << 40:
             raise NOT_A_RATE.error(rate_bytes_s=repr(rate_bytes_s))
         await self._agent.resync.limit(rate_bytes_s)
@@ -325,11 +330,12 @@ class AgentCalls:
         return {"text": f"from now on a resync from this node {limit}"}
 
     def _request_for(self, verb: str, body: VerbOptions) -> MirrorRequest:
+        """Translate the command `verb` and its options into a request for the state machine. Raises FarmError."""
         match verb:
             case "promote":
                 word = ("nothing" if body.accept is None else body.accept).upper()
                 if word not in Accept.__members__:
-                    known = ", ".join(each.word for each in Accept)
+                    known = ", ".join(choice.word for choice in Accept)
                     raise NOT_A_LOSS.error(word=repr(word.lower()), known=known)
                 return Promote(Accept[word], by_person=not body.by_itself)
             case "demote" | "swap" | "stop":

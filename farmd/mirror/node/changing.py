@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a primary's agent does for `farmctl module change`: it grows its image, or stops for a new layout."""
+"""The primary agent's steps of `farmctl module change`: growing its image, and stopping for a new layout."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _BARRED = "this node stops to change the mirror's directories"
 
 
 async def grow_image(agent: Agent, size_bytes: int) -> None:
-    """Make the mounted image at least so large, while programs use it. Raises FarmError."""
+    """Grow the mounted image to at least `size_bytes`, while programs use it. Raises FarmError."""
     if agent.files.image is None or not agent.primary.is_mounted:
         raise MIRROR_NOT_PRIMARY.error(mirror=agent.config.name)
     await asyncio.to_thread(agent.files.image.grow, size_bytes)
@@ -36,7 +36,7 @@ async def refuse_without_arbiter(agent: Agent) -> None:
 
 @contextlib.asynccontextmanager
 async def without_peer(agent: Agent) -> AsyncIterator[None]:
-    """Keep the peer away, and begin when the register says that its replica is stale. Raises Refused.
+    """Disconnect and bar the peer, and enter the block once this primary may go on alone. Raises Refused.
 
     If the block ends without an error, the peer stays barred: the agent has stopped.
     """

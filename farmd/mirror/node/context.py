@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent offers to the parts that it runs. Those parts never import the agent itself."""
+"""The interface that the agent offers to its parts, so that they need not import the agent."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class AgentContext(Protocol):
 
     @property
     def post(self) -> Callable[[MirrorInput], None]:
-        """Puts an event into the core's queue."""
+        """The function that puts an event into the state machine's queue."""
 
     def publish_event(self, command: PublishEvent) -> None:
         """Write an event into the system's log, and give it to farmd."""

@@ -48,13 +48,16 @@ class AddressMonitor:
         """The generation that the register held at the last reading."""
 
     async def run(self) -> None:
-        """Look for new addresses until cancelled."""
+        """Apply changes of `mirror.toml` every two seconds, until cancelled."""
         while True:
             with contextlib.suppress(OSError, FarmError):
                 await self._poll()
             await asyncio.sleep(_POLL_S)
 
     async def _poll(self) -> None:
+        """Reload `mirror.toml`, apply its changes, report this node's faults to the peer, and read
+        the register if due.
+        """
         agent = self._agent
         try:
             new = await asyncio.to_thread(load, self._folder)
@@ -76,10 +79,11 @@ class AddressMonitor:
             await self._read_if_due()
 
     def _is_alone(self) -> bool:
+        """Return whether this node is a primary that acknowledges writes without a connected peer."""
         return self._agent.peer.control is None and self._agent.core.status().gate is AckGate.ALONE
 
     def _not_in_force(self, new: MirrorConfig) -> str:
-        """Which edit of a person has not taken effect, though a failover depends on it; "" if there is none."""
+        """Return a warning if `new` has an edit that matters for a failover but is not in effect yet; otherwise ""."""
         now = self._agent.config
         if new == now or now.has_module(self._folder):
             return ""
@@ -97,6 +101,7 @@ class AddressMonitor:
         return ""
 
     def _may_change_to(self, arbiter: str) -> bool:
+        """Return whether this node can switch to `arbiter` now without risking two primaries."""
         now, has_peer_changed = self._agent.core.status(), self._agent.failover.peer_arbiter == arbiter
         if now.phase in _NOT_PRIMARY:
             return True
@@ -106,6 +111,7 @@ class AddressMonitor:
         return has_peer_changed or self._is_alone()
 
     async def _follow_addresses(self, new: MirrorConfig) -> None:
+        """Apply the listen address, peer address, timeouts and, once it is safe, the arbiter of the `new` settings."""
         agent = self._agent
         if new.listen != agent.config.listen:
             with contextlib.suppress(OSError):  # The server may not have the address yet.
@@ -135,6 +141,7 @@ class AddressMonitor:
             agent.core.arbiter_changed(wanted == "operator")
 
     async def _read_if_due(self) -> None:
+        """Read the register if its interval has passed or it lacked this node's generation, and pass it on if safe."""
         agent = self._agent
         if time.monotonic() < self._read_at_s and self._found == agent.core.record.generation:
             return

@@ -39,17 +39,19 @@ from farmd.registers.voters import VoterConnections, VotersStore
 
 
 class Arbiter(Protocol):
-    """Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway."""
+    """The holder of a mirror's register, which decides who may be primary.
+
+    Methods raise OSError or FarmError if the arbiter does not answer. It may have granted the claim anyway.
+    """
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Have the arbiter decide on `claim`. `requested`: see `decide_by_operator`."""
+        """Ask the arbiter to grant `claim`, and return its answer. For `requested`, see `decide_by_operator`."""
 
     async def read(self) -> Register:
         """Return what the register holds."""
 
     def note_own_generation(self, generation: Generation) -> None:
-        """Notify the arbiter that this node's replica now has `generation`. BLANK: the replica is new, or was given
-        up."""
+        """Tell the arbiter that this node's replica now has `generation`. BLANK means a new or given-up replica."""
 
 
 class OperatorArbiter:
@@ -64,14 +66,14 @@ class OperatorArbiter:
             self._write(self._read())
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Decide by `decide_by_operator`."""
+        """Decide on `claim` by the rules of `decide_by_operator`, and write the local register if it is granted."""
         answer = decide_by_operator(self._read(), claim, self._me, requested=requested)
         if answer.granted:
             self._write(answer.register)
         return answer
 
     async def read(self) -> Register:
-        """Read the file. After a failed write, this fails until the file can be written again."""
+        """Return the register from the local file. After a failed write, raises until the file is writable again."""
         if self._unwritten is not None:
             self._write(self._unwritten)
         return self._read()
@@ -89,6 +91,7 @@ class OperatorArbiter:
                 self._write(after)
 
     def _read(self) -> Register:
+        """Return the register: the value that still waits to be written, or else the file's. Raises FarmError."""
         if self._unwritten is not None:
             return self._unwritten
         try:
@@ -97,6 +100,7 @@ class OperatorArbiter:
             raise REGISTER_FILE_UNREADABLE.error(path=self._path, cause=error) from error
 
     def _write(self, register: Register) -> None:
+        """Write `register` to the local file. Raises FarmError; the previous value then stays in force."""
         before = self._read()
         try:
             write_slots(self._path, encode_register(self._mirror, register))
@@ -116,21 +120,23 @@ class StoreArbiter:
         """The store's last known value. With it a claim needs one request instead of two."""
 
     async def claim(self, claim: Claim, requested: bool) -> RegisterAnswer:
-        """Decide, and write the decision only if the register has not changed meanwhile."""
+        """Decide on `claim` against the shared register, and store the result by compare-and-swap."""
         return await asyncio.to_thread(self._claim, claim)
 
     async def read(self) -> Register:
-        """Read the store."""
+        """Return the register's current value from the shared store."""
         return await asyncio.to_thread(self._read)
 
     def note_own_generation(self, generation: Generation) -> None:
         """Do nothing: both nodes share one register."""
 
     def _read(self) -> Register:
+        """Read the register from the store, blocking, and cache the stored value for the next claim."""
         self._stored = self._store.read(self._name)
         return self._register(self._stored)
 
     def _claim(self, claim: Claim) -> RegisterAnswer:
+        """Decide on `claim` and store the result, retrying until the compare-and-swap succeeds. Blocks."""
         stored, self._stored = self._stored, None  # if a request fails, the store's value is unknown
         while True:
             is_fresh = stored is None
@@ -146,6 +152,9 @@ class StoreArbiter:
                 return answer
 
     def _register(self, stored: StoredValue) -> Register:
+        """Decode the `stored` value as this mirror's register. Raises FarmError if it is damaged or
+        another mirror's.
+        """
         try:
             return decode_register(self._mirror, stored.data) if stored.data else Register()
         except ValueError as error:

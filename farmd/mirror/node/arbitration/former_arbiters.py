@@ -16,7 +16,7 @@ from farmd.model.generation import Generation
 
 
 class FormerArbiters:
-    """Arbiters are named as in mirror.toml. If the file cannot be written, only this process remembers them."""
+    """The arbiters that this node used before, named as in mirror.toml. Kept in memory if the file is unwritable."""
 
     def __init__(self, folder: Path) -> None:
         self._file = FlagFile(folder / "arbiters")
@@ -27,21 +27,24 @@ class FormerArbiters:
             self._current, self._left_at = json.loads(self._file.detail)
 
     def note_current(self, arbiter: str, generation: Generation) -> None:
-        """This node asks `arbiter` from now on, and its replica has `generation`."""
+        """Record that this node uses `arbiter` from now on, while its replica has `generation`."""
         if arbiter != self._current:
             left = self.left_at(generation) | {self._current} - {""}
             self._current, self._left_at = arbiter, dict.fromkeys(left, str(generation))
             self._write()
 
     def trust_current(self) -> None:
-        """The peer asks the current arbiter, too, and has not gone on alone. So that register has missed nothing."""
+        """Remove the current arbiter from the former ones. Call when the peer uses it too, and has
+        not gone on alone.
+        """
         if self._left_at.pop(self._current, None):
             self._write()
 
     def left_at(self, generation: Generation) -> set[str]:
-        """The arbiters that this node has left while its replica had `generation`."""
+        """Return the arbiters that this node has left while its replica had `generation`."""
         return {arbiter for arbiter, then in self._left_at.items() if then == str(generation)}
 
     def _write(self) -> None:
+        """Save the current and former arbiters to the file, ignoring errors."""
         with suppress(OSError):
             self._file.set(json.dumps([self._current, self._left_at]).encode())

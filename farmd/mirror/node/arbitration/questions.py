@@ -68,7 +68,7 @@ class ArbiterQuestions:
         return self._error is None
 
     def error_while_claiming(self) -> FarmError | None:
-        """The error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
+        """Return the error to show while a promotion waits for an arbiter that does not answer; otherwise None."""
         if self._error is None or self._agent.core.phase is not MirrorPhase.CLAIMING:
             return None
         return PROMOTION_AWAITS_ARBITER.error(cause=self._error.cause, remedy=self._error.next_step)
@@ -80,6 +80,7 @@ class ArbiterQuestions:
     async def _answer_to(
         self, question: ClaimRegister | ReadRegister, arbiter: Arbiter
     ) -> ClaimAnswered | RegisterRead:
+        """Send a claim or a read to `arbiter`, and return its answer as an event for the state machine."""
         if isinstance(question, ReadRegister):
             return RegisterRead(await arbiter.read())
         if question.claim.reason is ClaimReason.ALONE:
@@ -88,7 +89,7 @@ class ArbiterQuestions:
             return ClaimAnswered(question.claim, await arbiter.claim(question.claim, question.requested))
 
     def _delay_claim(self, _: TakesOver) -> None:
-        """The peer has sent `takes-over`: for a while this node does not claim to go on alone.
+        """Hold back this node's claim to go on alone for two seconds, because the peer has announced a takeover.
 
         The peer sends that when the farm no longer hears this server, and then ends the mirror's connection.
         Without the delay: 1. this node claims first and goes on alone, though no client reaches it; 2. the arbiter

@@ -89,7 +89,7 @@ class FailoverCheck:
         None: the reading failed or took too long, or the arbiter is `operator`.
         """
         arbiter = self._agent.arbiter
-        self._readings = {each: task for each, task in self._readings.items() if not task.done()}
+        self._readings = {asked: task for asked, task in self._readings.items() if not task.done()}
         if arbiter not in self._readings:  # Start no second reading: each reading that hangs holds a thread.
             self._readings[arbiter] = asyncio.create_task(self._read(arbiter))
         reading = self._readings[arbiter]
@@ -101,6 +101,10 @@ class FailoverCheck:
         return reading.result() if reading.done() else None
 
     async def _read(self, arbiter: Arbiter) -> Register | None:
+        """Read the register at `arbiter`, and record a fault if it is unreadable or lacks this node's generation.
+
+        Return None if the read fails, or if the arbiter is `operator`.
+        """
         if isinstance(arbiter, OperatorArbiter):  # This node's own register says nothing about a failover.
             self._note(arbiter, "")
             return None
@@ -112,21 +116,22 @@ class FailoverCheck:
         except (OSError, FarmError) as error:
             self._note(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
             return None
-        mine, found = record.generation, register.generation
-        is_lacking = record.consistent and found != mine and found.epoch <= mine.epoch
+        own_generation, registered = record.generation, register.generation
+        is_lacking = record.consistent and registered != own_generation and registered.epoch <= own_generation.epoch
         lacks = (
-            f"does not find generation {mine} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
+            f"does not find generation {own_generation} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
             "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
         )
         hello = self._agent.peer.hello
-        if found == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
-            lacks = f"does not find generation {mine} at its arbiter. A new arbiter gets one at the next promotion"
+        if registered == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
+            lacks = f"does not find generation {own_generation} at its arbiter. A new arbiter gets one at the next promotion"
         if is_lacking and self._is_of_module:  # farmd gives both nodes one arbiter.
-            lacks = f"has generation {mine}, but the arbiter has recorded {found}, which is different but not newer"
+            lacks = f"has generation {own_generation}, but the arbiter has recorded {registered}, which is different but not newer"
         self._note(arbiter, lacks if is_lacking else "")
         return register
 
     def _note(self, arbiter: Arbiter, fault: str) -> None:
+        """Record `fault` ("" for none) if `arbiter` is still in use, and notify the peer of a change."""
         if arbiter is self._agent.arbiter and fault != self._fault:
             self._fault = fault
             self.notify_peer()
@@ -141,6 +146,7 @@ class FailoverCheck:
         agent.peer.say(FailoverReadiness(config.arbiter, config.ack, self._fault, asks, answers, *state).encode())
 
     def _hear(self, message: FailoverReadiness) -> None:
+        """Store the peer's report on its readiness for a failover, and answer if it asks for ours."""
         if message.is_unwritable != self._heard.is_unwritable:
             self._agent.post(PeerUnwritable(message.is_unwritable))
         self._heard, self._heard_in_session = message, self._agent.peer.session
@@ -151,6 +157,7 @@ class FailoverCheck:
             self._tasks.start(self._answer(message.asks))
 
     async def _answer(self, question: int) -> None:
+        """Read the register afresh, and send the peer this node's readiness as the answer to `question`."""
         agent = self._agent
         self._has_files = agent.core.record.is_blank and await asyncio.to_thread(has_files, agent.config, agent.folder)
         await self.read()
@@ -182,11 +189,15 @@ class FailoverCheck:
 
     @property
     def _is_of_module(self) -> bool:
-        """Then farmd gives both nodes one `ack`. They differ only while it changes, which must not stop a failover."""
+        """Whether a module manages this mirror.
+
+        farmd then gives both nodes one `ack`. They differ only while it changes, which must not stop a failover.
+        """
         return self._agent.config.has_module(self._agent.folder)
 
     @property
     def _peer(self) -> str:
+        """The peer's name for messages, such as "node 2"."""
         return f"node {self._agent.config.other}"
 
     @property
@@ -201,34 +212,34 @@ class FailoverCheck:
 
     @property
     def is_peer_replica_unwritable(self) -> bool:
-        """The peer says that its file system takes no changes: see `why_unwritable`."""
+        """Whether the peer reports that its file system accepts no writes: see `why_unwritable`."""
         return self._said.is_unwritable
 
     @property
     def peer_receiver_hangs(self) -> bool:
-        """The peer says that its receiving process waits for a disk that hangs."""
+        """Whether the peer reports that its receiving process waits for a disk that hangs."""
         return self._said.receiver_hangs
 
     def why_unready(self) -> str:
-        """Why the loss of a node might end the service, lose writes or give two primaries; "" if nothing is known."""
+        """Return why losing a node might end the service, lose writes or give two primaries; "" if nothing is known."""
         config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said.ack
         if not arbiter:
             return self.file_fault
-        found = [self.file_fault] if self.file_fault else []
+        reasons = [self.file_fault] if self.file_fault else []
         fault = f"this node {self._fault}" if self._fault else self.peer_fault
         if arbiter != config.arbiter and (fault or _OPERATOR in (arbiter, config.arbiter)):
-            found.append(
+            reasons.append(
                 f"this node asks the arbiter {config.arbiter}, and {self._peer} asks {arbiter}: a failover may be "
                 "refused, or give two primaries. Write the same `arbiter` into both mirror.toml"
             )
         elif fault:
-            found.append(f"not ready for the loss of a node: {fault}")
+            reasons.append(f"not ready for the loss of a node: {fault}")
         if ack and ack != config.ack and not self._is_of_module:
-            found.append(
+            reasons.append(
                 f"this node has ack {config.ack}, and {self._peer} has ack {ack}: only the primary's setting "
                 "applies. Write the same `ack` into both mirror.toml"
             )
-        return ". Also, ".join(found)
+        return ". Also, ".join(reasons)
 
     async def refuse_swap(self) -> None:
         """Raise Refused if a promotion of the peer would fail. Whether this node reaches the arbiter is ignored."""
@@ -256,8 +267,7 @@ class FailoverCheck:
             raise PROMOTION_WITHOUT_ARBITER.error(fault=self._fault)
 
     async def refuse_empty_content(self) -> None:
-        """Raise Refused if this replica is empty, and the peer's blank replica has files, or the peer cannot be
-        asked."""
+        """Raise Refused if this replica is empty, while the peer has files or cannot be asked."""
         if await asyncio.to_thread(has_files, self._agent.config, self._agent.folder):
             return
         with suppress(TimeoutError):  # The peer may have started a moment ago.
@@ -265,12 +275,12 @@ class FailoverCheck:
                 while not self.peer_arbiter:  # noqa: ASYNC110 - no event reports the peer's first message
                     await asyncio.sleep(_POLL_S)
         if not (await self._ask() and self.peer_arbiter):
-            found, step = "does not answer. It may have files", "Start the mirror there, and try again"
+            peer_state, step = "does not answer. It may have files", "Start the mirror there, and try again"
         elif self._said.has_files:
-            found, step = "has files", "Promote that node instead"
+            peer_state, step = "has files", "Promote that node instead"
         else:
             return
-        raise REPLICA_IS_EMPTY.error(peer=self._peer, found=found, remedy=step)
+        raise REPLICA_IS_EMPTY.error(peer=self._peer, found=peer_state, remedy=step)
 
     def refuse_promotion(self) -> None:
         """Raise Refused if this replica may lack writes of the peer, and this node's arbiter cannot know that."""
@@ -281,7 +291,9 @@ class FailoverCheck:
             raise kind.error(cause=cause, peer=self._peer, accept=Accept.STALE.word)
 
     def _doubt_by_settings(self) -> str:
-        """The peer had a weaker `ack`, or only this node has the arbiter `operator`; else "".
+        """Return why the peer's settings may have left this replica stale, or "" if they cannot have.
+
+        The causes: the peer had a weaker `ack`, or only this node has the arbiter `operator`.
 
         After a restart this goes unnoticed until the peer sends its settings again.
         """
@@ -293,16 +305,22 @@ class FailoverCheck:
         return ""
 
     def _doubt_by_arbiters(self, peer_served_last: bool) -> str:
-        """This node has changed to `operator`, or back to a former arbiter, since it got its generation; else "".
+        """Return why this replica may be stale after a change to `operator` or back to a former arbiter; otherwise "".
 
         Such a register names this replica, whatever the peer has done meanwhile. A new arbiter denies the claim itself.
         """
-        arbiter, theirs, mine = self._agent.config.arbiter, self._agent.peer.hello, self._agent.core.record.generation
-        former = self.former_arbiters.left_at(mine)
+        arbiter, peer_hello, own_generation = (
+            self._agent.config.arbiter,
+            self._agent.peer.hello,
+            self._agent.core.record.generation,
+        )
+        former = self.former_arbiters.left_at(own_generation)
         if arbiter == _OPERATOR:  # If the peer is heard, the core judges by its `Hello`.
-            is_in_doubt = bool(former) and theirs is None
+            is_in_doubt = bool(former) and peer_hello is None
         else:
-            is_in_doubt = arbiter in former and (theirs is None or (peer_served_last and theirs.generation != mine))
+            is_in_doubt = arbiter in former and (
+                peer_hello is None or (peer_served_last and peer_hello.generation != own_generation)
+            )
         return f"{self._peer} may have gone on alone while the nodes asked another arbiter" if is_in_doubt else ""
 
 
@@ -312,12 +330,13 @@ def has_files(config: MirrorConfig, folder: Path) -> bool:
     An empty replica that becomes a mirror's first content erases the peer's files.
     """
     try:
-        return any(_has_files(backing(folder, each), each.exclude) for each in config.directories)
+        return any(_has_files(backing(folder, directory), directory.exclude) for directory in config.directories)
     except OSError:
         return True
 
 
 def _has_files(top: Path, excluded: tuple[str, ...]) -> bool:
+    """Return whether `top` holds anything but directories, lost+found and the `excluded` patterns."""
     folders = [Path()]
     while folders:
         below = folders.pop()

@@ -28,7 +28,7 @@ _STOPPED_AT = "stopped-at"
 
 
 def note_stop(folder: Path, wall_offset_ns: int) -> None:
-    """Note the time of the agent's stop. The mirror's own writes to the replica are all older.
+    """Store the time of the agent's stop in `folder`. The mirror's own writes to the replica are all older.
 
     `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, this
     notes the time that it would show otherwise. The mirror's own writes must not look newer than the stop.
@@ -38,27 +38,32 @@ def note_stop(folder: Path, wall_offset_ns: int) -> None:
 
 
 def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
-    """Before the agent changes the replica: set the flag BYPASSED if a file is newer than the last stop. Raises
-    OSError.
+    """Set the flag BYPASSED if a file of the replica is newer than the agent's last stop. Raises OSError.
+
+    Call this function before the agent changes the replica.
 
     The search may visit every name. So it runs only if the replica is in doubt already (MUST_COMPARE_ALL).
     """
     stop = FlagFile(folder / _STOPPED_AT)
     if (stopped_ns := stop.detail) and FlagFile(folder / MUST_COMPARE_ALL).is_set:
-        for each in config.directories:
+        for directory in config.directories:
             with suppress(OSError):  # The resync reports what cannot be read.
-                if _was_written(guard_mounts.backing(folder, each), int(stopped_ns)):
-                    guard_mounts.note_bypass(folder, each.path)
+                if _was_written(guard_mounts.backing(folder, directory), int(stopped_ns)):
+                    guard_mounts.note_bypass(folder, directory.path)
     stop.clear()
     with suppress(OSError):  # The disk may be full at the next stop. If it is full now, the agent still starts.
         stop.reserve()
 
 
 def last_write_s(config: MirrorConfig, folder: Path) -> float | None:
-    """When a file of the replica was last written, in seconds since 1970. Visits every file. None: unknown."""
+    """Return the Unix time of the last write to a file of the replica, or None if unknown. Visits every file."""
     with suppress(OSError):
-        names = itertools.chain.from_iterable(walk(guard_mounts.backing(folder, each)) for each in config.directories)
-        return max((min(one.st_mtime, one.st_ctime) for _, one in names if stat.S_ISREG(one.st_mode)), default=None)
+        names = itertools.chain.from_iterable(
+            walk(guard_mounts.backing(folder, directory)) for directory in config.directories
+        )
+        return max(
+            (min(status.st_mtime, status.st_ctime) for _, status in names if stat.S_ISREG(status.st_mode)), default=None
+        )
     return None
 
 
@@ -68,4 +73,4 @@ def _was_written(place: Path, since_ns: int) -> bool:
     A write sets both times. `chown` sets only the ctime, and programs may date an mtime ahead.
     """
     names = itertools.chain([("", place.lstat())], walk(place))
-    return any(min(about.st_mtime_ns, about.st_ctime_ns) > since_ns for _, about in names)
+    return any(min(status.st_mtime_ns, status.st_ctime_ns) > since_ns for _, status in names)

@@ -41,6 +41,7 @@ class Background:
             self._thread.join()
 
     def _run(self, work: Callable[..., WorkerEvent], *fds: int) -> None:
+        """Run `work` with `fds` in the thread, and send its final event unless the owner has aborted it."""
         ended = work(*fds)
         # Set this before sending the event: the agent may then begin the next job at once.
         was_aborted, self.is_over = self.is_over, True
