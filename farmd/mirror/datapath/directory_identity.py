@@ -125,8 +125,8 @@ def _read(path: Path) -> list[DirectoryIdentity]:
         raise IDENTITIES_UNREADABLE.error(path=path, cause=reason(error)) from error
 
 
-def _shown(one: DirectoryIdentity) -> str:
+def _shown(directory: DirectoryIdentity) -> str:
     """Describe a directory's identity for an error message: inode, volume and time of creation."""
-    where = f" of volume {one.volume}" if one.volume else ""
-    born = utc_of_s(one.born_ns // 1_000_000_000, "seconds")
-    return f"inode {one.inode}{where}, made {born}"
+    where = f" of volume {directory.volume}" if directory.volume else ""
+    born = utc_of_s(directory.born_ns // 1_000_000_000, "seconds")
+    return f"inode {directory.inode}{where}, made {born}"
