@@ -68,7 +68,7 @@ generation, with the cause ALONE.
 
 
 async def agent_status(agent: Agent) -> AgentStatus:
-    """What `farmctl status --verbose` shows."""
+    """Return the agent's full status, which `farmctl status --verbose` shows."""
     with suppress(TimeoutError):  # A slow check of the snapshot goes on, and a later status shows its result.
         async with asyncio.timeout(_SNAPSHOT_CHECK_S):
             await agent.snapshot.poll()
@@ -115,7 +115,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "job": asdict(agent.comparisons.job) if agent.comparisons.job else None,
         "history": _history(status.record.history),
         "peer_history": _history(status.peer_history),
-        "copies": {each.path: str(replica_path(agent.folder, each)) for each in config.directories},
+        "copies": {directory.path: str(replica_path(agent.folder, directory)) for directory in config.directories},
         "set_aside": agent.own_files.places,
         "mounted": _mounted(agent) if is_primary else {},
         "outdated": agent.code_stamp != installed_code.stamp(),
@@ -126,7 +126,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
 
 
 def _core_status(agent: Agent) -> MirrorStatus:
-    """The core's status, corrected by what only the agent knows."""
+    """Return the state machine's status, corrected for a mount in progress and for a hanging receiver."""
     status = agent.core.status(has_snapshot=may_restore_snapshot(agent))
     if status.phase is MirrorPhase.PRIMARY and agent.is_mounting:  # Callers assume that a primary is mounted.
         status = replace(status, phase=MirrorPhase.CLAIMING, why="it mounts its directories")
@@ -136,17 +136,17 @@ def _core_status(agent: Agent) -> MirrorStatus:
 
 
 def may_restore_snapshot(agent: Agent) -> bool:
-    """The replica `is_mixed` and has a snapshot, and no primary is connected that could finish the resync."""
+    """Return whether the replica is half-synced, has a snapshot, and no primary is there to finish the resync."""
     return agent.core.record.is_mixed and agent.snapshot.record is not None and not _peer_may_serve(agent)
 
 
 def _peer_may_serve(agent: Agent) -> bool:
-    """The peer is connected, and is primary or has not reported its role yet."""
+    """Return whether the peer is connected, and is primary or has not reported its role yet."""
     return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
 
 
 def _why(agent: Agent, status: MirrorStatus) -> Why:
-    """The sentence that explains the node's state: the core's, unless the agent knows of a fault that the core omits.
+    """Return the sentence that explains the node's state: the core's, unless the agent knows of a further fault.
 
     The most serious case comes first. The first case that holds gives the sentence.
     """
@@ -183,7 +183,9 @@ def _why(agent: Agent, status: MirrorStatus) -> Why:
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:
-    """A reason to distrust this replica or the peer's, and what a person can do if nobody is primary; else None."""
+    """Return a reason to distrust one of the replicas, with advice for when nobody is primary; None
+    if there is none.
+    """
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl node promote {name}` on {peer}, which refuses if something would be lost"
     if why_unwritable(agent.config, agent.folder):
@@ -202,7 +204,7 @@ def _doubt(agent: Agent) -> tuple[str, str] | None:
 
 
 def _how_to_choose(agent: Agent) -> str:
-    """Advice if nobody is primary and the replicas differ. Following it loses no write, whichever replica is right."""
+    """Return advice for choosing between differing replicas when nobody is primary, without losing any write."""
     last = agent.core.record.history[-1].node
     return (
         "farmd cannot know which replica is right. First copy both versions of each differing file out of the mirror: "
@@ -214,6 +216,7 @@ def _how_to_choose(agent: Agent) -> str:
 
 
 def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
+    """Return the status fields that list this node's problems with disks, data and failover."""
     of_disk = _disk_finding(agent, in_sync=in_sync)
     differences = agent.resync.last_verify.in_words(in_sync=in_sync)
     of_data = [
@@ -225,11 +228,14 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
     # While a promotion waits for the arbiter, `agent.failure` already says that the arbiter is silent.
     unready = "" if agent.questions.error_while_claiming() else agent.failover.why_unready()
     first = of_disk or _last_failure(agent, connected=connected)
-    findings = [one for one in (first, *of_data, FAILOVER_NOT_READY(cause=unready) if unready else None) if one]
+    findings = [
+        finding for finding in (first, *of_data, FAILOVER_NOT_READY(cause=unready) if unready else None) if finding
+    ]
     return {
         "trouble": ". Also, ".join(map(str, findings)),
         "findings": [
-            {"code": one.kind.code, "runbook": one.kind.runbook, "values": dict(one.values)} for one in findings
+            {"code": finding.kind.code, "runbook": finding.kind.runbook, "values": dict(finding.values)}
+            for finding in findings
         ],
         "has_disk_trouble": bool(of_disk or any(of_data)),
         "has_failover_trouble": bool(unready),
@@ -238,7 +244,7 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
 
 
 def _last_failure(agent: Agent, *, connected: bool) -> Finding | None:
-    """What went wrong last. A node that has stepped down also says why, and what to do now."""
+    """Return the finding for the agent's last failure, or None. After a step-down it says why, and what to do."""
     if not agent.stepped_down:
         return agent.failure or (PEER_LOST(cause=agent.peer.failure) if agent.peer.failure else None)
     status, kind = agent.core.status(), STEPPED_DOWN_EITHER
@@ -254,7 +260,7 @@ def _last_failure(agent: Agent, *, connected: bool) -> Finding | None:
 
 
 def _disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
-    """What is wrong with this node's disks now, or else that the peer's disk hangs."""
+    """Return the finding for a fault of this node's disks, or else for a hanging disk of the peer, or None."""
     if agent.hanging_disk:
         return _hanging_disk(agent, in_sync=in_sync)
     if agent.receiver_hang:
@@ -272,7 +278,7 @@ def _disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
 
 
 def _lack_of_room(agent: Agent) -> Finding | None:
-    """A full disk or image, on a primary and on a node that a person might promote."""
+    """Return the finding for a full disk (on a primary or a candidate for promotion) or a full image, or None."""
     is_candidate = agent.core.phase is MirrorPhase.WAITING and not _peer_may_serve(agent)
     if (is_candidate or agent.core.phase is MirrorPhase.PRIMARY) and agent.core.status().full:
         return REPLICA_FULL(number=agent.config.node)
@@ -282,7 +288,7 @@ def _lack_of_room(agent: Agent) -> Finding | None:
 
 
 def _secondarys_disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
-    """Why the secondary's disk takes no writes."""
+    """Return the finding that the secondary's disk is full or unwritable, or None."""
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
     if is_primary and agent.failover.is_peer_replica_unwritable:
         return PEER_REPLICA_UNWRITABLE(other=config.other, mirror=config.name)
@@ -297,6 +303,7 @@ def _secondarys_disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
 
 
 def _failed_resync(agent: Agent) -> Finding | None:
+    """Return the finding that the last resync failed on this node's disk while the peer may serve, or None."""
     error = agent.secondary.own_error
     if not names_errno(error, *_DISK_ERRORS) or not _peer_may_serve(agent):
         return None
@@ -304,6 +311,7 @@ def _failed_resync(agent: Agent) -> Finding | None:
 
 
 def _peers_hanging_disk(agent: Agent) -> Finding | None:
+    """Return the finding that the peer's disk hangs, or None if the peer has not reported that."""
     hello = agent.peer.hello
     if not (agent.failover.peer_receiver_hangs or (hello is not None and hello.hangs)):
         return None
@@ -311,7 +319,7 @@ def _peers_hanging_disk(agent: Agent) -> Finding | None:
 
 
 def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
-    """That this node's disk hangs, what happens next, and what a person can do."""
+    """Return the finding that this node's disk hangs, in the variant that fits its role and its peer's state."""
     config, kind = agent.config, DISK_HANGS
     if agent.core.phase is not MirrorPhase.PRIMARY:
         kind = DISK_HANGS_NOT_PRIMARY
@@ -323,6 +331,7 @@ def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
 
 
 def _stream(stats: dict[str, Any]) -> AgentStatus:
+    """Return the status fields of the replication stream (stalls and lag) from the data path's `stats`."""
     lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
     held_at_ns = stats.get("held_at_ns", 0)
     held_s_ago = round((time.monotonic_ns() - held_at_ns) / 1e9, 2) if held_at_ns else None
@@ -330,6 +339,7 @@ def _stream(stats: dict[str, Any]) -> AgentStatus:
 
 
 def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
+    """Return the status fields that describe the peer. Those from its `Hello` are None until that arrives."""
     hello = agent.peer.hello
     return {
         "connected": connected,
@@ -362,12 +372,12 @@ def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
 
 
 def _mounted(agent: Agent) -> dict[str, str]:
-    """The device mounted at each directory. If a program sees another device there, its writes are not replicated."""
+    """Return the device mounted at each directory. A program that sees another device there is not replicated."""
     return {str(path): top(path).device for path in agent.config.paths}
 
 
 def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
-    """What the peer may lack, by the activity log. `more`: only a comparison of everything finds all differences."""
+    """Return the bytes and files that the peer may lack. `more` says that only a full comparison finds them all."""
     lacks_all = bool(history) and history[-1].cause in _PEER_MAY_LACK_ANYTHING
     return {
         "bytes": stats.get("dirty_bytes", 0),
@@ -377,6 +387,7 @@ def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
 
 
 def _resync(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the status fields of the running resync or comparison, or None if none runs."""
     work, progress = agent.resync.running, agent.resync.progress() or agent.secondary.progress
     if work is None and progress is None:
         return None
@@ -391,6 +402,7 @@ def _resync(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None:
 
 
 def _progress(progress: PassProgress, seconds: float) -> dict[str, Any]:
+    """Return the status fields of a pass that has run for `seconds`: its phase, counters and estimated time left."""
     done = progress.share
     return {
         "phase": PHASES[progress.phase],
@@ -403,6 +415,7 @@ def _progress(progress: PassProgress, seconds: float) -> dict[str, Any]:
 
 
 def _history(history: History) -> list[dict[str, Any]]:
+    """Convert the `history` of generations to JSON-ready entries for the status."""
     return [
         {
             "generation": str(entry.generation),

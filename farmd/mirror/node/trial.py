@@ -81,7 +81,7 @@ _START_SANDBOX = (
 
 
 def main() -> None:
-    """Run the trial if farmd has asked for one. Remove all clones, and write the result.
+    """Run the drill that farmd has asked for in the folder `sys.argv[1]`, remove all clones, and write the result.
 
     Request and result are lines of `farmd.base.net.rpc_format`. They are kept in files, so farmd may restart meanwhile.
     """
@@ -108,7 +108,10 @@ def main() -> None:
 
 
 async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> TrialOutcome:
-    """Clone the replica and try the application, unless `_watch` ends that first. Raises FarmError, OSError."""
+    """Clone the replica, and run the backup and the application on the clone. Raises FarmError or OSError.
+
+    The drill ends early if `_watch` raises.
+    """
     line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
         raise AGENT_DOES_NOT_RUN.error()
@@ -118,8 +121,12 @@ async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
         clones = _empty_clones(folder, config, held)
 
         async def work() -> TrialOutcome:
+            """Make the clones, run the backup if one is due, and then the drill."""
             paused_ms = await _clone_one_moment(line, clones)
-            places = {each.path: _place_of(one, held) for each, one in zip(config.directories, clones, strict=True)}
+            places = {
+                directory.path: _place_of(clone, held)
+                for directory, clone in zip(config.directories, clones, strict=True)
+            }
             cloned = replace(job, clones=places)
             if job.backup:
                 backed_up = await backup.run(cloned, folder / "backup.log")
@@ -136,18 +143,19 @@ async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> Tri
 
 
 def _empty_clones(folder: Path, config: MirrorConfig, held: ExitStack) -> list[DirectoryClone]:
+    """Create an empty clone beside each mirrored directory, kept open by `held`. Raises Refused without room."""
     clones = [
-        (ImageClone if each.image_bytes else DirectoryClone)(
-            backing(folder, each), held.enter_context(private_folder(beside(each, _CLONE))) / _INSIDE
+        (ImageClone if directory.image_bytes else DirectoryClone)(
+            backing(folder, directory), held.enter_context(private_folder(beside(directory, _CLONE))) / _INSIDE
         )
-        for each in config.directories
+        for directory in config.directories
     ]
     check_room(clones)
     return clones
 
 
 def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
-    """Return an event that is set when farmd or systemd wants the trial to end."""
+    """Return an event that is set when farmd or systemd wants the drill to end."""
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     (folder / STOP_PIPE).unlink(missing_ok=True)
@@ -157,6 +165,7 @@ def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
     held.callback(loop.remove_reader, pipe)
 
     def stop() -> None:
+        """Set the event, and stop watching the pipe."""
         loop.remove_reader(pipe)
         stopped.set()
 
@@ -166,9 +175,10 @@ def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
 
 
 async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Event) -> TrialOutcome:
-    """Raise FarmError as soon as the trial has to end."""
+    """Raise FarmError as soon as the drill must end: on `stopped`, a full disk, or a replica no longer in sync."""
 
     async def follow_agent() -> None:
+        """Set `stopped` once the agent is unreachable, or is no longer a secondary in sync."""
         with suppress(FarmError):
             while True:
                 status = await GetAgentStatus().send(line.ask)
@@ -188,7 +198,10 @@ async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Even
 
 
 async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
-    """Return the sandbox's answer when all its processes have ended. Raises FarmError, OSError."""
+    """Run `job` in a sandbox with its output in `log`, and return the outcome. Raises FarmError or OSError.
+
+    All processes of the sandbox have ended on return.
+    """
     pipe = subprocess.PIPE
     with scoped(os.open(log, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)) as output:
         process = await asyncio.create_subprocess_exec(*_START_SANDBOX, stdin=pipe, stdout=pipe, stderr=output)
@@ -197,16 +210,16 @@ async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
     try:
         process.stdin.write(request_line("run", 1, to_json(job)))
         process.stdin.close()
-        said = await process.stdout.readline()
+        reply = await process.stdout.readline()
         log_bytes = os.stat(log).st_size
     finally:
         if process.returncode is None:
             _kill_sandbox(process.pid)
         await process.wait()
     os.truncate(log, log_bytes)  # `unshare` complains about the kill.
-    if not said:
+    if not reply:
         raise SANDBOX_FAILED.error(cause=private(last_line_of(log)) or "it was killed")
-    if isinstance(answer := opened(json.loads(said)), FarmError):
+    if isinstance(answer := opened(json.loads(reply)), FarmError):
         raise answer
     return from_json(TrialOutcome, answer)
 
@@ -221,13 +234,13 @@ def _kill_sandbox(unshare_pid: int) -> None:
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
-    """What the sandbox mounts: the clone's folder, or a loop device on its image that lasts as long as `devices`."""
+    """Return what the sandbox mounts for `clone`: its folder, or a loop device on its image, held by `devices`."""
     path = clone.place
     if isinstance(clone, ImageClone):
         with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:
             path = Path(through(devices.enter_context(scoped(loop_on(file)))))
-    about = path.stat()
-    return str(path.resolve()), about.st_dev, about.st_ino
+    status = path.stat()
+    return str(path.resolve()), status.st_dev, status.st_ino
 
 
 class _StreamControl:
@@ -240,7 +253,10 @@ class _StreamControl:
         """The `turn` of the agent's last answer. It rises when a resync, a repair or a new stream begins."""
 
     async def pause(self, pause_ms: int) -> None:
-        """Call this before each round. Even the shortest pause waits for a write that is not noted yet."""
+        """Pause the stream for `pause_ms`, and tell the clones which pieces it has written since the last pause.
+
+        Call this method before each round. Even the shortest pause waits for a write that is not noted yet.
+        """
         until_ns = time.time_ns()
         await self._ask(PauseReplica(ms=pause_ms))
         pieces: set[int] = set()
@@ -256,10 +272,11 @@ class _StreamControl:
             clone.note_written(pieces, until_ns)
 
     async def resume(self) -> None:
-        """End a pause early."""
+        """Let the paused stream continue at once."""
         await self._ask(PauseReplica(ms=0))
 
     async def _ask(self, call: MirrorAgentCall[Reply]) -> Reply:
+        """Send `call` to the agent and return its reply. Any failure raises TRIAL_GAVE_WAY."""
         try:
             return await call.send(self._line.ask)
         except FarmError as error:
@@ -292,9 +309,10 @@ async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
 
 
 async def _round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -> float:
-    """Run one round in a thread with the priority `nice`. Returns how many seconds it took."""
+    """Update all `clones` once, in a thread with the priority `nice`. Return how many seconds that took."""
 
     def copy_changes() -> None:
+        """Copy the changes into each clone, at the requested priority."""
         os.setpriority(os.PRIO_PROCESS, 0, nice)
         for clone in clones:
             clone.pace.is_hurried = is_hurried
@@ -314,8 +332,9 @@ async def _round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -
 
 
 def _remove_clones(config: MirrorConfig) -> None:
-    for each in config.directories:
-        remove_private(beside(each, _CLONE), _INSIDE)
+    """Delete the drill's clone beside each mirrored directory."""
+    for directory in config.directories:
+        remove_private(beside(directory, _CLONE), _INSIDE)
 
 
 if __name__ == "__main__":

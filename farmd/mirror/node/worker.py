@@ -70,10 +70,11 @@ class ChildLoop:
             *lines, unread = (unread + data).split(b"\n")
             for command in map(json.loads, lines):
                 count = command.get("fds", 0)
-                own, fds = fds[:count], fds[count:]
-                yield command, own
+                command_fds, fds = fds[:count], fds[count:]
+                yield command, command_fds
 
     def _carry_out(self, command: Message, fds: list[int]) -> Message | FarmError:
+        """Carry out the agent's `command`, close its `fds`, and return the reply or the error."""
         try:
             if mounting := MountingCall[Any].decode(command):
                 return self._mounting.answer(mounting, fds)
@@ -89,9 +90,11 @@ class ChildLoop:
                 os.close(fd)
 
     def _report(self, event: WorkerEvent) -> None:
+        """Send `event` to the agent."""
         self._send(event_line(event.encode()))
 
     def _send(self, line: bytes) -> None:
+        """Write `line` to the agent's socket, from any thread. Do nothing if the agent is gone."""
         with self._lock, contextlib.suppress(BrokenPipeError, ConnectionResetError):
             self._control.sendall(line)
 
@@ -128,7 +131,7 @@ def _end_without_memory(ignored: sys.UnraisableHookArgs) -> None:
 
 
 def main() -> None:
-    """Run until the agent closes its socket or is gone."""
+    """Run the child process: carry out the agent's commands until the agent closes its socket or is gone."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--control", type=int, required=True, metavar="FD")
     arguments = parser.parse_args()

@@ -64,7 +64,7 @@ def _wants_register(state: MirrorState) -> bool:
 
 
 def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: RegisterAnswer) -> None:
-    """The arbiter answered the claim `answered`."""
+    """Act on the arbiter's `answer` to the claim `answered`, unless that claim is no longer open."""
     if answered != state.record.claim:
         return
     state.claim_at_ns = FAR_NS
@@ -80,7 +80,7 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 
 
 def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
-    """The arbiter denied a primary's claim. The primary steps down, unless the peer cannot have taken over."""
+    """Handle a denial of the primary's `claim`: step down, unless the peer cannot have taken over."""
     if claim.forced and state.gate is AckGate.ALONE:
         # The peer has no consistent replica. Only the claim's epoch was too low, so claim again with a higher epoch.
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
@@ -100,7 +100,7 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """The arbiter has reported what its register holds. If that has changed, it shows how the open claim ended.
+    """Act on a reading of the `register`: step down if overruled, rewrite it if lost, or settle the open claim.
 
     A node that wants the register waits for the answer to its claim instead. If it did not wait: 1. the
     node reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant,
@@ -120,13 +120,18 @@ def _is_overruled(state: MirrorState, register: Register) -> bool:
 
     Such a primary makes no claim, so no denial shows it that the peer has taken over.
     """
-    mine, found = state.record.generation, register.generation
+    own_generation, registered = state.record.generation, register.generation
     is_alone = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE and state.gate is AckGate.ALONE
-    return is_alone and register.holder != state.settings.me and found != mine and found.epoch >= mine.epoch
+    return (
+        is_alone
+        and register.holder != state.settings.me
+        and registered != own_generation
+        and registered.epoch >= own_generation.epoch
+    )
 
 
 def on_changed_to_operator(state: MirrorState, now_ns: int, generation: Generation) -> None:
-    """This node has changed to the operator's arbiter. The old arbiter's register still names `generation`.
+    """Begin a new generation after a change to the arbiter `operator`, as the old register still names `generation`.
 
     A primary that still has `generation` begins a new one, so that the old register names neither replica.
     Otherwise: 1. the primary goes on alone, which only its own register notes; 2. the nodes return to the old arbiter,
@@ -137,9 +142,9 @@ def on_changed_to_operator(state: MirrorState, now_ns: int, generation: Generati
 
 
 def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Register) -> None:
-    """A register that is blank or names an older generation has lost its value, or belongs to a new arbiter.
+    """On a primary, claim the `register` again if it is blank or names an older generation.
 
-    Such a register would deny every claim of both nodes, so the primary claims it.
+    Such a register has lost its value, or belongs to a new arbiter. It would deny every claim of both nodes.
     """
     record = state.record
     is_old = register.generation == BLANK or knows(record.history[:-1], register.generation)
@@ -170,7 +175,7 @@ def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> Non
 
 
 def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
-    """Say `Done` to a peer that has all data.
+    """Send `Done` to a peer that has all data, and wait for its `Consistent`.
 
     `lost`: a register for `rewrite_register`. This node claims it after the peer's `Consistent`.
     """
@@ -181,16 +186,16 @@ def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> 
 
 def drop_outdated_claim(state: MirrorState) -> None:
     """Drop a claim that can never be granted: the peer has already moved the register on from `expected`."""
-    claim, theirs = state.record.claim, state.peer_hello
-    if claim is None or theirs is None or theirs.generation in (claim.expected, claim.new):
+    claim, peer_hello = state.record.claim, state.peer_hello
+    if claim is None or peer_hello is None or peer_hello.generation in (claim.expected, claim.new):
         return
-    if state.accepts(Accept.STALE) and not theirs.primary:
+    if state.accepts(Accept.STALE) and not peer_hello.primary:
         return  # The administrator accepts that loss. After the arbiter's denial this node claims by force.
-    if knows(theirs.history, claim.expected) and not knows(theirs.history, claim.new) and not claim.forced:
+    if knows(peer_hello.history, claim.expected) and not knows(peer_hello.history, claim.new) and not claim.forced:
         state.persist(claim=None)
         state.claim_at_ns = FAR_NS
         if state.phase is MirrorPhase.CLAIMING:
-            _denied(state, Register(theirs.generation, theirs.node))
+            _denied(state, Register(peer_hello.generation, peer_hello.node))
 
 
 def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> None:
@@ -211,7 +216,7 @@ def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> 
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
-    """A primary's disk failed: hand over to a peer that is in sync and can write.
+    """Handle a failure of the primary's disk: hand over to the peer if it is in sync and can write.
 
     Without such a peer the primary goes on serving. But it steps down if the activity log cannot be written (`is_log`).
     """
@@ -254,7 +259,7 @@ def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def _go_on(state: MirrorState, now_ns: int) -> None:
-    """The primary's claim was granted. Send the new generation to a peer in sync. Otherwise go on alone."""
+    """Continue after the primary's claim was granted: send the new generation to a peer in sync, or go on alone."""
     state.step_down_at_ns = FAR_NS
     if state.peer_sync is PeerSync.SYNCED:
         send_done(state, now_ns)  # The peer cannot be promoted before it has noted the new generation.
@@ -266,6 +271,7 @@ def _go_on(state: MirrorState, now_ns: int) -> None:
 
 
 def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
+    """Begin the generation of the granted `claim`, stop receiving, and start serving as primary."""
     cause = Cause.PROMOTED
     if claim.forced:
         cause = Cause.FIRST if claim.expected == BLANK else Cause.FORCED
@@ -292,14 +298,15 @@ def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, registe
     loss, then calls this again with the `register` of that denial, and the new claim has a higher epoch. A promotion
     with `--accept first` is refused instead.
     """
-    mine = state.record.generation
+    own_generation = state.record.generation
     seen = register.generation.epoch if register else 0
-    new = Generation(max(seen, mine.epoch) + 1, state.draw_tag())
-    state.persist(claim=Claim(mine, new, reason, forced=True), peer_stale=True)
+    new = Generation(max(seen, own_generation.epoch) + 1, state.draw_tag())
+    state.persist(claim=Claim(own_generation, new, reason, forced=True), peer_stale=True)
     ask_arbiter(state, now_ns)
 
 
 def _denied(state: MirrorState, register: Register) -> None:
+    """Close the open claim after a denial, and refuse the promotion that waited for it."""
     if state.record.claim is not None:
         state.persist(claim=None)
     if state.phase is MirrorPhase.CLAIMING:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the core commands its agent (`farmd.mirror.node`) to do.
+"""The commands that the state machine (the core) gives its agent (`farmd.mirror.node`).
 
 The agent carries out the commands one by one, in their order, and may crash between any two. A command that is "durable
 on return" is on the disk before the next command begins. A command that names an event for its end

@@ -107,7 +107,7 @@ class MirrorCore:
     """One node's core. `handle` and `tick` take the time and return the commands for the agent, in order."""
 
     def __init__(self, settings: MirrorSettings, record: MirrorRecord | None, draw_tag: Callable[[], int]) -> None:
-        """`record` is what the node's disk holds; None if this node was never part of the mirror."""
+        """Start from the `record` on the node's disk, which is None if this node was never part of the mirror."""
         record = record or MirrorRecord(settings.mirror, settings.me)
         if (record.mirror, record.node) != (settings.mirror, settings.me):
             raise ValueError("the record on disk belongs to another mirror or to the other node")
@@ -115,7 +115,7 @@ class MirrorCore:
         self._state.out.append(Recover())
 
     def handle(self, now_ns: int, event: MirrorInput) -> list[MirrorCommand]:
-        """Something has happened: returns what the agent must do about it."""
+        """Apply `event` to the state machine, and return the commands that the agent must carry out, in order."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED or self._is_late(event):
             return self._commands(now_ns)
@@ -161,7 +161,7 @@ class MirrorCore:
         return self._commands(now_ns)
 
     def tick(self, now_ns: int) -> list[MirrorCommand]:
-        """Time has passed. Call this at or after `next_wakeup_ns`."""
+        """Fire the timers that are due at `now_ns`, and return the resulting commands. See `next_wakeup_ns`."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED:
             return self._commands(now_ns)
@@ -177,19 +177,22 @@ class MirrorCore:
         return self._commands(now_ns)
 
     def next_wakeup_ns(self) -> int:
-        """When to call `tick` at the latest."""
+        """Return the time of the next timer, at which the caller must call `tick`."""
         state = self._state
         return min(state.claim_at_ns, state.step_down_at_ns, state.peer_due_ns)
 
     def arbiter_changed(self, by_operator: bool) -> None:
-        """The agent asks another arbiter from now on. `by_operator`: see `MirrorSettings`."""
+        """Record that the agent has switched arbiters, and refuse a promotion in progress.
+
+        `by_operator` says that the new arbiter is `operator`.
+        """
         state = self._state
         state.settings = replace(state.settings, by_operator=by_operator)
         if state.phase is MirrorPhase.CLAIMING:
             state.refuse_promotion(wrong_role("promote", "asking another arbiter", "Order it again."))
 
     def status(self, *, has_snapshot: bool = False) -> MirrorStatus:
-        """The node's state now. `has_snapshot`: see `Promote`."""
+        """Return the node's current status. `has_snapshot` says that a half-synced replica could be restored."""
         return status_of(self._state, has_snapshot=has_snapshot)
 
     @property
@@ -199,7 +202,7 @@ class MirrorCore:
 
     @property
     def record(self) -> MirrorRecord:
-        """What is durable once the agent has executed all commands returned so far."""
+        """The node's record, which is on disk once the agent has executed all commands returned so far."""
         return self._state.record
 
     # ---- events ----
@@ -210,7 +213,7 @@ class MirrorCore:
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 
     def _on_news_of_replica(self, now_ns: int, event: MirrorInput) -> None:
-        """Something has happened to this node's replica, or to its disk."""
+        """Dispatch an `event` about this node's replica or disk to its handler."""
         match event:
             case LocalFailure():
                 self._on_failure(event.cause)
@@ -228,6 +231,7 @@ class MirrorCore:
                 resigning.on_disk_hangs(self._state, now_ns, event)
 
     def _on_recovered(self, now_ns: int, log_usable: bool) -> None:
+        """Finish the start: settle an open claim, connect to the peer, and wait for a role."""
         state = self._state
         state.phase, state.log_usable = MirrorPhase.WAITING, log_usable
         if state.record.claim is not None:
@@ -236,6 +240,7 @@ class MirrorCore:
         state.publish(MirrorEventType.STARTED, "this node has started", generation=str(state.record.generation))
 
     def _on_connected(self, now_ns: int, session: int) -> None:
+        """Adopt the new connection `session` to the peer, and send this node's `Hello`."""
         state = self._state
         if session <= state.last_session:
             return
@@ -247,6 +252,7 @@ class MirrorCore:
         state.send_hello_if_changed()
 
     def _on_lost(self, now_ns: int) -> None:
+        """Forget the lost connection to the peer, and let the current role react."""
         state = self._state
         state.session = state.peer_hello = state.sent_hello = state.tally_goal = None
         state.handed_over = False
@@ -258,6 +264,7 @@ class MirrorCore:
             resigning.on_lost(state)
 
     def _on_message(self, now_ns: int, message: MirrorMessage) -> None:
+        """Dispatch a protocol `message` from the peer to its handler."""
         state = self._state
         match message:
             case Hello():
@@ -289,7 +296,7 @@ class MirrorCore:
                 target.on_resigned(state, now_ns, message)
 
     def _on_failure(self, cause: str) -> None:
-        """The node cannot go on in its role. A primary steps down; any other node disconnects its peer."""
+        """Handle a local failure: a primary steps down, and any other node disconnects its peer."""
         state = self._state
         if state.is_primary:
             claims.step_down(state, cause)
@@ -297,13 +304,14 @@ class MirrorCore:
             state.out.append(Disconnect(state.session, cause))
 
     def _on_disk_space(self, now_ns: int, *, is_full: bool) -> None:
+        """Record that the disk is full or has room again. With room, allow a halted resync to begin again."""
         target.on_disk_space(self._state, is_full=is_full)
         if not is_full:
             source.on_space_freed(self._state)
             self._act_on_peer(now_ns)
 
     def _on_disk_failed(self, event: DiskFailed) -> None:
-        """A primary hands over if it can. A secondary may not be promoted until a resync has compared all its files."""
+        """Handle a failed disk: a primary hands over if it can, and a secondary's replica stops being consistent."""
         state, cause = self._state, event.cause
         if state.is_primary:
             claims.on_disk_failed(state, cause, is_log=event.is_log)
@@ -327,6 +335,9 @@ class MirrorCore:
     # ---- the handshake ----
 
     def _handshake(self) -> HandshakeResult:
+        """Compare both nodes' `Hello`, and return what this node should do; WAIT until it has started and has the
+        peer's.
+        """
         state = self._state
         if state.peer_hello is None or state.phase is MirrorPhase.STARTING:
             return HandshakeResult.WAIT
@@ -352,11 +363,12 @@ class MirrorCore:
         self._note_split_brain(result is HandshakeResult.SPLIT_BRAIN)
 
     def _note_split_brain(self, split: bool) -> None:
+        """Record whether the nodes have a split brain, and publish an event with both histories when one begins."""
         state = self._state
         if split and not state.split_brain and state.peer_hello is not None:
-            mine, theirs = listed(state.record.history), listed(state.peer_hello.history)
-            text = f"split brain: this node has {mine}; {state.peer_name} has {theirs}. Choose which to give up"
-            state.publish(MirrorEventType.SPLIT_BRAIN, text, mine=mine, theirs=theirs)
+            own_history, peer_history = listed(state.record.history), listed(state.peer_hello.history)
+            text = f"split brain: this node has {own_history}; {state.peer_name} has {peer_history}. Choose which to give up"
+            state.publish(MirrorEventType.SPLIT_BRAIN, text, mine=own_history, theirs=peer_history)
         if state.peer_hello is not None:
             state.split_brain = split
 
@@ -378,6 +390,7 @@ class MirrorCore:
 
 
 def _verdict(ended: VerifyEnded) -> str:
+    """Return the result of a verify as a sentence, such as "both replicas are equal"."""
     differ = counted(ended.differences, "difference")
     if ended.not_compared:
         return f"{counted(ended.not_compared, 'name')} could not be compared; of the others, {differ}"

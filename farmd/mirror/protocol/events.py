@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the agent reports to the core.
+"""The events that the agent reports to the state machine (the core).
 
 `session` is the number of a control connection to the peer. The core ignores the events of earlier connections.
 """

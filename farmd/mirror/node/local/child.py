@@ -83,7 +83,7 @@ class ChildProcess:
         return self._reaped.is_set()
 
     async def do(self, verb: str, *fds: int, **arguments: Any) -> Message:
-        """Send a command, with descriptors, and return the answer.
+        """Send the command `verb` with the descriptors `fds` to the child process, and return its answer.
 
         Raises KernelError if the child refuses, is gone, or does not answer within ANSWER_S seconds.
         """
@@ -141,6 +141,7 @@ class ChildProcess:
                     os.kill(self.pid, signal.SIGKILL)
 
     async def _read(self) -> None:
+        """Pass the child's events to `on_event` until its socket closes, then report `WorkerGone`."""
         try:
             await self._line.listen(lambda event: self.on_event(event))  # The owner sets `on_event` later.
         except Exception:  # A hostile peer may control the child, which may then send anything.
@@ -160,7 +161,7 @@ class SpareChild:
         self._next = self._next or asyncio.create_task(ChildProcess.start(*self._inherited))
 
     async def take(self) -> ChildProcess:
-        """As `take_last`, and start the next spare child."""
+        """Return the spare child process (or a new one), and start the next spare. Raises KernelError."""
         try:
             return await self.take_last()
         finally:

@@ -46,7 +46,7 @@ _SYNC_FILE_RANGE_WAIT_AFTER = 4
 
 
 class ClonePace:
-    """Keeps the copying out of the mirror's way."""
+    """Throttles the copying of a clone, so that it does not slow the mirror down."""
 
     def __init__(self) -> None:
         self.is_hurried = False
@@ -55,12 +55,12 @@ class ClonePace:
         self._unflushed_bytes = 0
 
     def check(self) -> None:
-        """Raises InterruptedError if the round has to end."""
+        """Raise InterruptedError if the copying has been told to stop."""
         if self.is_stopped:
             raise InterruptedError
 
     def wrote(self, fd: int, length: int) -> None:
-        """Send what was written to the disk, and leave that idle half of the time.
+        """Start flushing the `length` bytes just written to `fd`, and pause so that the disk is idle half of the time.
 
         A promotion syncs the whole file system, so it would wait for all of the clone that is only in memory.
         """
@@ -89,10 +89,10 @@ class DirectoryClone:
         self.pace = ClonePace()
         self._written: list[int] | None = None
         self._written_until_ns: float = math.inf
-        self.needs_bytes = 0 if self.shares else sum(about.st_blocks * 512 for _, about in self._walk())
+        self.needs_bytes = 0 if self.shares else sum(status.st_blocks * 512 for _, status in self._walk())
 
     def note_written(self, pieces: Iterable[int], until_ns: int) -> None:
-        """Let the next round read only these *pieces* (ranges of `PIECE_BYTES`) of a file that it has already.
+        """Limit the next round to the given `pieces` (ranges of `PIECE_BYTES`) of each file that is already cloned.
 
         They must cover all writes to any file between the previous call's `until_ns` and this one's.
         """
@@ -100,30 +100,35 @@ class DirectoryClone:
         self._written_until_ns = until_ns
 
     def copy_changes(self) -> None:
-        """One round. Raises OSError."""
-        found: dict[str, tuple[int, int, int]] = {}
+        """Bring the clone up to date with the source: copy what has changed, and delete what is
+        gone. Raises OSError.
+        """
+        seen: dict[str, tuple[int, int, int]] = {}
         made: set[str] = set()  # Folders that this round has made. They lack even files that have not changed.
-        for path, about in self._walk():
-            now = about.st_ino, stat.S_IFMT(about.st_mode), about.st_ctime_ns
+        for path, status in self._walk():
+            now = status.st_ino, stat.S_IFMT(status.st_mode), status.st_ctime_ns
             self.pace.check()
             # Decide now: the copying may take long.
-            is_young = min(time.time_ns(), self._written_until_ns) - about.st_ctime_ns < _YOUNG_NS
+            is_young = min(time.time_ns(), self._written_until_ns) - status.st_ctime_ns < _YOUNG_NS
             before = self._known.pop(path, None)
             is_new = before is None or before[:2] != now[:2] or os.path.dirname(path) in made
-            if (is_new or before != now) and not self._copy(path, about, is_new=is_new):
+            if (is_new or before != now) and not self._copy(path, status, is_new=is_new):
                 now = (-1, now[1], -1)  # The next round copies all of what has this name then.
-            if is_new and stat.S_ISDIR(about.st_mode):
+            if is_new and stat.S_ISDIR(status.st_mode):
                 made.add(path)
-            found[path] = (*now[:2], -1) if is_young else now
+            seen[path] = (*now[:2], -1) if is_young else now
         for path in self._known:  # The paths still listed here are gone from the source.
             # Skip a path whose parent is no longer a folder. The path was removed with that folder, and a symlink in
             # the folder's place would lead out of the clone.
-            if (above := found.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
+            if (above := seen.get(os.path.dirname(path))) is not None and stat.S_ISDIR(above[1]):
                 remove_tree(self.place / path)
-        self._known = found
+        self._known = seen
 
     def _walk(self) -> Iterator[tuple[str, os.stat_result]]:
-        """Every name, a folder before what is in it. What vanishes meanwhile is left out."""
+        """Yield the relative path and `lstat` of every name in the source, each folder before its contents.
+
+        Names that vanish meanwhile are left out.
+        """
         folders = [""]
         yield "", self._source.stat()
         while folders:
@@ -131,9 +136,9 @@ class DirectoryClone:
             with SuppressGone(errno.EXDEV), self._folder(folder) as fd:
                 for name in os.listdir(fd):
                     with SuppressGone():
-                        path, about = os.path.join(folder, name), os.lstat(name, dir_fd=fd)
-                        yield path, about
-                        if stat.S_ISDIR(about.st_mode):
+                        path, status = os.path.join(folder, name), os.lstat(name, dir_fd=fd)
+                        yield path, status
+                        if stat.S_ISDIR(status.st_mode):
                             folders.append(path)
 
     def _folder(self, path: str) -> OpenFd[int]:
@@ -154,7 +159,9 @@ class DirectoryClone:
         return None
 
     def _copy(self, path: str, about: os.stat_result, *, is_new: bool) -> bool:
-        """Return whether the name still led to what `about` describes."""
+        """Copy the file, folder or symlink `path` into the clone. Return False if it was replaced
+        or cannot be copied.
+        """
         target = self.place / path
         if is_new and path:
             remove_tree(target)
@@ -176,7 +183,9 @@ class DirectoryClone:
         return True
 
     def _copy_contents(self, old: int, target: Path) -> None:
-        """Share the blocks of `old`, or else write what differs."""
+        """Make `target` equal to the open file `old`: by a reflink if possible, or else by writing the ranges that
+        differ.
+        """
         pieces = self._written if target.exists() else None
         with scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
             if self.shares:
@@ -218,18 +227,23 @@ class ImageClone(DirectoryClone):
     """A clone of a directory in image mode."""
 
     def copy_changes(self) -> None:
-        """One round. Raises OSError."""
+        """Bring the cloned image file up to date with the source. Raises OSError."""
         with self._folder("") as folder, scoped(open_regular(folder, os.fsencode(IMAGE_FILE), os.O_RDONLY)) as old:
             self._copy_contents(old, self.place / IMAGE_FILE)
 
     def _changed(self, old: int, new: int, size: int, pieces: Sequence[int]) -> Iterator[Range]:
-        """An image is never cut, and has too many holes to look at each."""
+        """Return the byte ranges of the written `pieces`. Holes are ignored: an image is never
+        truncated, and has many.
+        """
         return _piece_ranges(pieces, size)
 
 
 def _piece_ranges(pieces: Sequence[int], size: int) -> Iterator[Range]:
-    """Piece numbers wrap after `PIECES`, so in a huge file one number names several ranges. `pieces` are sorted."""
-    for piece in takewhile(lambda one: one * PIECE_BYTES < size, pieces):
+    """Yield the byte ranges that the sorted `pieces` name in a file of `size` bytes.
+
+    Piece numbers wrap after `PIECES`, so in a huge file one number names several ranges.
+    """
+    for piece in takewhile(lambda number: number * PIECE_BYTES < size, pieces):
         yield from ((at, PIECE_BYTES) for at in range(piece * PIECE_BYTES, size, PIECES * PIECE_BYTES))
 
 
@@ -241,7 +255,8 @@ def _all_ranges(old: int, new: int, size: int) -> Iterator[Range]:
 
 
 def _filled_ranges(fd: int, ranges: list[Range]) -> list[Range]:
-    return [each for filled, _ in layout(fd, ranges, _BLOCK_BYTES, block_bytes=1) for each in filled]
+    """Return the parts of `ranges` in which the file `fd` has data, not holes."""
+    return [byte_range for filled, _ in layout(fd, ranges, _BLOCK_BYTES, block_bytes=1) for byte_range in filled]
 
 
 def room_bytes(clone: DirectoryClone) -> int:
@@ -254,7 +269,7 @@ def room_bytes(clone: DirectoryClone) -> int:
 
 
 def check_room(clones: Sequence[DirectoryClone]) -> None:
-    """Raises Refused if a disk has no room for all clones on it together."""
+    """Raise Refused if a disk has no room for all `clones` on it together."""
     needed = Counter[int]()
     for clone in clones:
         device, above = clone.place.stat().st_dev, clone.place.resolve().parents[1]  # Above the private folder.

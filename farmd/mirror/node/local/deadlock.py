@@ -23,7 +23,7 @@ _STATE_BYTES = 100
 
 
 def waiting_threads(pid: int) -> list[dict[str, str]]:
-    """What /proc says of a process's threads that cannot be interrupted. It is cheap while there are none."""
+    """Return the /proc status fields of each thread of `pid` in uninterruptible sleep. Cheap while there is none."""
     threads = []
     with suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):
@@ -35,11 +35,12 @@ def waiting_threads(pid: int) -> list[dict[str, str]]:
 
 
 def _facts(thread: Path) -> dict[str, str]:
+    """Return the fields of the `status` file in the /proc folder `thread`, by name."""
     return dict(line.split(":\t", 1) for line in (thread / "status").read_text().splitlines() if ":\t" in line)
 
 
 class DeadlockMonitor:
-    """Looks at the threads of one process."""
+    """Detects a deadlock in one process by sampling its threads in /proc."""
 
     def __init__(self, pid: int) -> None:
         self._tasks = Path(f"/proc/{pid}/task")
@@ -50,7 +51,7 @@ class DeadlockMonitor:
         """
 
     def poll(self) -> int:
-        """Call this once a second. Returns the seconds of the longest sleep on a lock that still lasts.
+        """Return for how many seconds the process has looked deadlocked. Call this method once a second.
 
         Only sleeps of the main thread and the FUSE threads count, and only seconds in which no thread worked.
         """

@@ -43,7 +43,7 @@ _POLL_S = 1.0
 
 
 def open_receiver_folder(folder: Path) -> int:
-    """Make the folder RECEIVER_FOLDER, and open it."""
+    """Create the receiving process's folder in the mirror's `folder` if needed, and return its descriptor."""
     path = folder / RECEIVER_FOLDER
     path.mkdir(mode=0o700, exist_ok=True)
     return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -57,9 +57,9 @@ class RecordFile:
         if not path.exists():
             reserve(path, bytes(SLOT_BYTES), 2)
         self._fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_DSYNC, 0o600)
-        data, about = os.pread(self._fd, 2 * SLOT_BYTES, 0), os.fstat(self._fd)
+        data, status = os.pread(self._fd, 2 * SLOT_BYTES, 0), os.fstat(self._fd)
         try:
-            found = decode_slots(data)
+            newest = decode_slots(data)
         except RecordDamaged as error:
             name = path.parent.name
             step = (
@@ -68,11 +68,11 @@ class RecordFile:
                 "The other node's replica then overwrites this replica"
             )
             raise RECORD_DAMAGED.error(path=str(path), cause=error, remedy=step) from error
-        self.record: MirrorRecord | None = found[0] if found else None
-        self._counter = found[1] if found else 0
+        self.record: MirrorRecord | None = newest[0] if newest else None
+        self._counter = newest[1] if newest else 0
         if self.record is not None:
             self._write_older_slot(self.record)  # That slot may be damaged, or a crash came before it was written.
-            os.utime(self._fd, ns=(about.st_atime_ns, about.st_mtime_ns))
+            os.utime(self._fd, ns=(status.st_atime_ns, status.st_mtime_ns))
 
     @property
     def written_ns(self) -> int:
@@ -86,6 +86,7 @@ class RecordFile:
         self.record = record
 
     def _write_older_slot(self, record: MirrorRecord) -> None:
+        """Durably overwrite the older of the file's two slots with `record`."""
         counter = self._counter + 1
         write_all(self._fd, encode_slot(record, counter), (counter % 2) * SLOT_BYTES)
         self._counter = counter
@@ -101,8 +102,8 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
     If `peer_is_primary`, the refusal names that as its cause, because the core would refuse anyway. It still says how
     to repair the file system.
     """
-    for each in config.directories:
-        place = backing(folder, each)
+    for directory in config.directories:
+        place = backing(folder, directory)
         try:
             os.close(os.open(place, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600))
         except OSError as error:
@@ -113,10 +114,11 @@ def refuse_read_only(config: MirrorConfig, folder: Path, *, peer_is_primary: boo
             repair = repair[0].upper() + repair[1:]
             if peer_is_primary:
                 raise UNWRITABLE_BESIDE_PRIMARY.error(other=config.other, repair=repair) from error
-            raise PROMOTION_UNWRITABLE.error(directory=each.path, cause=cause, repair=repair) from error
+            raise PROMOTION_UNWRITABLE.error(directory=directory.path, cause=cause, repair=repair) from error
 
 
 def _how_to_remount(place: Path, first: str = "") -> str:
+    """Return the advice to remount `place` writable, after the steps in `first`."""
     return f"If `dmesg` shows no error, run {first}`mount -o remount,rw {shlex.quote(str(place))}`"
 
 
@@ -128,7 +130,7 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
     At each start the agent clones the administrator's mount, with its flag "read-only". Some of these clones
     have no path (`filesystem.compose`), so nobody can remount them: only a restart of the agent replaces them.
     """
-    real = next((each for each in reversed(table.way_to(path)) if each.mount.device == own.mount.device), own)
+    real = next((entry for entry in reversed(table.way_to(path)) if entry.mount.device == own.mount.device), own)
     is_hidden = real.path == path  # A remount there would reach only the guard mount.
     if real is own or (is_hidden and real.is_writable and own.is_writable):
         return _how_to_remount(own.path)
@@ -142,18 +144,18 @@ def _how_to_make_writable(name: str, path: Path, own: MountEntry, table: MountTa
 
 
 def why_shut_down(config: MirrorConfig, folder: Path) -> str:
-    """Say which directory's file system has shut itself down, as XFS does after an error; "" if none has."""
-    for each in config.directories:
+    """Return a sentence if a mirrored file system has shut itself down, as XFS does after an error; otherwise ""."""
+    for directory in config.directories:
         try:
-            backing(folder, each).stat()
+            backing(folder, directory).stat()
         except OSError as error:
             if error.errno == errno.EIO:
-                return f"the file system of {each.path} has shut down ({error.strerror})"
+                return f"the file system of {directory.path} has shut down ({error.strerror})"
     return ""
 
 
 def why_unwritable(config: MirrorConfig, folder: Path) -> str:
-    """Why this node's replica takes no changes, and what to do; "" if it is mounted writable."""
+    """Return why this node's replica accepts no writes, and how to repair that; "" if it is writable."""
     stop, start = (f"`farmctl mirror {verb} {config.name}`" for verb in ("stop", "start"))
     check = f"run {stop} here, unmount the directory and then its file system,"
     check += " restart the services that still hold it (`grep -lw DEVICE /proc/*/mountinfo` finds their processes;"
@@ -162,17 +164,17 @@ def why_unwritable(config: MirrorConfig, folder: Path) -> str:
     if cause := why_shut_down(config, folder):
         return f"{cause}; `dmesg` says why. To repair it, {check}"
     table = MountTable()
-    mounts = {each.path: each for each in table.entries}
-    for each in config.directories:
-        place = backing(folder, each)
+    mounts = {entry.path: entry for entry in table.entries}
+    for directory in config.directories:
+        place = backing(folder, directory)
         if (own := mounts.get(place)) is None:
             return f"somebody unmounted {place}, where this node reaches its replica. Run {stop} here, then {start}"
         if "emergency_ro" in own.options:  # An ext4 after an error. Btrfs and older kernels show only "ro".
-            cause = f"the file system of {each.path} became read-only after an error"
+            cause = f"the file system of {directory.path} became read-only after an error"
             return f"{cause}; `dmesg` says why. To repair it, {check}"
         if "ro" in own.options or not own.is_writable:
-            step = _how_to_make_writable(config.name, Path(each.path), own, table)
-            return f"the file system of {each.path} is read-only. {step}. If `dmesg` shows an error, {check}"
+            step = _how_to_make_writable(config.name, Path(directory.path), own, table)
+            return f"the file system of {directory.path} is read-only. {step}. If `dmesg` shows an error, {check}"
     return ""
 
 
@@ -184,7 +186,7 @@ async def watch_room(
     Post LocalFailure if the image has become read-only: the primary steps down, and the next promotion mounts it again.
     While the disk is full, post no LocalFailure: programs can still read, and a new mount would become read-only again.
     """
-    places, was_full = [backing(folder, each) for each in config.directories], False
+    places, was_full = [backing(folder, directory) for directory in config.directories], False
     while True:
         with contextlib.suppress(OSError):  # the processes that use the disk report that it failed
             if (is_full := any(map(_has_no_room, places))) != was_full:
@@ -205,7 +207,7 @@ def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
 
 
 def log_in_a_thread(form: str, *values: object) -> None:
-    """Have another thread write a warning. The agent's event loop calls this while a disk hangs.
+    """Log a warning from another thread, so that a hanging disk cannot block the event loop.
 
     The agent's standard error may be a file on the hanging disk. A blocked event loop could not answer `status`.
     """
@@ -213,7 +215,7 @@ def log_in_a_thread(form: str, *values: object) -> None:
 
 
 def names_errno(failure: str, *numbers: int) -> bool:
-    """Whether the failure of a pass or resync has the C library's name for one of these error numbers.
+    """Return whether the text `failure` contains the `strerror` message of one of the errno `numbers`.
 
     The receiving process and the peer report such a failure without its number.
     """
@@ -221,6 +223,7 @@ def names_errno(failure: str, *numbers: int) -> bool:
 
 
 def _has_no_room(place: Path) -> bool:
+    """Return whether the file system of `place` is almost out of blocks or inodes."""
     disk = os.statvfs(place)
     if disk.f_ffree < min(_NO_INODES, disk.f_files // 100):
         return True
@@ -229,4 +232,5 @@ def _has_no_room(place: Path) -> bool:
 
 
 def _is_too_little(free_blocks: int, disk: os.statvfs_result) -> bool:
+    """Return whether `free_blocks` are so few that `disk` counts as full: below both 64 MiB and 3 % of its size."""
     return free_blocks * disk.f_frsize < min(_NO_ROOM_BYTES, disk.f_blocks * disk.f_frsize * 3 // 100)

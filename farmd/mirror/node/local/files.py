@@ -24,10 +24,13 @@ _S = 1_000_000_000
 
 
 class AgentFiles:
-    """What an agent has open from its start to its end."""
+    """The lock, keys, record and directories that an agent keeps open from its start to its end."""
 
     def __init__(self, config: MirrorConfig, folder: Path) -> None:
-        """Raises FarmError or OSError if the agent cannot start. What it has mounted in `folder` is then unmounted."""
+        """Take the agent's lock, then open the mirror's record, flags and backing directories.
+
+        Raises FarmError or OSError if the agent cannot start. What it has mounted in `folder` is then unmounted.
+        """
         self.keys = Keys(Path(config.keys)) if config.keys else None
         self.lock = directories.lock(folder / "lock")
         """Keeps other runs of this agent out, until this process and all its children have closed the descriptor."""
@@ -38,8 +41,8 @@ class AgentFiles:
         if self.image is not None:
             self.image.drop()
         directories.clear(config, folder)
-        for each in config.directories:
-            guard_mounts.refuse_if_guard_mount_moved(folder, each)
+        for directory in config.directories:
+            guard_mounts.refuse_if_guard_mount_moved(folder, directory)
         self.record = disk.RecordFile(folder / "record")
         holds_replica = self.record.record is not None and self.record.record.generation != BLANK
         self.receiver_folder = disk.open_receiver_folder(folder)
@@ -59,16 +62,16 @@ class AgentFiles:
         with guard_mounts.close_replicas_on_failure(folder):
             self.root = directories.open_root(config, folder)
             """A descriptor of the backing directory, or of the common root of several backing directories."""
-            with directories.opened(config, self.root) as found:
+            with directories.opened(config, self.root) as descriptors:
                 if not holds_replica:
-                    directory_identity.refuse_if_replaced_since_create(config, found)
-                directory_identity.check(folder, found, holds_replica=holds_replica)
+                    directory_identity.refuse_if_replaced_since_create(config, descriptors)
+                directory_identity.check(folder, descriptors, holds_replica=holds_replica)
         remember(folder, config)
         directories.set_watched(folder, is_watched=True)
 
 
 def core_settings(config: MirrorConfig, *, has_module: bool = False) -> MirrorSettings:
-    """What the core needs of mirror.toml."""
+    """Return the state machine's settings, derived from the mirror's `config`."""
     return MirrorSettings(
         bytes.fromhex(config.mirror),
         NodeId(config.node),

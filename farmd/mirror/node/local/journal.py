@@ -36,7 +36,7 @@ class NodeJournal:
     """One node's journal and flag files. What a method writes is durable on return. Every method may raise OSError."""
 
     def __init__(self, folder: Path, mirror: bytes, excluded: tuple[str, ...] = (), root: int = -1) -> None:
-        """A journal that was made with other `excluded` patterns counts as damaged.
+        """Describe the journal in `folder`. One that was made with other `excluded` patterns counts as damaged.
 
         Such a journal lacks the changes to files that were excluded then and are replicated now.
         `root` is a descriptor of the replica, which `sync` needs; -1: none.
@@ -64,8 +64,7 @@ class NodeJournal:
             self.watch_disk(root)
 
     def watch_disk(self, root: int) -> None:
-        """From now on `sync` notices each failed write of the replica's disk, even if another program learned of it
-        first.
+        """Reopen the file systems below `root`, so that `sync` notices every write that fails from now on.
 
         Call this again before a pass that reads the whole copy from the disk: that pass repairs what failed before.
         """
@@ -76,7 +75,7 @@ class NodeJournal:
             self._opened = opened
 
     def recover(self, *, is_new: bool) -> bool:
-        """Return whether the journal names all differences. A new node (`is_new`) gets an empty journal."""
+        """Return whether the journal can be trusted to name all differences. With `is_new`, start an empty one."""
         if is_new:
             with writing(self.path, "Fix that: this file, the activity log, needs 32 MiB"):
                 self.clear()
@@ -84,7 +83,7 @@ class NodeJournal:
         return self._bitmap() is not None
 
     def _bitmap(self) -> Bitmap | None:
-        """What the journal holds; None if it does not name all differences."""
+        """Return the journal's bitmap, or None if the journal cannot be trusted to name all differences."""
         if self.must_compare_all or self.is_untrusted:
             return None
         try:
@@ -93,7 +92,7 @@ class NodeJournal:
             return None
 
     def clear(self) -> None:
-        """Both replicas are equal: begin an empty journal, and clear MUST_COMPARE_ALL, BYPASSED, UNTRUSTED."""
+        """Empty the journal, and clear the flags MUST_COMPARE_ALL, BYPASSED and UNTRUSTED: the replicas are equal."""
         clear(self.path, self.owner)
         self.has_unsynced_data = False
         self.clear_must_compare_all()
@@ -145,7 +144,7 @@ class NodeJournal:
 
     @property
     def bypassed(self) -> str:
-        """The directory that programs may have used without the mirror; "" if there is none."""
+        """The path of a directory that programs may have written to without the mirror; "" if there is none."""
         if not self._bypassed.is_set:
             return ""
         return os.fsdecode(self._bypassed.detail) or "a replicated directory"  # A damaged flag names none.
@@ -169,7 +168,7 @@ class NodeJournal:
         self._compare_all.clear()
 
     def mark_unsynced_data(self) -> None:
-        """Before a promotion: let the journal say "everything", because this node has not synced what it received.
+        """Make the journal say "everything" before a promotion, because this node has not synced what it received.
 
         A power loss could take that data, and no log names it. The caller begins to sync the replica at once, which
         takes seconds. After the sync the journal names only single extents again. Listing the exact extents instead
@@ -190,7 +189,7 @@ class NodeJournal:
         return self._compare_all.is_set
 
     def paths_that_differ(self, root: int) -> Meta:
-        """The paths at which this replica may differ. This may have to search the whole replica."""
+        """Return the paths at which the replica at `root` may differ from the peer's. May search the whole replica."""
         bitmap = self._bitmap()
         if bitmap is None or hides_unreadable(root, bitmap.marks, bitmap.last_seen):
             bitmap = Bitmap(everything=True)

@@ -32,7 +32,10 @@ from farmd.trees.beneath import remove_private
 
 
 def take_next_layout(folder: Path) -> None:
-    """Do nothing unless `folder` has the file NEXT. Raises FarmError or OSError; the next start tries again."""
+    """Apply the new layout in the file NEXT of `folder`, if there is one, or record why it was refused.
+
+    Raises FarmError or OSError; the next start tries again.
+    """
     if not (folder / NEXT).exists():
         return
     with scoped(directories.lock(folder / "lock")):
@@ -52,12 +55,15 @@ def take_next_layout(folder: Path) -> None:
 
 
 def _without(config: MirrorConfig, other: MirrorConfig) -> MirrorConfig:
-    """`config` with only those directories that `other` lacks."""
-    return replace(config, directories=tuple(each for each in config.directories if Path(each.path) not in other.paths))
+    """Return `config` with only those directories that `other` lacks."""
+    return replace(
+        config,
+        directories=tuple(directory for directory in config.directories if Path(directory.path) not in other.paths),
+    )
 
 
 def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
-    """Guard and open the new layout as an agent would. Raises FarmError or OSError; then nothing more is guarded."""
+    """Test the `new` layout by guarding and opening it. Raises FarmError or OSError, after undoing the new guards."""
     added = _without(new, old)
     kept = _without(new, added)
     if (refused := clash(new, folder.parent)) is not None:
@@ -68,9 +74,9 @@ def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     was_bypassed = bypass.is_set
     try:
         os.close(directories.open_root(new, folder))
-        for each in kept.directories if (folder / directory_identity.FILE).exists() else ():
-            if not directory_identity.is_remembered(folder, guard_mounts.backing(folder, each)):
-                raise DIRECTORY_IS_ANOTHER.error(path=each.path)
+        for directory in kept.directories if (folder / directory_identity.FILE).exists() else ():
+            if not directory_identity.is_remembered(folder, guard_mounts.backing(folder, directory)):
+                raise DIRECTORY_IS_ANOTHER.error(path=directory.path)
     except (FarmError, OSError):
         guard_mounts.unguard(added, folder)
         if not was_bypassed:  # A program in a directory that is not mirrored yet has bypassed nothing.
@@ -80,14 +86,15 @@ def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
 
 
 def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
+    """Switch the mirror from the `old` layout to the `new` one, and make the next resync compare everything."""
     # The activity log knows nothing of the new files, and names the others by their directory's number.
     NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
     OwnFiles(old, folder, read_record(folder / "record"))  # Release 80bd2e1d has not noted what was mirrored.
     dropped = _without(old, new)
     guard_mounts.unguard(dropped, folder)
-    for each in dropped.directories:
+    for directory in dropped.directories:
         with suppress(OSError):
-            remove_private(beside(each, SNAPSHOT), FILES)
+            remove_private(beside(directory, SNAPSHOT), FILES)
     # Both describe the old layout, and the agent writes them again. `_try` has just checked the identities.
     for file in (directory_identity.FILE, STARTED_WITH):
         (folder / file).unlink(missing_ok=True)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror's child process does on the primary: mounts the directory and brings its changes to the peer.
+"""The child process's work on the primary: mounts the directory, and sends its changes to the peer.
 
 The *stream* is the connection that carries those changes. To *attach* it is to hand it to the data path.
 """
@@ -54,16 +54,18 @@ class Mounting:
 
     @property
     def _log_manager(self) -> LogManager:
+        """The activity log of the mounted directory. Raises ValueError if nothing is mounted."""
         if self._mounted is None:
             raise ValueError("nothing is mounted")
         return self._mounted
 
     @property
     def _fs(self) -> MirrorFileSystem:
+        """The mounted file system. Raises ValueError if nothing is mounted."""
         return self._log_manager.fs
 
     def stop(self) -> None:
-        """Unmount by force."""
+        """Unmount the mirror by force, if it is mounted, and free its resources."""
         if self._mounted is not None:
             with contextlib.suppress(FarmError):
                 self._fs.unmount(force=True)
@@ -72,7 +74,7 @@ class Mounting:
     # ---- commands ----
 
     def answer(self, command: calls.MountingCall[Any], fds: list[int]) -> Message:
-        """Carry out a command."""
+        """Carry out the agent's `command` with the descriptors `fds` that came with it, and return the reply."""
         match command:
             case calls.MountReplica():
                 self._mount(command.settings, command.log, command.stall_ms)
@@ -122,6 +124,7 @@ class Mounting:
         return {}
 
     def _mount(self, settings: MountSettings, log: calls.JournalSettings, stall_ms: int) -> None:
+        """Mount the FUSE file system, and start its activity log. Raises ValueError if one is mounted already."""
         if self._mounted is not None:
             raise ValueError("a directory is mounted already")
         self._excluded = settings.excluded
@@ -145,6 +148,7 @@ class Mounting:
             raise
 
     def _emit(self, event: DataEvent) -> None:
+        """Forward an event of the data path to the agent."""
         self._send(calls.WorkerEvent.FAMILY[event.kind](event.code, event.text))
 
     def _go_alone(self, *, unless_attached: bool) -> None:
@@ -161,6 +165,7 @@ class Mounting:
                 self._fs.go_alone()
 
     def _change_log(self, command: calls.ChangeLog) -> bool:
+        """Apply the changes that `command` asks of the activity log. Return whether the log now says "everything"."""
         with self._log_manager.changing() as log:
             if command.mark_everything:
                 log.mark_everything()
@@ -169,6 +174,7 @@ class Mounting:
             return log.everything
 
     def _end_resync(self) -> None:
+        """Abort the running resync, so that it can no longer attach its stream."""
         with self._attaching:
             self._sending.is_over = True
         if (link := self._link) is not None:
@@ -194,6 +200,7 @@ class Mounting:
             self._fs.look_up(path)
 
     def _run_checkpoint(self, log_manager: LogManager) -> None:
+        """Sync both replicas, and send the agent `CheckpointDone` or `CheckpointFailed`. Runs in its own thread."""
         try:
             log_manager.checkpoint()
             self._send(calls.CheckpointDone())
@@ -201,6 +208,7 @@ class Mounting:
             self._send(calls.CheckpointFailed(str(error)))
 
     def _run_resync(self, command: calls.SendResync, sock: socket.socket, stream: int) -> calls.WorkerEvent:
+        """Send a resync from the activity log over `sock`, and return the event that reports its success or failure."""
         tls = command.tls or {}
         keys = Keys(Path(tls["certificate"]).parent) if tls else None
         try:
@@ -226,6 +234,7 @@ class Mounting:
         self._find_names()
 
         def attach() -> None:
+            """Hand the stream to the data path, unless the resync was aborted."""
             self._find_names()
             with self._attaching:
                 self._raise_if_ended()
@@ -235,10 +244,12 @@ class Mounting:
         return resync.run(attach)
 
     def _raise_if_ended(self) -> None:
+        """Raise RESYNC_ENDED if the agent has aborted the resync."""
         if self._sending.is_over:
             raise RESYNC_ENDED.error()
 
     def _close(self) -> None:
+        """Abort a running resync, then close the activity log and the unmounted file system."""
         if self._link is not None:
             self._link.abort()
         self._sending.wait()
@@ -249,4 +260,5 @@ class Mounting:
 
 
 def _tls(files: calls.TlsFiles, fd: int) -> Tls | None:
+    """Do the client's TLS handshake on `fd` with the certificate `files`. Return None if the mirror has no keys."""
     return Tls(fd, server=False, **files) if files else None

@@ -52,7 +52,7 @@ class OwnFiles:
     """Remembers which files are this node's own. Call the methods only in the agent's event loop."""
 
     def __init__(self, config: MirrorConfig, folder: Path, record: MirrorRecord | None) -> None:
-        """`record`: the node's record at the agent's start."""
+        """Load which files are this node's own. `record` is the node's record at the agent's start."""
         self._config, self._folder, self._file = config, folder, FlagFile(folder / "own-files")
         stored: dict[str, int | None] = {}
         if record is not None:
@@ -60,7 +60,7 @@ class OwnFiles:
                 stored = json.loads(self._file.detail)
             except ValueError:  # Release 80bd2e1d has made this mirror.
                 stored = {} if record.is_blank else dict.fromkeys(map(_key, config.directories))
-        self._since_ns = {each: stored.get(_key(each), _ALL) for each in config.directories}
+        self._since_ns = {directory: stored.get(_key(directory), _ALL) for directory in config.directories}
         """For each directory: files that have changed since then are its own. None: it has no own files."""
         self._save()
         self._notes = 0
@@ -68,7 +68,7 @@ class OwnFiles:
         self._work: asyncio.Task[None] | None = None
         self._places = [
             place / _FILES
-            for begin in (beside(each, _SET_ASIDE) for each in config.directories)
+            for begin in (beside(directory, _SET_ASIDE) for directory in config.directories)
             for place in sorted(begin.parent.glob(".*"))
             if place.name.startswith(f"{begin.name}-")
         ]
@@ -79,26 +79,31 @@ class OwnFiles:
 
     @property
     def places(self) -> list[str]:
-        """Where files were set aside, and nobody has deleted them."""
+        """The folders into which files were set aside, and which still exist."""
         return [str(place) for place in self._places if os.path.lexists(place)]
 
     def note_stray_writes(self, record_written_ns: int) -> None:
-        """Programs may have written without the mirror, at some time after the record was last written."""
+        """Treat files changed since about `record_written_ns` as this node's own: programs may have bypassed the
+        mirror.
+        """
         since_ns = max(record_written_ns - _NOTICED_WITHIN_NS, _ALL + 1)
-        for each, before_ns in self._since_ns.items():
-            self._since_ns[each] = since_ns if before_ns is None else min(before_ns, since_ns)
+        for directory, before_ns in self._since_ns.items():
+            self._since_ns[directory] = since_ns if before_ns is None else min(before_ns, since_ns)
         self._notes += 1
         self._save()
 
     def forget(self) -> None:
-        """Nothing need be set aside: a promotion has made the files the mirror's, or a person has given them up."""
+        """Stop treating any file as this node's own: a promotion made them the mirror's, or a person gave them up."""
         self.finding = None
         if any(since_ns is not None for since_ns in self._since_ns.values()):
             self._since_ns = dict.fromkeys(self._since_ns)
             self._save()
 
     async def set_aside(self, within_s: float) -> str:
-        """Returns "" if a resync may begin, or else why not. After `within_s` the copying goes on for the next call."""
+        """Copy this node's own files aside. Return "" if a resync may begin, or else the reason why not.
+
+        After `within_s` the method returns, and the copying goes on for the next call.
+        """
         if any(since_ns is not None for since_ns in self._since_ns.values()):
             if self._work is None or self._work.done():
                 self._work = asyncio.create_task(self._copy_all())
@@ -108,34 +113,38 @@ class OwnFiles:
         return str(self.finding or "it first sets its own files aside")
 
     async def _copy_all(self) -> None:
-        for each in self._config.directories:
-            if (since_ns := self._since_ns[each]) is None:
+        """Copy the own files of each directory aside. On an error, stop and set `finding`."""
+        for directory in self._config.directories:
+            if (since_ns := self._since_ns[directory]) is None:
                 continue
             notes = self._notes
             try:
-                place = await in_loose_thread(partial(_copy_aside, each, backing(self._folder, each), since_ns))
+                place = await in_loose_thread(
+                    partial(_copy_aside, directory, backing(self._folder, directory), since_ns)
+                )
             except OSError as error:
-                if self._since_ns[each] is not None:
-                    values = {"mirror": self._config.name, "number": self._config.node, "path": each.path}
+                if self._since_ns[directory] is not None:
+                    values = {"mirror": self._config.name, "number": self._config.node, "path": directory.path}
                     self.finding = OWN_FILES_IN_THE_WAY(cause=reason_and_file(error), **values)
                 return
             if notes == self._notes:
-                self._since_ns[each] = None
+                self._since_ns[directory] = None
                 self._save()
             if place is not None:
                 self._places.append(place)
-                self.on_set_aside(each.path, place)
+                self.on_set_aside(directory.path, place)
         self.finding = None
 
     def _save(self) -> None:
-        detail = json.dumps({_key(each): since_ns for each, since_ns in self._since_ns.items()}).encode()
+        """Store for each directory since when its files count as own. Errors are ignored."""
+        detail = json.dumps({_key(directory): since_ns for directory, since_ns in self._since_ns.items()}).encode()
         with suppress(OSError):  # A bad disk must not keep the mirror from serving.
             if detail != self._file.detail:
                 self._file.set(detail)
 
 
 def _key(directory: Directory) -> str:
-    """Short, because the file has one block for all directories."""
+    """Return a short hash of the directory's path, because one block must hold the entries of all directories."""
     return hashlib.blake2b(os.fsencode(directory.path), digest_size=8).hexdigest()
 
 
@@ -143,8 +152,8 @@ def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | No
     """Copy the own files in `replica`, durably. Returns where they are; None if there are none. Raises OSError."""
     unfinished = beside(directory, _UNFINISHED)
     with without_links(replica) as source:
-        files = {path: about for path, about in walk(source) if not stat.S_ISDIR(about.st_mode)}
-        own = [path for path, about in files.items() if _is_own(directory, path, about, since_ns)]
+        files = {path: status for path, status in walk(source) if not stat.S_ISDIR(status.st_mode)}
+        own = [path for path, status in files.items() if _is_own(directory, path, status, since_ns)]
         if not own:
             return None
         # A whole directory is only of use with its empty folders and its excluded files.
@@ -160,13 +169,14 @@ def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | No
             remove_private(unfinished, _FILES)
             raise
     place = beside(directory, f"{_SET_ASIDE}-{datetime.now(UTC):%Y%m%dT%H%M%S.%fZ}")
-    with scoped(open_folder(place.parent)) as found, scoped(os.open(".", os.O_RDONLY, dir_fd=found)) as above:
+    with scoped(open_folder(place.parent)) as parent_fd, scoped(os.open(".", os.O_RDONLY, dir_fd=parent_fd)) as above:
         os.rename(unfinished.name, place.name, src_dir_fd=above, dst_dir_fd=above)
         os.fsync(above)
     return place / _FILES
 
 
 def _is_own(directory: Directory, path: str, about: os.stat_result, since_ns: int) -> bool:
+    """Return whether the file `path` must be set aside: it has changed since `since_ns`, and is not excluded."""
     if since_ns != _ALL and (about.st_ctime_ns < since_ns or (directory.image_bytes and path == IMAGE_FILE)):
         return False
     return not excludes(directory.exclude, os.fsencode(path))  # No resync touches those.
@@ -180,11 +190,12 @@ def _check_room(place: Path, shown: Path, needed_bytes: int) -> None:
 
 
 def _replica(source: Path, names: list[str], target: Path) -> None:
+    """Copy `names` from `source` to `target` with all attributes, and sync them. Raises OSError."""
     # The agent may end meanwhile. Its successor must not find cp at work.
     command = ["setpriv", "--pdeathsig", "KILL", "cp", "--archive", "--reflink=auto", "--parents", "-t", str(target)]
     with scoped(os.open(target, os.O_RDONLY | os.O_DIRECTORY)) as fd:
         for first in range(0, len(names), _NAMES_AT_ONCE):
-            some = names[first : first + _NAMES_AT_ONCE]
-            programs.run([*command, "--", *some], folder=source).checked()
+            batch = names[first : first + _NAMES_AT_ONCE]
+            programs.run([*command, "--", *batch], folder=source).checked()
         give_owner_and_mode(fd, source.stat())
         sync_file_system(fd)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a mirror's child process does on the secondary: it is confined, and applies what the primary sends.
+"""The child process's work on the secondary: it is confined, and applies what the primary sends.
 
 A *pass* is one run of the checksum engine over both replicas.
 """
@@ -58,7 +58,7 @@ class Receiving:
         reserve_descriptors(self._stop_read)
 
     def answer(self, command: calls.ReceivingCall[Any], fds: list[int]) -> Message:
-        """Carry out a command."""
+        """Carry out the agent's `command` with the descriptors `fds` that came with it, and return the reply."""
         match command:
             case calls.Confine():
                 confine(command.root, command.receiver_folder, command.readable, fds[0] if fds else None)
@@ -83,7 +83,7 @@ class Receiving:
         return {}
 
     def stop(self) -> None:
-        """End everything. On return nothing is written any more."""
+        """Abort the running pass, resync and stream, and wait until none of them writes any more."""
         if self._checksum_pass is not None:
             self._checksum_pass.stop()
         if (connection := self._resync) is not None:
@@ -95,6 +95,7 @@ class Receiving:
             work.wait()
 
     def _use_undo_log(self, command: calls.UseUndoLog, file: int) -> None:
+        """Start saving the old state of one replicated directory in the undo log `file`."""
         # A link cannot lead from one mount to another, so the attic must be opened through the replica's own.
         attic = None
         if command.attic:
@@ -106,6 +107,7 @@ class Receiving:
     # ---- passes ----
 
     def _begin_pass(self, command: calls.ReceivePass, fds: list[int]) -> None:
+        """Start the target's side of a checksum pass in a thread, on the socket `fds[0]`."""
         target = command.target
         names = tuple(self._names.pop(target.token, ()))
         options = Options(
@@ -129,13 +131,14 @@ class Receiving:
     def _run_pass(
         self, checksum_pass: ChecksumPass, sock: socket.socket, target: calls.TargetSettings
     ) -> calls.PassEnded:
+        """Run `checksum_pass` as the target, send the agent its differences, and return the event for its end."""
         done = threading.Event()
         reporter = threading.Thread(target=self._report_progress, args=(checksum_pass, target.token, done))
         reporter.start()
         try:
             counters = checksum_pass.run(sock, source=False, keys=_keys(target), peer=target.peer)
-            for found in in_parts(checksum_pass.found, lambda one: one.path):
-                self._send(calls.PassFound(target.token, found))
+            for differences in in_parts(checksum_pass.found, lambda difference: difference.path):
+                self._send(calls.PassFound(target.token, differences))
             return calls.PassEnded(target.token, asdict(counters), checksum_pass.more)
         except (FarmError, OSError) as error:
             is_theirs = isinstance(error, OtherEndFailed)
@@ -145,12 +148,14 @@ class Receiving:
             reporter.join()
 
     def _report_progress(self, checksum_pass: ChecksumPass, token: int, done: threading.Event) -> None:
+        """Send the agent the counters of `checksum_pass` twice a second, until `done` is set."""
         while not done.wait(_PROGRESS_S):
             self._send(calls.PassCounted(token, asdict(checksum_pass.progress())))
 
     # ---- a resync from the log ----
 
     def _receive_resync(self, command: calls.ReceiveResync, fds: list[int]) -> None:
+        """Start receiving a resync in a thread. `fds` are its socket, and a file with this node's own differences."""
         with os.fdopen(os.dup(fds[1]), "rb") as file:
             differences = json.load(file)
         connection = socket.socket(fileno=os.dup(fds[0]))
@@ -160,6 +165,7 @@ class Receiving:
     def _run_resync(
         self, connection: socket.socket, differences: Message, command: calls.ReceiveResync
     ) -> calls.PassEnded:
+        """Apply a resync from the primary's activity log, and return the event that reports its end or error."""
         target = command.target
         try:
             with (
@@ -177,6 +183,7 @@ class Receiving:
     # ---- the stream ----
 
     def _apply(self, command: calls.ReceiveStream, fd: int) -> calls.StreamEnded:
+        """Apply the primary's stream of changes from `fd` until it ends, and return the event with the reason."""
         try:
             with scoped(fd):
                 code, text = receive(
@@ -196,11 +203,11 @@ class Receiving:
 
 
 def _drop_record_before_resync(path: str) -> None:
-    """The replica is about to change, so the record in `ReplicaSnapshot.before` is outdated. Empty that file,
-    durably."""
+    """Durably empty the file at `path` that holds the record from before the resync: the replica is about to change."""
     with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
         os.fsync(fd)
 
 
 def _keys(target: calls.TargetSettings) -> Keys | None:
+    """Return the TLS keys that `target` names, or None if the mirror has none."""
     return Keys(Path(target.keys)) if target.keys else None

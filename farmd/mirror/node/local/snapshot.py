@@ -87,7 +87,7 @@ class ReplicaSnapshot:
 
     @property
     def shown(self) -> AgentSnapshot | None:
-        """For the status, as of the last check."""
+        """The snapshot's generation, time and size as of the last check, for the status; None without a snapshot."""
         if (record := self.record) is None:
             return None
         at = None if self._at_s is None else utc_of_s(self._at_s)
@@ -95,11 +95,11 @@ class ReplicaSnapshot:
 
     @property
     def record_if_unchanged(self) -> MirrorRecord | None:
-        """The record that belongs to the replica itself, if the resync has not changed it yet."""
+        """The replica's record from before the resync, or None once the resync has changed the replica."""
         return read_record(self.before)
 
     def note_unchanged(self, record: MirrorRecord) -> None:
-        """A resync begins: write the file `before`."""
+        """Save `record` in the file `before` at the start of a resync, to show that the replica is still unchanged."""
         with suppress(OSError):  # as on a full disk; then the replica counts as half-synced from now on
             if self.record_if_unchanged != record:
                 self.remove_old_record()
@@ -112,7 +112,7 @@ class ReplicaSnapshot:
             sync_folder(self.before.parent)
 
     def remove_leftovers(self, *, is_consistent: bool = False) -> None:
-        """At the agent's start: remove what a crash has left of a snapshot that was half made or half removed."""
+        """Remove what a crash has left of a half-made or half-removed snapshot. Call at the agent's start."""
         if is_consistent:
             self.remove_old_record()
             self._files.give_up()
@@ -120,7 +120,8 @@ class ReplicaSnapshot:
             self._begin(self._remove)
 
     def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None, at_s: int = 0) -> None:
-        """The agent has written `record` over `replaced`. If the replica is consistent again, remove the snapshot.
+        """Update the snapshot after the agent has written `record` over `replaced`: remove it if the replica is
+        consistent.
 
         If a consistent replica was given up, make its snapshot now: only `replaced` still describes that replica.
         `at_s`: see `make`.
@@ -164,16 +165,18 @@ class ReplicaSnapshot:
         return True
 
     async def protect(self, child: ChildProcess, root: int) -> None:
-        """Give the logs to a child that is about to change the replica `root`. After a FarmError it must not."""
+        """Hand the undo logs to `child` before it changes the replica `root`. After a FarmError it
+        must change nothing.
+        """
         if child is self._child or not self._files.has_logs:
             return
         try:
             with self._files.logs() as logs:
-                for each in logs:
-                    part = each.directory.name
-                    can_link = os.fstat(each.attic).st_dev == os.fstat(each.replica).st_dev
-                    attic = handle_of(each.attic, part_of(root, os.fsencode(part))) if can_link else b""
-                    await calls.UseUndoLog(root, part, attic).send(child.do, each.file)
+                for log in logs:
+                    part = log.directory.name
+                    can_link = os.fstat(log.attic).st_dev == os.fstat(log.replica).st_dev
+                    attic = handle_of(log.attic, part_of(root, os.fsencode(part))) if can_link else b""
+                    await calls.UseUndoLog(root, part, attic).send(child.do, log.file)
         except OSError as error:
             self.note_failure(reason_and_file(error))
             raise NOT_RECEIVING.error() from error
@@ -184,7 +187,7 @@ class ReplicaSnapshot:
         self._child = child
 
     async def check_room(self, expected_bytes: int | None) -> None:
-        """Before a resync: warn if what it sends may not fit into the logs. None: anything may differ."""
+        """Warn if a resync of `expected_bytes` may not fit into the undo logs. None means that anything may differ."""
         if self._files.has_logs and not self.at_risk:
             with suppress(OSError):
                 self.at_risk = await asyncio.to_thread(self._lack_of_room, expected_bytes)
@@ -192,18 +195,18 @@ class ReplicaSnapshot:
                 self.on_at_risk(self.at_risk)
 
     async def poll(self) -> None:
-        """For the status: call `check`, unless other work on the snapshot runs or the last check is too recent."""
+        """Check the snapshot for the status, unless other work on it runs or the last check is too recent."""
         is_idle = self._work is None or self._work.done()
         if is_idle and time.monotonic() >= self._next_poll_s:
             await self.check()
 
     async def check(self) -> None:
-        """Look at the snapshot now. If it is damaged, `record` is None afterwards."""
+        """Check the snapshot for damage now. If it is damaged, `record` is None afterwards."""
         if self._path.exists():
             await asyncio.wait({self._begin(self._check)})
 
     def note_failure(self, cause: str) -> None:
-        """A resync has failed because of the snapshot, or on a full disk. Let the next one run without it."""
+        """Record that a resync failed because of the snapshot or a full disk, so that the next one runs without it."""
         if self._path.exists():
             self._failure = cause
             self._failure_ends_s = time.monotonic() + _FAILURE_COUNTS_S
@@ -218,9 +221,11 @@ class ReplicaSnapshot:
     # ---- work in threads, one after the other ----
 
     def _begin(self, act: Callable[[], None]) -> asyncio.Task[None]:
+        """Queue `act` to run in a thread after the earlier work on the snapshot, and return its task."""
         before = self._work
 
         async def work() -> None:
+            """Wait for the earlier work, run `act`, and report a new reason for losing the snapshot."""
             if before is not None:
                 await asyncio.wait({before})
             reported = self.lost
@@ -236,7 +241,7 @@ class ReplicaSnapshot:
         return self._work
 
     async def _take_logs_back(self) -> None:
-        """If the snapshot counts no more, let the child go on without the logs."""
+        """Tell the receiving process to close its undo logs, if the snapshot has been given up."""
         if self._child is not None and not self._path.exists():
             child, self._child = self._child, None
             if not child.is_gone:
@@ -245,9 +250,11 @@ class ReplicaSnapshot:
 
     @property
     def _where(self) -> str:
+        """The snapshot's folders, as a list for messages."""
         return ", ".join(map(str, self._files.places))
 
     def _make(self, record: MirrorRecord, at_s: int) -> None:
+        """Replace the snapshot by a new one of the replica that `record` describes. A failure is noted in `lost`."""
         self._remove()
         self._child = None  # Its logs are the old ones.
         try:
@@ -259,10 +266,11 @@ class ReplicaSnapshot:
             self.lost = f"no snapshot of this replica could be made in {self._where} ({reason_and_file(error)})"
 
     def _lack_of_room(self, expected_bytes: int | None) -> str:
+        """Return a warning if an undo log has less room than the resync may overwrite; otherwise ""."""
         with self._files.logs(os.O_RDONLY) as logs:
-            for each, place in zip(logs, self._files.places, strict=True):
-                room = room_bytes(each.file)
-                needed = _size_if_above(each.replica, room) if expected_bytes is None else expected_bytes
+            for log, place in zip(logs, self._files.places, strict=True):
+                room = room_bytes(log.file)
+                needed = _size_if_above(log.replica, room) if expected_bytes is None else expected_bytes
                 if needed > room:
                     return (
                         f"the resync may overwrite up to {in_bytes(needed)}, but its snapshot in {place} has room for "
@@ -271,6 +279,7 @@ class ReplicaSnapshot:
         return ""
 
     def _check(self) -> None:
+        """Check the snapshot's files for damage, and schedule the next poll by how long that took. Blocks."""
         began = time.monotonic()
         if self._is_incomplete:
             return
@@ -283,16 +292,19 @@ class ReplicaSnapshot:
         self._next_poll_s = began + (1 + _CHECK_PAUSE_FACTOR) * (time.monotonic() - began)
 
     def _note_damage(self, error: OSError) -> None:
+        """Mark the snapshot as damaged by `error`, unless it was removed on purpose meanwhile."""
         if self._path.exists():  # else it was removed on purpose meanwhile
             self._is_damaged = True
             self.lost = f"its snapshot in {self._where} cannot be used ({error.strerror})"
 
     def _remove_because(self, cause: str) -> None:
+        """Delete the snapshot so that the resync can go on, and note `cause` for the status."""
         if self._path.exists():
             self._remove()
             self.lost = f"its snapshot in {self._where} was given up, so that the resync can go on ({cause})"
 
     def _remove(self) -> None:
+        """Delete the snapshot's files, and reset its damage and warnings. Blocks."""
         self._files.remove()
         self._is_damaged = False
         self._is_incomplete = False
@@ -300,6 +312,7 @@ class ReplicaSnapshot:
         self.at_risk = ""
 
     def _restore(self) -> None:
+        """Roll the replica back to the snapshot, unless that is done already. Blocks. Raises FarmError."""
         if self._is_restored:  # Two people have asked at once.
             return
         try:
@@ -315,15 +328,18 @@ class ReplicaSnapshot:
 
 
 def _size_if_above(directory: int, limit_bytes: int) -> int:
-    """An upper bound of a directory's bytes. It is measured only if its whole file system holds more than the limit."""
+    """Return an upper bound of the bytes in `directory`: its file system's usage, or a measurement if above the limit.
+
+    The measurement is abandoned after half a second.
+    """
     disk = os.fstatvfs(directory)
     used_bytes = (disk.f_blocks - disk.f_bfree) * disk.f_frsize
     if used_bytes <= limit_bytes:
         return used_bytes
     end_s = time.monotonic() + _MEASURE_S
     found_bytes = 0
-    for _, about in walk(Path(through(directory))):
+    for _, status in walk(Path(through(directory))):
         if time.monotonic() > end_s:
             return used_bytes
-        found_bytes += 512 * about.st_blocks
+        found_bytes += 512 * status.st_blocks
     return found_bytes

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent asks of its child process (`farmd.mirror.node.worker`), and what the child reports.
+"""The commands that an agent sends its child process (`farmd.mirror.node.worker`), and the child's events.
 
 An agent keeps running when farmd is upgraded, so its later children are of a newer release.
 """
@@ -24,7 +24,7 @@ TlsFiles = Annotated[dict[str, str] | None, SPARSE]
 
 @dataclass(frozen=True, slots=True)
 class JournalSettings:
-    """Where a mount keeps its activity log."""
+    """The settings of a mount's activity log."""
 
     path: Path
     mirror: bytes
@@ -141,7 +141,7 @@ class EndResync(MountingCall[None], name="end-resync"):
 
 @dataclass(frozen=True, slots=True)
 class TargetSettings:
-    """What the target of a pass or resync needs. `before`: see `ReplicaSnapshot.before`."""
+    """The settings for the target of a pass or resync. `before`: see `ReplicaSnapshot.before`."""
 
     token: int
     excluded: tuple[str, ...]
@@ -155,7 +155,7 @@ class ReceivingCall(DeclaredCall[Reply]):
 
 
 class Confine(ReceivingCall[None], name="confine"):
-    """Enter the cage of `datapath.confine`. A pipe that comes with this command becomes standard output and error."""
+    """Confine the child (`datapath.confine`). A pipe that comes with this command becomes standard output and error."""
 
     root: int
     receiver_folder: int
@@ -174,7 +174,7 @@ class UseUndoLog(ReceivingCall[None], name="use-undo-log"):
 
 
 class CloseUndoLogs(ReceivingCall[None], name="close-undo-logs"):
-    """Keep nothing more."""
+    """Close the undo logs, and stop saving the old state."""
 
 
 class AddPassPaths(ReceivingCall[None], name="names"):
@@ -234,7 +234,7 @@ class TakePieces(ReceivingCall[list[int]], name="written", reply_key="pieces"):
 
 
 class WorkerEvent(Declared):
-    """What a child reports on its own."""
+    """An event that a child process sends without being asked."""
 
 
 @dataclass(frozen=True)

@@ -30,13 +30,13 @@ class DiskWaits:
         """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
 
     def poll(self, threads: list[dict[str, str]]) -> None:
-        """Call this once a second."""
-        waiting = (each for each in threads if each["State"].startswith("D"))
-        waits = ((each["Name"], each["Pid"], each["voluntary_ctxt_switches"]) for each in waiting)
+        """Add a second to the wait of each of `threads` that still sleeps on a disk. Call this method once a second."""
+        waiting = (thread for thread in threads if thread["State"].startswith("D"))
+        waits = ((thread["Name"], thread["Pid"], thread["voluntary_ctxt_switches"]) for thread in waiting)
         self._waited_s = {wait: self._waited_s.get(wait, -1) + 1 for wait in waits}
 
     def stuck(self, limit_s: float) -> set[str]:
-        """The names of the threads that have waited for `limit_s` or longer."""
+        """Return the names of the threads that have waited for a disk for `limit_s` or longer."""
         return {name for (name, _, _), waited_s in self._waited_s.items() if waited_s >= limit_s}
 
 
@@ -72,6 +72,7 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
 
 
 def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:
+    """Return the sentence that says which disk hangs, judged by the names of the `stuck` threads."""
     places = list(agent.config.paths)
     if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the replica, or write the activity log.
         places.append(agent.folder)

@@ -27,13 +27,13 @@ class PrimaryMonitor:
         """The part of the event's text that says what became of the primary. It is kept until the phase is WAITING."""
 
     def note(self, event: MirrorInput | None) -> None:
-        """Call this after the core has handled `event`."""
-        said = event.message if isinstance(event, PeerSaid) else None
+        """Track whether the peer is still primary. Call this method after the state machine has handled `event`."""
+        message = event.message if isinstance(event, PeerSaid) else None
         if self._agent.core.phase is MirrorPhase.PRIMARY:
             self._had_primary, self._news = False, ""
-        elif isinstance(said, Hello) and said.primary:
+        elif isinstance(message, Hello) and message.primary:
             self._had_primary, self._news = True, ""
-        elif isinstance(said, Hello | Resigned):
+        elif isinstance(message, Hello | Resigned):
             self._report("has stopped being primary:")
         elif isinstance(event, PeerLost):
             asyncio.get_running_loop().call_later(self._agent.config.peer_timeout_s, self._report_loss, event.session)
@@ -41,10 +41,12 @@ class PrimaryMonitor:
             self._report(self._news)
 
     def _report_loss(self, session: int) -> None:
+        """Report that the primary is unreachable, unless the peer has connected again since `session`."""
         if self._agent.peer.session == session:  # The peer has not connected again.
             self._report("was primary, and cannot be reached: if it is down,")
 
     def _report(self, news: str) -> None:
+        """Publish `no-primary` with the text `news` if the peer was primary; delay that until this node is WAITING."""
         self._news = news if self._had_primary else ""
         if self._news and self._agent.core.phase is MirrorPhase.WAITING:
             self._had_primary, self._news = False, ""

@@ -33,19 +33,21 @@ class OldApplication:
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def note(self, event: MirrorEventType) -> None:
-        """At a promotion set `might_run`. When a resync starts, notify the peer: one comes before every handover."""
+        """Set `might_run` at a promotion, and tell the peer when a resync starts, since one precedes every handover."""
         if event is MirrorEventType.PRIMARY:
             self.might_run = True
         elif event is MirrorEventType.RESYNC_STARTED:
             self._notify_peer()
 
     def note_end(self) -> None:
-        """farmd reports that the application on this node has ended. Notify the peer."""
+        """Record that the application on this node has ended, and tell the peer."""
         self.might_run = False
         self._notify_peer()
 
     def _notify_peer(self) -> None:
+        """Tell the peer whether this node's old application may still run."""
         self._peer.say(OldApplicationState(self.might_run).encode())
 
     def _hear(self, message: OldApplicationState) -> None:
+        """Remember, for the present connection, whether the peer's old application may still run."""
         self._said_in_session = self._peer.session if message.may_run else None

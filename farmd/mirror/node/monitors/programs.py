@@ -18,23 +18,26 @@ _NAMING_S = 10.0
 
 
 def who_uses(config: MirrorConfig, folder: Path, image: Image | None, until_s: float) -> str:
-    """Name what uses a mounted directory, as in "/srv is in use by sh (pid 7)"; "" if nothing does.
+    """Return a sentence such as "/srv is in use by sh (pid 7)", or "" if nothing uses the mounted directories.
 
     Raises TimedOut after `until_s` (of `time.monotonic`).
     """
     point = fuse_point(folder)
     for path in config.paths:
-        if found := users_of_device(top(path).device, point, below=path, until_s=until_s):
-            return f"{path} is in use by {', '.join(found)}"
+        if holders := users_of_device(top(path).device, point, below=path, until_s=until_s):
+            return f"{path} is in use by {', '.join(holders)}"
     # After `umount -l` the files of a program have no path here any more.
     for device in filter(None, (top(point).device, image.device() if image else "")):
-        if found := users_of_device(device, point, until_s=until_s):
-            return f"the mirror's files are in use by {', '.join(found)}"
+        if holders := users_of_device(device, point, until_s=until_s):
+            return f"the mirror's files are in use by {', '.join(holders)}"
     return ""
 
 
 def who_is_cut_off(config: MirrorConfig, folder: Path, image: Image | None) -> str:
-    """As `who_uses`, before an unmount by force. If the search takes long, the text has no names."""
+    """Return a sentence that names the programs which a forced unmount will cut off, or "" if there are none.
+
+    If the search takes over ten seconds, the sentence has no names.
+    """
     try:
         return who_uses(config, folder, image, time.monotonic() + _NAMING_S)
     except TimedOut:

@@ -39,7 +39,9 @@ class PromotionTimes:
             self._request, self._began, self._parts = request, time.perf_counter(), {}
 
     def end(self, request: MirrorRequest, error: FarmError | None) -> None:
-        """The request is carried out, or refused with `error`. `last` keeps the times of a successful promotion."""
+        """Stop the clock for `request`, and keep the times in `last` if it was a promotion that
+        ended without `error`.
+        """
         if request is self._request:
             total = (time.perf_counter() - self._began) * 1000
             self._request = None
@@ -48,7 +50,7 @@ class PromotionTimes:
 
     @contextmanager
     def part(self, command: type) -> Iterator[None]:
-        """Count the time spent inside this context for `command`."""
+        """Add the time spent in the block to the part of the running promotion that `command` belongs to."""
         name, began = PARTS.get(command), time.perf_counter()
         try:
             yield

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an agent does when its server shuts down: it waits for other services, and keeps its last events for farmd.
+"""An agent's steps when its server shuts down: it waits for other services, and keeps its last events for farmd.
 
 systemd's `After=` cannot say "stop after all other services, but before the network": a network manager is an ordinary
 service itself. So the agent watches systemd's jobs. systemd stops network and disks only when the agent has ended.
@@ -57,7 +57,7 @@ def server_stays_up() -> bool:
 
 
 def _jobs() -> dict[str, bool]:
-    """The units that systemd has a job for. True: the job runs. False: the job waits for another job."""
+    """Return the units that systemd has a job for: True if the job runs, False if it waits for another job."""
     command = ["systemctl", "list-jobs", "--full", "--no-legend"]
     listed = programs.run(command, _ANSWER_S).checked()
     return {row[1]: row[-1] == "running" for row in map(str.split, listed.splitlines()) if row[1:]}

@@ -60,7 +60,9 @@ class Comparisons:
         submit: Callable[[MirrorRequest, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
-        """`tasks` end with the connection to the peer. `submit` gives the core a request."""
+        """Set up comparisons. `tasks` end with the connection to the peer; `submit` gives the state
+        machine a request.
+        """
         self._resync, self._primary, self._post = resync, primary, post
         self._tasks, self._submit, self._epoch = tasks, submit, epoch
         self.job: Job | None = None
@@ -94,6 +96,7 @@ class Comparisons:
         return job
 
     async def _compare(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
+        """Await the comparison `work`, and store its result or error in `job`."""
         try:
             job.result = await work
             job.state = "done"
@@ -115,28 +118,32 @@ class Comparisons:
             self._tasks.start(self._compare(job, self._verify(command)))
 
     async def _diff(self) -> dict[str, Any]:
+        """Compare both replicas without changing them. Return the report, with an estimate of a resync's duration."""
         began = time.monotonic()
-        counters, found = await self._compare_all(PassMode.DIFF)
+        counters, findings = await self._compare_all(PassMode.DIFF)
         estimate_s = self._estimate_s(counters, time.monotonic() - began)
-        return self._outcome(counters, found) | {"estimate_s": estimate_s}
+        return self._outcome(counters, findings) | {"estimate_s": estimate_s}
 
     def _estimate_s(self, counters: dict[str, int], took_s: float) -> float:
-        """How many seconds a resync would take, at the speeds that the diff has measured."""
+        """Return how many seconds a resync would take, at the speeds that the diff has measured."""
         probe_s, limit = counters["probe_ns"] / 1e9, self._resync.ceiling_bytes_s
         seconds_per_byte = max(probe_s / PROBE_BYTES, 1 / limit if limit else 0.0)
         return round(max(took_s - probe_s, 0.0) + counters["bytes_differing"] * seconds_per_byte, 3)
 
     async def _verify(self, command: do.Verify) -> dict[str, Any]:
+        """Verify, and if asked repair, the peer's replica. Save the finding, tell the state machine, and return the
+        report.
+        """
         epoch = self._epoch()
         self._repair_is_open = False
         try:
-            counters, found = await self._find_differences(epoch, repair=command.repair)
+            counters, findings = await self._find_differences(epoch, repair=command.repair)
         finally:
             if self._repair_is_open:
                 # The repair was interrupted. No log names the files that are half repaired, so everything must be
                 # compared.
                 self._post(on.Requested(ResyncRequest(by_person=False)))
-        result = self._outcome(counters, found) | {"repaired": command.repair}
+        result = self._outcome(counters, findings) | {"repaired": command.repair}
         not_compared = counters["errors"] + counters["files_changing"]
         differences = 0 if command.repair else result["differences"]
         self._note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
@@ -149,19 +156,19 @@ class Comparisons:
         A file that is being written differs for a moment. So names that differ are compared again while changes are
         frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
         """
-        began_ns, found = time.time_ns(), list[Difference]()
+        began_ns, findings = time.time_ns(), list[Difference]()
         try:
-            counters, found = await self._compare_all(PassMode.VERIFY)
-            if not found:
+            counters, findings = await self._compare_all(PassMode.VERIFY)
+            if not findings:
                 return counters, []
-            again, found = await self._recheck_with_retries(epoch, found, repair=repair)
+            again, findings = await self._recheck_with_retries(epoch, findings, repair=repair)
         except (TimedOut, TooManyFindings) as error:
-            await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else found, began_ns)
+            await self._note_unfinished(error.found if isinstance(error, TooManyFindings) else findings, began_ns)
             raise
         for counter, kind in (("errors", DifferenceKind.UNREADABLE), ("files_changing", DifferenceKind.CHANGING)):
-            paths = [one.path for one in found if one.kind is kind]
+            paths = [finding.path for finding in findings if finding.kind is kind]
             counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # a name may be reported twice
-        return counters, list(dict.fromkeys(found))  # a new directory is found twice: by name and by contents
+        return counters, list(dict.fromkeys(findings))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
         """Save the findings of a verify that has timed out or found too much. No second comparison has confirmed them.
@@ -171,13 +178,18 @@ class Comparisons:
         """
         root, since_ns = self._resync.root, began_ns - _SURELY_APPLIED_NS
         differences = await asyncio.to_thread(
-            sum, (one.kind not in NOT_COMPARED and is_unchanged_since(root, one.path, since_ns) for one in found)
+            sum,
+            (
+                finding.kind not in NOT_COMPARED and is_unchanged_since(root, finding.path, since_ns)
+                for finding in found
+            ),
         )
         # An unfinished verify must not overwrite the differences that an earlier verify found.
         if found and not self._resync.last_verify.differences:
             self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
 
     def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
+        """Save a verify's counts. If anything is in doubt, delete the memos so that the next pass skips no file."""
         self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
         if differences or not_compared:
             # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
@@ -189,6 +201,7 @@ class Comparisons:
     async def _recheck_with_retries(
         self, epoch: int, found: list[Difference], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
+        """Compare the names in `findings` again while changes are frozen, with up to three tries on a timeout."""
         names = paths_to_recheck(found, self._resync.root)
         for attempt in range(1, _RECHECK_TRIES):
             try:
@@ -200,6 +213,7 @@ class Comparisons:
         return await self._recheck(epoch, names, repair=repair)
 
     async def _compare_all(self, mode: PassMode) -> tuple[dict[str, int], list[Difference]]:
+        """Compare the contents of all files in one pass of `mode`. Return the counters and the differences."""
         self._resync.running = RunningWork(mode.name.lower())
         try:
             return await self._resync.run_pass(mode, Reads.CONTENTS)
@@ -209,6 +223,10 @@ class Comparisons:
     async def _recheck(
         self, epoch: int, names: tuple[bytes, ...], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
+        """Compare `names` again with changes frozen, and with `repair` copy them. Return counters and differences.
+
+        Raises VERIFY_INCONCLUSIVE if that takes longer than `freeze_s`.
+        """
         resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
         try:
             async with asyncio.timeout(freeze_s), changes_frozen(primary):
@@ -219,25 +237,28 @@ class Comparisons:
                 self._repair_is_open = True
                 self._post(on.ReplicasDisputed(False))  # A person chose this replica: a resync may finish the repair.
                 await primary.note_repair(begins=True)
-                again, found = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
-                if found:
+                again, findings = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
+                if findings:
                     await resync.attach_stream(primary, epoch, anew=True)
                 await primary.note_repair(begins=False)
                 self._repair_is_open = False
-                return again, found
+                return again, findings
         except TimeoutError as error:
             raise VERIFY_INCONCLUSIVE.error(freeze_s=freeze_s, write_less=WRITE_LESS) from error
         finally:
             resync.running = None
 
     def _outcome(self, counters: dict[str, int], found: list[Difference]) -> dict[str, Any]:
-        """The result for people, JSON-ready."""
+        """Return the JSON-ready report of a comparison: its counters, the first differing names, and totals."""
         shown = self._resync.config.shown_path
-        names = [{"kind": one.kind.name.lower(), "path": os.fsdecode(shown(one.path))} for one in found[:_NAMES_SHOWN]]
+        names = [
+            {"kind": finding.kind.name.lower(), "path": os.fsdecode(shown(finding.path))}
+            for finding in found[:_NAMES_SHOWN]
+        ]
         return {
             "counters": counters,
             "findings": names,
-            "differences": sum(one.kind not in NOT_COMPARED for one in found),
+            "differences": sum(finding.kind not in NOT_COMPARED for finding in found),
             "disk_errors": len(disk_errors(found)),
             "equal": not found and not counters["errors"],
         }

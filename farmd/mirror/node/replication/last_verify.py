@@ -70,6 +70,7 @@ class LastVerify:
             self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
 
     def _save(self) -> None:
+        """Write the finding to its flag file, or clear the flag if the replicas are equal. Raises OSError."""
         self.on_finding(self.differences > 0)
         if self.differences or self._not_compared:
             self._flag.set(json.dumps(self._message()).encode())
@@ -77,36 +78,45 @@ class LastVerify:
             self._flag.clear()
 
     def _message(self) -> Message:
+        """Return the finding encoded as a message, for the peer and for the flag file."""
         return VerifyFinding(self.differences, self._not_compared, self._unreadable_on).encode()
 
     def _read(self, message: VerifyFinding) -> None:
+        """Take over the counts of `message` as the current finding."""
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False
 
     def doubts_this_replica(self, history: History) -> bool:
-        """Whether the replicas differ, the peer was primary last, and the verify could read all of the peer's
-        replica."""
+        """Return whether this replica is the suspect one: the replicas differ, and the peer was primary last.
+
+        The answer is False if the verify could not read all of the peer's replica.
+        """
         return self._favours_replica_of(self._config.other, history)
 
     def doubts_peers_replica(self, history: History) -> bool:
-        """As `doubts_this_replica`, for the peer's replica."""
+        """Return whether the peer's replica is the suspect one: the replicas differ, and this node was primary last.
+
+        The answer is False if the verify could not read all of this node's replica.
+        """
         return self._favours_replica_of(self._config.node, history)
 
     def _favours_replica_of(self, node: int, history: History) -> bool:
-        """The replicas differ, `node` began the newest generation, and its disk could read everything."""
+        """Return whether the replicas differ, `node` began the newest generation, and its disk
+        could read everything.
+        """
         return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def in_words(self, *, in_sync: bool) -> str:
-        """The finding in words; "" if there is none.
+        """Return the last verify's finding as a sentence for the status, or "" if there is none.
 
         Advice is added only if `in_sync`. The advice names verify and swap, which are refused otherwise.
         """
         if not (self.differences or self._not_compared):
             return ""
-        found = f"the last verify found {counted(self.differences, 'difference')}"
-        found += f", and could not compare {counted(self._not_compared, 'name')}" * bool(self._not_compared)
+        text = f"the last verify found {counted(self.differences, 'difference')}"
+        text += f", and could not compare {counted(self._not_compared, 'name')}" * bool(self._not_compared)
         if self._is_damaged:
-            found = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
+            text = f"the last verify may have found differences: its result in {self._flag.path} is damaged"
         step = (
             f"`farmctl mirror verify {self._config.name}` on the primary names them. "
             "farmd cannot know which replica is right: save both versions of these files outside the mirror. "
@@ -118,9 +128,9 @@ class LastVerify:
             )
             step += ". If the standby is lost or takes over meanwhile, no resync begins by itself"
         if node := self._unreadable_on:
-            found += f"; the disk of node {node} could not read some files"
+            text += f"; the disk of node {node} could not read some files"
             step = (
                 f"Do not resync from node {node}. If it is primary, run `farmctl switchover {self._config.name}` "
                 f"there. Then run `farmctl mirror resync {self._config.name}` on the other node"
             )
-        return f"{found}. {step}" if in_sync else found
+        return f"{text}. {step}" if in_sync else text

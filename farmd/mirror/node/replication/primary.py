@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does as primary: mounts the directory, and sets whether a write may return without the peer.
+"""A node's work as primary: mounts the directory, and sets whether a write may return without the peer.
 
 In every role, `PrimarySide` also watches the directories' guard mounts and paths (`watch`).
 """
@@ -120,7 +120,11 @@ class PrimarySide:
         settings = MountSettings(
             backing=Path(through(self._root)),
             mount_point=fuse_point(self._folder),
-            binds=tuple((each.name, Path(each.path)) for each in self._config.directories if not each.image_bytes),
+            binds=tuple(
+                (directory.name, Path(directory.path))
+                for directory in self._config.directories
+                if not directory.image_bytes
+            ),
             excluded=self._config.exclude,
             ack=self._ack_mode,
             state=MountState.ALONE if self._gate is AckGate.ALONE else MountState.UNDECIDED,
@@ -170,7 +174,7 @@ class PrimarySide:
         await self._do_if_mounted(calls.LimitStall(stall_ms=round(1000 * stall_s)))
 
     async def set_ack_mode(self, mode: AckMode) -> None:
-        """From now on, let these changes wait for the peer."""
+        """Switch the acknowledgement `mode`, which says which changes wait for the peer."""
         self._ack_mode = mode
         await self._do_if_mounted(calls.SetAckMode(mode))
 
@@ -179,12 +183,12 @@ class PrimarySide:
         await self._do_if_running(calls.DetachStream())
 
     async def go_on_alone(self) -> None:
-        """The peer was lost: let writes return without it, if the core's gate allows that."""
+        """Let writes return without the lost peer, if the state machine has opened the gate for that."""
         if self._gate is AckGate.ALONE:
             await self._do_if_mounted(calls.AckAlone())
 
     async def unmount(self) -> None:
-        """Unmount at once. Operations under way fail."""
+        """Unmount the mirror by force, and end its data path. Operations under way fail."""
         self._unmounting = True
         if self._child is not None:
             with contextlib.suppress(KernelError):
@@ -227,7 +231,7 @@ class PrimarySide:
                 self._post(LocalFailure(reason_and_file(error)))
 
     async def keep_guarded(self) -> None:
-        """Guard again what somebody exposed. Raises Refused if a directory has moved, or is used below its guard mount.
+        """Put missing guard mounts back. Raises Refused if a directory has moved, or is used below its guard mount.
 
         After a guard mount was missing, this node accepts no connection until nothing uses the backing directory.
         Otherwise:
@@ -276,14 +280,18 @@ class PrimarySide:
         """Mount missing directories again and return their paths. Raises FarmError."""
         if self._child is None or not self._mounted or self._unmounting or self._is_moved:
             return []
-        gone = [each for each in self._config.directories if not each.image_bytes and not is_ours(Path(each.path))]
+        gone = [
+            directory
+            for directory in self._config.directories
+            if not directory.image_bytes and not is_ours(Path(directory.path))
+        ]
         if gone and not is_ours(fuse_point(self._folder)):
             raise UNMOUNTED.error()
-        for each in gone:
-            bind(fuse_point(self._folder) / each.name, Path(each.path))
+        for directory in gone:
+            bind(fuse_point(self._folder) / directory.name, Path(directory.path))
         if self._image is not None and await asyncio.to_thread(self._image.mount):
             gone.insert(0, self._config.directories[0])
-        return [each.path for each in gone]
+        return [directory.path for directory in gone]
 
     async def checkpoint(self, session: int) -> None:
         """Sync both replicas and post CheckpointEnded, or drop the peer if the sync fails."""
@@ -349,7 +357,9 @@ class PrimarySide:
             self._journal.mark_everything()
 
     async def note_repair(self, *, begins: bool) -> None:
-        """Note that a repair of the peer's replica begins or is complete; durable on return."""
+        """Durably set MUST_COMPARE_ALL when a repair of the peer's replica `begins`, and clear it
+        when the repair ends.
+        """
         await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
     async def must_compare_everything(self) -> bool:
@@ -387,6 +397,7 @@ class PrimarySide:
     # ---- helpers ----
 
     async def _drop_image(self, image: Image) -> None:
+        """Shut down and unmount the ext4 in `image` without a flush, after making suspended writes fail."""
         # First let suspended I/O fail: the image's file system would wait for it.
         await self.detach()
         await self._do_if_mounted(calls.RefuseChanges())
@@ -399,18 +410,20 @@ class PrimarySide:
         return await self._do_if_running(command)
 
     async def _do_if_running(self, command: calls.MountingCall[Reply]) -> Reply | None:
+        """Send `command` to the data path, mounted or not. Return None if no data path runs or the command fails."""
         if self._child is not None:
             with contextlib.suppress(KernelError):  # If the data path has died, the event "gone" reports that.
                 return await command.send(self._child.do)
         return None
 
     def _data_path(self) -> ChildProcess:
-        """The child that serves the directory. Raises KernelError if nothing is mounted."""
+        """Return the child process that serves the mounted directory. Raises KernelError if nothing is mounted."""
         if self._child is None or not self._mounted:
             raise NOT_MOUNTED.error()
         return self._child
 
     async def _end(self) -> None:
+        """End the data path's process, or abandon it if it is stuck on a disk, and remove its mounts."""
         child, self._child = self._child, None
         self._mounted = False
         _finish(self._resync_end, DATA_PATH_WORK_FAILED.error(work="resync", cause="the directory was unmounted"))
@@ -424,6 +437,7 @@ class PrimarySide:
             await asyncio.to_thread(self._image.drop)
 
     def _on_event(self, child: ChildProcess, event: Message) -> None:
+        """Handle an `event` from the data path's process, unless `child` has been replaced since."""
         if child is not self._child:
             return
         match calls.WorkerEvent.decode(event):
@@ -455,6 +469,7 @@ class PrimarySide:
 
 
 def _finish(end: asyncio.Future[Reply] | None, result: Reply | FarmError) -> None:
+    """Complete the future `end` with `result`, or fail it if `result` is an error. Skip a missing or done future."""
     if end is None or end.done():
         return
     if isinstance(result, FarmError):

@@ -62,9 +62,9 @@ class TooManyFindings(FarmError):
     """A verify has found more than its report holds. `found` has the first findings."""
 
     def __init__(self, found: list[Difference]) -> None:
-        said = VERIFY_FOUND_TOO_MUCH.error(count=len(found))
-        super().__init__(said.subject, said.cause, said.next_step)
-        self.finding, self.values, self.found = said.finding, said.values, found
+        error = VERIFY_FOUND_TOO_MUCH.error(count=len(found))
+        super().__init__(error.subject, error.cause, error.next_step)
+        self.finding, self.values, self.found = error.finding, error.values, found
 
 
 @dataclass(slots=True)
@@ -141,25 +141,27 @@ class Resync:
         await self._pace_log_resync(rate_bytes_s)
 
     def _on_found(self, message: messages.TargetFound) -> None:
-        """The target sends some of a pass's findings. Its answer comes after all of them."""
+        """Collect differences that the target has found in a running pass. Its final answer comes after all of them."""
         if message.event.token in self._answers:
             self._found.setdefault(message.event.token, []).extend(message.event.findings)
 
     def _on_answer(self, message: messages.TargetEnded) -> None:
-        """The target answers: the pass or resync with this token has ended."""
+        """Wake the task that waits for the target's final answer to a pass or resync."""
         waiting = self._answers.get(message.event.token)
         if waiting is not None and not waiting.done():
             waiting.set_result(message.event)
 
     def progress(self) -> PassProgress | None:
-        """Counters of the running pass. The target's counters are preferred: the target knows best what is left."""
+        """Return the counters of the running pass, or None. Prefers the target's, which knows best what is left."""
         if self._checksum_pass is None:
             return None
-        mine = self._checksum_pass.progress()
-        return replace(self._target_progress, bytes_sent=mine.bytes_sent) if self._target_progress is not None else mine
+        local = self._checksum_pass.progress()
+        return (
+            replace(self._target_progress, bytes_sent=local.bytes_sent) if self._target_progress is not None else local
+        )
 
     def _on_progress(self, message: messages.TargetCounted) -> None:
-        """The target sends its counters."""
+        """Store the counters that the target reports for the running pass."""
         if message.event.token in self._answers and self._checksum_pass is not None:
             self._target_progress = PassProgress.read(message.event.progress)
 
@@ -180,11 +182,12 @@ class Resync:
         self._last_pass_s = self.config.freeze_s
 
     def forget_failures(self) -> None:
-        """A resync has succeeded, or a person has asked for one."""
+        """Reset the count of failed resyncs and the retry pause, after a success or a person's request."""
         self.failures_for_room, self._pause_s = 0, _FIRST_PAUSE_S
 
     def next_pause_s(self, error: Exception) -> float:
-        """Seconds to wait after a resync has failed with `error`. Each failure of the peer doubles the next pause.
+        """Return the seconds to wait after a resync has failed with `error`. Each failure of the peer doubles the
+        pause.
 
         A bad disk there may last for days, and each try writes an event on both nodes and may freeze changes.
         """
@@ -193,6 +196,7 @@ class Resync:
         return pause_s
 
     async def _make_equal(self, primary: PrimarySide, epoch: int) -> None:
+        """Resync the peer from the activity log, falling back to a full comparison if the log does not suffice."""
         self._rate = self.ceiling_bytes_s
         self.last_verify.remind_peer()  # A resync from the log does not fix what a verify has found.
         if not await primary.must_compare_everything():
@@ -210,6 +214,7 @@ class Resync:
         await self._by_comparing(primary, epoch)
 
     async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
+        """Send the peer only what the activity logs name, then attach the stream of changes."""
         self.running = RunningWork("resync from the log")
         try:
             expected_bytes = (await primary.stats()).get("dirty_bytes", 0)
@@ -227,6 +232,7 @@ class Resync:
             self.running = None
 
     async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
+        """Resync by comparing all files in several passes. The last pass freezes changes, and attaches the stream."""
         self.running = work = RunningWork("resync")
         try:
             await asyncio.sleep(self._next_try_s - time.monotonic())
@@ -248,9 +254,13 @@ class Resync:
             self.running = None
 
     async def _last_pass(self, primary: PrimarySide, work: RunningWork, epoch: int) -> None:
+        """Copy the remaining differences while changes are frozen, then attach the stream.
+
+        Raises FarmError if the pass times out, or if a name could not be read or compared.
+        """
         try:
             async with asyncio.timeout(self._last_pass_s):
-                counters, found = await self._copying_pass(work, 0)
+                counters, findings = await self._copying_pass(work, 0)
         except TimeoutError as error:
             within_s = self._last_pass_s
             self._last_pass_s = min(2 * self._last_pass_s, _MOST_FREEZE_FACTOR * self.config.freeze_s)
@@ -258,9 +268,11 @@ class Resync:
             raise RESYNC_TIMED_OUT.error(
                 within_s=within_s, next_s=self._last_pass_s, write_less=WRITE_LESS, folder=self._receiver_folder
             ) from error
-        if bad := disk_errors(found):
+        if bad := disk_errors(findings):
             first = os.fsdecode(self.config.shown_path(bad[0]))[:_PATH_SHOWN]
-            why = os.strerror(next(one.error for one in found if one.path == bad[0] and one.error in DISK_ERRORS))
+            why = os.strerror(
+                next(finding.error for finding in findings if finding.path == bad[0] and finding.error in DISK_ERRORS)
+            )
             names = counted(len(bad), "file or folder", "files or folders")
             raise SOURCE_UNREADABLE.error(names=names, cause=why.lower(), path=first, mirror=self.config.name)
         if counters["errors"] or counters["files_changing"]:
@@ -269,9 +281,9 @@ class Resync:
                 "Look at that path on both nodes. Unmount what is mounted on it, shorten it if it is over 32 KiB, or "
                 "stop the program that holds a file lease (F_SETLEASE) on it or writes to it without the mirror"
             )
-            for one in [one for one in found if one.kind in NOT_COMPARED][:1]:
-                cause += f", the first is {os.fsdecode(self.config.shown_path(one.path))[:_PATH_SHOWN]}"
-                if one.error == errno.E2BIG:
+            for finding in [candidate for candidate in findings if candidate.kind in NOT_COMPARED][:1]:
+                cause += f", the first is {os.fsdecode(self.config.shown_path(finding.path))[:_PATH_SHOWN]}"
+                if finding.error == errno.E2BIG:
                     step = "It has too many extended attributes: copy it to another name without them, and remove it"
             step += ". The resync is tried again. What you remove on the primary is removed from both replicas"
             raise RESYNC_INCOMPLETE.error(cause=cause, remedy=step)
@@ -290,12 +302,15 @@ class Resync:
     async def _copying_pass(
         self, work: RunningWork, rate: int, settled_ns: int = 0
     ) -> tuple[dict[str, int], list[Difference]]:
-        counters, found = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate, settled_ns=settled_ns)
+        """Run one pass that copies differences at `rate` bytes a second (0: no limit), and add its
+        counters to `work`.
+        """
+        counters, findings = await self.run_pass(PassMode.COPY, Reads.QUICK, rate=rate, settled_ns=settled_ns)
         work.passes += 1
         work.pass_began = time.monotonic()
         work.bytes_moved += counters["bytes_differing"]
         work.names_differing += counters["files_differing"]
-        return counters, found
+        return counters, findings
 
     async def run_pass(
         self, mode: PassMode, reads: Reads, *, rate: int = 0, only: tuple[bytes, ...] | None = None, settled_ns: int = 0
@@ -324,14 +339,14 @@ class Resync:
             answer = answered.result()
             if answer.error is not None or answer.progress is None:
                 raise _peer_error(answer.error or "its answer has no counters")
-        found = self._found.pop(token, [])
+        findings = self._found.pop(token, [])
         if answer.more and mode is PassMode.VERIFY:
-            raise TooManyFindings(found)
-        return answer.progress, found
+            raise TooManyFindings(findings)
+        return answer.progress, findings
 
     @asynccontextmanager
     async def _expecting_answer(self, token: int) -> AsyncIterator[asyncio.Future[PassEnded]]:
-        """Inside this context an answer with this token is expected from the peer.
+        """Yield a future for the peer's answer to the pass or resync with `token`.
 
         If the work fails and the peer sends a reason, raise the peer's reason. This node's own error may say only that
         the connection broke. But if the peer only repeats this node's error, raise that error as this node's.
@@ -353,11 +368,18 @@ class Resync:
 
 
 def disk_errors(found: list[Difference]) -> list[bytes]:
-    """The paths for which the primary's disk has answered with an error, each once."""
-    return sorted({one.path for one in found if one.kind is DifferenceKind.UNREADABLE and one.error in DISK_ERRORS})
+    """Return the sorted, distinct paths in `findings` that the primary's disk has failed to read."""
+    return sorted(
+        {
+            finding.path
+            for finding in found
+            if finding.kind is DifferenceKind.UNREADABLE and finding.error in DISK_ERRORS
+        }
+    )
 
 
 def _peer_error(cause: str) -> FarmError:
+    """Return the PEER_FAILED error for a `cause` that the peer has reported."""
     return PEER_FAILED.error(cause=cause_from_peer(cause))
 
 
@@ -372,4 +394,5 @@ async def changes_frozen(primary: PrimarySide) -> AsyncIterator[None]:
 
 
 def _token() -> int:
+    """Return a random token that pairs a connection with the message that announces it."""
     return random.SystemRandom().randrange(1, 1 << 63)

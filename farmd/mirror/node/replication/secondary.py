@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node does as secondary: receives the primary's stream and its resyncs, while the core allows it."""
+"""A node's work as secondary: receives the primary's stream and its resyncs, while the state machine allows it."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ class SecondarySide:
         self._start_if_matched(token)
 
     def _expect(self, data: Message) -> None:
-        """The primary says what the connection with this token will be for."""
+        """Remember what the primary has announced for the connection with a token, and start if it is here already."""
         message = messages.AnnouncedConnection.decode(data)
         if not isinstance(message, messages.ExpectedConnection):
             return
@@ -122,7 +122,7 @@ class SecondarySide:
         self._start_if_matched(message.token)
 
     def _take_names(self, message: messages.PassPaths) -> None:
-        """The primary sends some of the paths that the next pass compares."""
+        """Store paths that the primary sends for the next pass to compare."""
         while len(self._names) >= _MOST_WAITING:
             self._names.pop(next(iter(self._names)))
         self._names.setdefault(message.token, []).append(message.paths)
@@ -158,13 +158,13 @@ class SecondarySide:
         return StreamWrites(await calls.TakePieces().send(self._stream_child().do), turn)
 
     def _stream_child(self) -> ChildProcess:
-        """The child that applies the stream. Raises Refused without a stream, or during a pass or resync."""
+        """Return the child process that applies the stream. Raises Refused without a stream, or in a pass or resync."""
         if self._child is None or self._child is not self._with_stream or self._outcomes:
             raise CLONE_NOT_IN_SYNC.error()
         return self._child
 
     def begin_stopping(self) -> None:
-        """The primary is lost, or receiving stops: begin to end the child, and to sync what the child has written.
+        """Start ending the receiving process and syncing what it wrote, without waiting for either.
 
         Both begin now to save time. A promotion must wait for the child's end, and the application's first fsync must
         wait for the sync.
@@ -176,6 +176,7 @@ class SecondarySide:
             self._syncing = asyncio.create_task(self._sync())
 
     async def _sync(self) -> None:
+        """Sync the replica to its disk in a thread, and call `on_failed_disk` if that fails."""
         try:
             await asyncio.to_thread(self._journal.sync)
         except OSError:  # Linux reports a failed write only once, so `sync` has flagged the replica as untrusted.
@@ -203,17 +204,22 @@ class SecondarySide:
             self._tasks.start(self._run_pass(sock, message))
 
     def _difference_in_shape(self, theirs: Message) -> str:
-        mine = self._config.shape
-        if theirs == mine:
+        """Return a refusal that lists the settings in which the peer's mirror differs from this
+        one; "" if none does.
+        """
+        own_shape = self._config.shape
+        if theirs == own_shape:
             return ""
-        names = [name for name in mine | theirs if theirs.get(name) != mine.get(name)]
-        said = [f"this node has {_setting(mine, name)}, the peer has {_setting(theirs, name)}" for name in names]
+        names = [name for name in own_shape | theirs if theirs.get(name) != own_shape.get(name)]
+        mismatches = [
+            f"this node has {_setting(own_shape, name)}, the peer has {_setting(theirs, name)}" for name in names
+        ]
         step = (
             "a module's standby follows `farmctl module change` by itself, or `farmctl status` on the two nodes says "
             "what is missing. If it has no module, stop and remove this mirror on the node with the wrong "
             "settings, and create it there again with its old --id"
         )
-        return f"the two nodes were not created alike ({'; '.join(said)}): {step}"
+        return f"the two nodes were not created alike ({'; '.join(mismatches)}): {step}"
 
     async def _receiver(self, *, changes: bool) -> ChildProcess:
         """Return the confined child; start one if there is none. It lives until its stream is replaced or stopped.
@@ -243,6 +249,7 @@ class SecondarySide:
             return child
 
     async def _run_pass(self, sock: socket.socket, message: messages.ExpectPass) -> None:
+        """Run the target's side of the announced checksum pass on `sock`, and send the primary the result."""
         token, changes = message.token, message.mode == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
@@ -264,6 +271,7 @@ class SecondarySide:
             await self._end_replaced()
 
         async def begin() -> None:
+            """Prepare the replica, and hand the pass to the receiving process."""
             if from_disk:
                 await asyncio.to_thread(self._journal.watch_disk, self._root)
             if changes and not self._is_room_checked:  # Only the first pass: applications wait for the last one.
@@ -283,6 +291,7 @@ class SecondarySide:
         """Receive a resync from the primary's log."""
 
         async def begin() -> None:
+            """Hand the resync and this node's own differences to the receiving process."""
             await self._end_replaced()
             await self._snapshot.check_room(message.expected_bytes)
             # Search the replica before waiting for the child, which may still be starting. If the search began only
@@ -295,15 +304,18 @@ class SecondarySide:
         self._distrust_if_failed(await self._answer_after(message.token, sock, begin))
 
     async def _paths_that_differ(self) -> Message:
-        """The paths that this node's log names, or "everything" if the search would outlast the TLS handshake."""
+        """Return the paths that this node's activity log names, or "everything" if the search takes
+        too long for TLS.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_SEARCH_S if self._keys else None):
                 return await asyncio.to_thread(self._journal.paths_that_differ, self._root)
         return {"everything": True}
 
     def _distrust_if_failed(self, answer: calls.PassEnded) -> None:
-        """Flag the replica if a resync has met a bad block or a lost write. The next resync reads it all from the
-        disk."""
+        """Flag the replica as untrusted if `answer` reports an I/O error here. The next resync then reads the whole
+        disk.
+        """
         self.own_error = _own_error(answer)
         if names_errno(self.own_error, errno.EIO):
             with suppress(OSError):  # the flag file may be on the failed disk
@@ -334,20 +346,24 @@ class SecondarySide:
         return answer
 
     def _fail_outcomes(self, cause: str) -> None:
+        """End every running pass and resync with the error `cause`."""
         for token, outcome in self._outcomes.items():
             if not outcome.done():
                 outcome.set_result(calls.PassEnded(token, error=cause))
 
     async def _pace_pass(self, child: ChildProcess, read_bytes_s: int) -> None:
+        """Tell `child` to limit its pass to `read_bytes_s`, ignoring errors."""
         with suppress(FarmError):
             await calls.PacePass(read_bytes_s).send(child.do)
 
     def _target(self, token: int) -> calls.TargetSettings:
+        """Return the settings that the receiving process needs for the pass or resync with `token`."""
         keys, peer = self._config.keys, node_name(self._config.other)
         before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"
         return calls.TargetSettings(token, self._config.exclude, keys, peer, before)
 
     async def _receive_stream(self, sock: socket.socket, message: messages.ExpectStream) -> None:
+        """Hand the primary's stream of changes on `sock` to the receiving process. Drop the peer if that fails."""
         try:
             await self._end_replaced()
             child = self._with_stream = await self._receiver(changes=True)
@@ -377,6 +393,7 @@ class SecondarySide:
         await child.end()
 
     def _on_event(self, child: ChildProcess, data: Message) -> None:
+        """Handle an event of the receiving process: pass progress and results on, and react to its failures."""
         match event := calls.WorkerEvent.decode(data):
             case calls.PassCounted():
                 self.progress = PassProgress.read(event.progress)
@@ -397,22 +414,24 @@ class SecondarySide:
                 self._lose_stream(child, "", 0.0)
 
     def _lose_stream(self, child: ChildProcess, cause: str, wait_s: float) -> None:
+        """Fail the running work because the stream of `child` has ended, and drop the peer after `wait_s`."""
         self._fail_outcomes("the receiving process ended")
         why = f"the stream ended: {cause or 'the primary closed it'}"
         asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)
 
     def _stream_ended(self, child: ChildProcess, why: str) -> None:
+        """Drop the peer for the reason `why`, unless the stream of `child` has been replaced meanwhile."""
         if child is self._child and child is not self._replaced:
             self._drop_peer(why)
 
 
 def _own_error(answer: calls.PassEnded) -> str:
-    """What went wrong on this node. An error of the primary's disk says nothing about this node's disk."""
+    """Return the error of `answer` if it happened on this node; "" after a success or an error on the primary."""
     return "" if answer.failed_on_source else answer.error or ""
 
 
 def _setting(shape: Message, name: str) -> str:
-    """One of the settings in `MirrorConfig.shape`, in words."""
+    """Describe the setting `name` of a `MirrorConfig.shape` in words, such as "no exclusions"."""
     value = shape.get(name)
     listed = ", ".join(map(str, value)) if isinstance(value, list) else value
     match name:

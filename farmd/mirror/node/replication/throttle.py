@@ -38,12 +38,13 @@ class Throttle:
             await self._adjust(self._new_latencies(await self._stats()))
 
     def shown(self) -> dict[str, Any] | None:
-        """The present rate and the reason for it; None if there is no work to slow down."""
+        """Return the present rate limit and its reason for the status, or None if nothing is being throttled."""
         if self._controller is None:
             return None
         return {"rate_bytes_s": self._controller.limit_bytes_s, "why": self._controller.why}
 
     async def _adjust(self, now: dict[str, float | None]) -> None:
+        """Set the resync's rate from the latencies `now`. While no resync runs, keep them as the baseline instead."""
         if not self._resync.may_be_throttled:
             self._usual, self._controller = now, None
             return
@@ -55,7 +56,9 @@ class Throttle:
         await self._resync.pace(self._controller.limit_bytes_s)
 
     def _new_latencies(self, stats: Message) -> dict[str, float | None]:
-        """Average nanoseconds of changes and of syncs since the last call; None for a kind that has not occurred."""
+        """Return the mean nanoseconds of changes and of syncs since the last call; None for a kind
+        that did not occur.
+        """
         before, self._before = self._before, stats
         latencies: dict[str, float | None] = {}
         for kind in _KINDS:
