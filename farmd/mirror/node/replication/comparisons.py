@@ -170,7 +170,7 @@ class Comparisons:
             counters[counter] = again[counter] - (len(paths) - len(set(paths)))  # a name may be reported twice
         return counters, list(dict.fromkeys(findings))  # a new directory is found twice: by name and by contents
 
-    async def _note_unfinished(self, found: list[Difference], began_ns: int) -> None:
+    async def _note_unfinished(self, findings: list[Difference], began_ns: int) -> None:
         """Save the findings of a verify that has timed out or found too much. No second comparison has confirmed them.
 
         A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
@@ -181,12 +181,12 @@ class Comparisons:
             sum,
             (
                 finding.kind not in NOT_COMPARED and is_unchanged_since(root, finding.path, since_ns)
-                for finding in found
+                for finding in findings
             ),
         )
         # An unfinished verify must not overwrite the differences that an earlier verify found.
-        if found and not self._resync.last_verify.differences:
-            self._note(differences, len(found) - differences, has_disk_errors=bool(disk_errors(found)))
+        if findings and not self._resync.last_verify.differences:
+            self._note(differences, len(findings) - differences, has_disk_errors=bool(disk_errors(findings)))
 
     def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
         """Save a verify's counts. If anything is in doubt, delete the memos so that the next pass skips no file."""
@@ -199,10 +199,10 @@ class Comparisons:
             self._resync.delete_memos()
 
     async def _recheck_with_retries(
-        self, epoch: int, found: list[Difference], *, repair: bool
+        self, epoch: int, findings: list[Difference], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
         """Compare the names in `findings` again while changes are frozen, with up to three tries on a timeout."""
-        names = paths_to_recheck(found, self._resync.root)
+        names = paths_to_recheck(findings, self._resync.root)
         for attempt in range(1, _RECHECK_TRIES):
             try:
                 return await self._recheck(epoch, names, repair=repair)
@@ -248,17 +248,17 @@ class Comparisons:
         finally:
             resync.running = None
 
-    def _outcome(self, counters: dict[str, int], found: list[Difference]) -> dict[str, Any]:
+    def _outcome(self, counters: dict[str, int], findings: list[Difference]) -> dict[str, Any]:
         """Return the JSON-ready report of a comparison: its counters, the first differing names, and totals."""
         shown = self._resync.config.shown_path
         names = [
             {"kind": finding.kind.name.lower(), "path": os.fsdecode(shown(finding.path))}
-            for finding in found[:_NAMES_SHOWN]
+            for finding in findings[:_NAMES_SHOWN]
         ]
         return {
             "counters": counters,
             "findings": names,
-            "differences": sum(finding.kind not in NOT_COMPARED for finding in found),
-            "disk_errors": len(disk_errors(found)),
-            "equal": not found and not counters["errors"],
+            "differences": sum(finding.kind not in NOT_COMPARED for finding in findings),
+            "disk_errors": len(disk_errors(findings)),
+            "equal": not findings and not counters["errors"],
         }

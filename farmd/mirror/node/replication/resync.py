@@ -61,10 +61,10 @@ NOT_COMPARED = (DifferenceKind.UNREADABLE, DifferenceKind.CHANGING)
 class TooManyFindings(FarmError):
     """A verify has found more than its report holds. `found` has the first findings."""
 
-    def __init__(self, found: list[Difference]) -> None:
-        error = VERIFY_FOUND_TOO_MUCH.error(count=len(found))
+    def __init__(self, findings: list[Difference]) -> None:
+        error = VERIFY_FOUND_TOO_MUCH.error(count=len(findings))
         super().__init__(error.subject, error.cause, error.next_step)
-        self.finding, self.values, self.found = error.finding, error.values, found
+        self.finding, self.values, self.found = error.finding, error.values, findings
 
 
 @dataclass(slots=True)
@@ -367,12 +367,12 @@ class Resync:
             self._answers.pop(token).cancel()
 
 
-def disk_errors(found: list[Difference]) -> list[bytes]:
+def disk_errors(findings: list[Difference]) -> list[bytes]:
     """Return the sorted, distinct paths in `findings` that the primary's disk has failed to read."""
     return sorted(
         {
             finding.path
-            for finding in found
+            for finding in findings
             if finding.kind is DifferenceKind.UNREADABLE and finding.error in DISK_ERRORS
         }
     )
