@@ -26,9 +26,10 @@ from farmd.modules.scripts import ScriptRunner
 _START, _STOP = "start_both", "stop_both"
 """The steps at which services are started and stopped."""
 _ILL_S = 20.0
-"""How long a service that no longer did its work may take to end. Podman and Docker wait ten seconds before they kill a
-container. An application with mirrored files may have much to write, so it gets as long as a script. It is killed
-earlier if it uses next to no processor time for `_ILL_S`."""
+"""The stop timeout of a service that is unhealthy. Podman and Docker wait ten seconds before they kill a container. An
+application with mirrored files may have much to write, so it gets as long as a script, but is killed earlier if it uses
+next to no processor time for `_ILL_S`.
+"""
 _POLLS_S = (0.0, 0.1, 0.4, 1.0, 3.0)
 """The waits before each poll of a service's working directory: not every unit says when it has begun."""
 _BUSY_NS = 100_000_000

@@ -98,7 +98,7 @@ class ModuleChecks:
     def not_run(self) -> dict[str, str]:
         """Return the checks that cannot be run now, each with the cause."""
         watches = self._watches.items()
-        return {name: one.not_run for name, (_, one) in watches if isinstance(one, CheckWatch) and one.not_run}
+        return {name: watch.not_run for name, (_, watch) in watches if isinstance(watch, CheckWatch) and watch.not_run}
 
     def blind(self) -> dict[str, str]:
         """Return the checks that decide about clients and get only an HTTP redirect, each with the redirect's URL."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module's supervisor needs of the daemon."""
+"""The callbacks through which a module's supervisor uses the daemon."""
 
 from __future__ import annotations
 
@@ -16,26 +16,29 @@ class EmitAbout(Protocol):
     """Records an event about a module: its name, a type, a text, and more data."""
 
     def __call__(self, name: str, kind: str, text: str, **more: object) -> None:
-        """Never raises."""
+        """Record an event of type `kind` about the module `name`, with `more` as its data. Never raises."""
 
 
 class EmitWithCause(Protocol):
     """Records an event: its type, a text, and what stands after "because"."""
 
     def __call__(self, kind: str, text: str, cause: str = "", more: Mapping[str, object] | None = None) -> None:
-        """`more`: plain JSON values for the event's data. Never raises."""
+        """Record an event of type `kind`. `more` holds plain JSON values for the event's data. Never raises."""
 
 
 class GiveClients(Protocol):
-    """Gives the module's clients to this node, or away from it, with the reason."""
+    """Lets this node have the module's clients, or moves them off it, and gives the reason."""
 
     def __call__(self, serves: bool, reason: str, *, is_commanded: bool) -> None:
-        """`is_commanded`: no failure and no bad check is the reason. Never raises."""
+        """Set whether this node `serves` the module's clients. Never raises.
+
+        `is_commanded` says that the reason is neither a failure nor a failing check.
+        """
 
 
 @dataclass(frozen=True, slots=True)
 class DaemonCalls:
-    """What a supervisor needs of the daemon."""
+    """The callbacks and settings that a module's supervisor needs from the daemon."""
 
     emit: EmitWithCause
     note: Callable[[str, str], None]

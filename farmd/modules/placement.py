@@ -18,7 +18,7 @@ class Placement:
 
     @property
     def wait_reason(self) -> WaitReason:
-        """What keeps the module from running here."""
+        """The reason why the module does not run on this node; empty if there is none."""
         return WaitReason("")
 
     @property
@@ -28,7 +28,7 @@ class Placement:
 
     @property
     def is_usable(self) -> bool:
-        """Whether the application may get clients although it answers its checks badly. Its restarts take turns."""
+        """Whether the application may get clients although its checks fail. Nodes then restart it one at a time."""
         return False
 
     @property
@@ -42,10 +42,10 @@ class Placement:
         return False
 
     def note_health(self) -> None:
-        """Take note that the application's state, or what its checks say, may have changed."""
+        """React to a possible change of the application's state or of its checks' results."""
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """Return the module's state on this node, as people know it; `state` is that of its application."""
+        """Return the state and readiness that operators see for the module, given those of its local application."""
         return state, readiness
 
     def hand_over(self) -> bool:
@@ -53,7 +53,7 @@ class Placement:
         return False
 
     def is_updated(self) -> bool:
-        """Return whether a package manager updates the application now. That counts as a pause."""
+        """Return whether a package manager is updating the application now, which pauses the module's checks."""
         return False
 
     async def was_held(self, within_s: float) -> bool:

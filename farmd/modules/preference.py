@@ -22,10 +22,10 @@ former owner stays aside for this long, or the module would go back and forth be
 
 
 class Preference:
-    """One node's part. Times are seconds of any one clock."""
+    """One node's priority and failback decisions for a single-instance module. Times are seconds of any one clock."""
 
     def __init__(self, module: ModuleConfig, me: str, nodes: int) -> None:
-        """`nodes`: how many have the module."""
+        """Set up the priority of the node `me` for `module`. `nodes` is the number of nodes that have the module."""
         self._base = module.priority_of(me)
         self._weights = {check.resource: check.weight for check in module.checks if check.weight}
         self._fails_back = module.failback is True or me in (module.failback or ())
@@ -40,25 +40,33 @@ class Preference:
         self._succeeded_s: float | None = None
 
     def weight(self, seen: OwnerSeen) -> int:
-        """The weight that this node has as the owner. A new farmd keeps it until its checks have answered."""
+        """Return the weight that this node announces as the module's owner: its priority, or `STEP_DOWN`.
+
+        A restarted farmd keeps the weight from the view until its weighted checks have answered.
+        """
         if self.is_aside:
             return STEP_DOWN
         return seen.owner_weight if seen.me in seen.owners and not self.is_sure else self.priority
 
     def weigh(self, resources: Mapping[str, ResourceState]) -> None:
-        """A positive weight counts while its check passes, a negative one while it fails. No answer yet is a pass."""
+        """Recompute this node's priority from the states of the module's weighted checks.
+
+        A positive weight counts while its check passes, a negative one while it fails. No answer yet is a pass.
+        """
         states = {name: resources.get(name, ResourceState.INIT) for name in self._weights}
-        shifts = (by for name, by in self._weights.items() if (states[name] is ResourceState.DOWN) is (by < 0))
+        shifts = (
+            weight for name, weight in self._weights.items() if (states[name] is ResourceState.DOWN) is (weight < 0)
+        )
         self.priority = min(max(self._base + sum(shifts), 1), MAX_PRIORITY)
         self.is_sure = ResourceState.INIT not in states.values()
 
     def step_aside(self) -> None:
-        """Make way without being asked."""
+        """Give up the module in favour of another node, without having been asked to."""
         self.is_aside = True
         self._succeeded_s = None
 
     def follow(self, now_s: float, seen: OwnerSeen) -> None:
-        """Step aside if asked to, and come back when another node has taken over, or when none can."""
+        """Update `is_aside`: step aside when asked to, and come back when another node has taken over or none can."""
         if not seen.has_lease:
             return
         if not seen.able - {seen.me}:
@@ -71,7 +79,10 @@ class Preference:
             self.is_aside = now_s - self._succeeded_s < self._aside_s
 
     def challenges(self, now_s: float, seen: OwnerSeen, *, is_steady: bool) -> bool:
-        """Whether to ask the owner to step down now. `is_steady`: this node has not just recovered."""
+        """Return whether this node should ask the module's owner to step down, because its own priority is higher.
+
+        `is_steady` says that this node has not just recovered.
+        """
         if not (self._fails_back and self.is_sure and seen.me in seen.able - seen.owners):
             self._better_since_s = None
             return False

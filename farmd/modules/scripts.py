@@ -35,7 +35,7 @@ _MOST_LOG_BYTES = 2 << 20
 
 @dataclass(frozen=True, slots=True)
 class ScriptEnd:
-    """How a run ended."""
+    """The result of one run of a module's script."""
 
     script: str
     status: int
@@ -48,7 +48,7 @@ class ScriptEnd:
 
     @property
     def failure(self) -> str:
-        """What was wrong, as the end of a sentence; "" if nothing was."""
+        """The script's failure, as the end of a sentence; "" if the script has succeeded."""
         if self.timed_out:
             return f"{self.script} took longer than {self.seconds:.0f} s and was ended"
         if not self.status:
@@ -58,7 +58,7 @@ class ScriptEnd:
 
 
 class ScriptRunner:
-    """The scripts of one module. One at a time: the caller sees to that."""
+    """Runs the scripts of one module. The caller must run only one script at a time."""
 
     def __init__(self, config: ModuleConfig, group: ControlGroup, folder: Path, socket: Path) -> None:
         self._config = config
@@ -70,11 +70,11 @@ class ScriptRunner:
         """The error that the running script has reported; "" if it has reported none, None if no script runs."""
 
     def has(self, script: str) -> bool:
-        """Whether the module has this script."""
+        """Return whether the module has a script named `script`, and runs scripts at all."""
         return self._config.runs_scripts and (self._config.scripts / script).is_file()
 
     def prepare(self) -> None:
-        """Write what scripts of SafeKit's packages read: the configuration with its macros filled in.
+        """Write `safeconf.xml`, the configuration with its macros expanded, for the scripts of a SafeKit package.
 
         Raises FarmError.
         """
@@ -88,14 +88,16 @@ class ScriptRunner:
             replace_file(path, content)
 
     async def run(self, script: str, arguments: Sequence[str], timeout_s: float) -> ScriptEnd:
-        """Run a script to its end; if that takes too long, end everything in the group. Raises FarmError."""
+        """Run the module's `script`, and return its result. A timeout kills the whole control
+        group. Raises FarmError.
+        """
         argv = self.group.command([str(self._config.scripts / script), *arguments])
         description = f"farmd module {self._config.name}: {script}"
         command = systemd.unconfined(argv, description, self._config.scripts, self.environment)
         return await self._run(script, command, self.environment, self._config.scripts, timeout_s)
 
     async def run_command(self, name: str, command: str, user: str, timeout_s: float) -> ScriptEnd:
-        """`run` for a command line, whose log is called `name`."""
+        """Run the shell `command` as `user` in the way that `run` runs a script. `name` names its log."""
         argv, environment = shell.launcher(command, user, self.group, self.environment)
         argv = systemd.unconfined(argv, "farmd", Path("/"), environment)
         return await self._run(name, argv, environment, Path("/"), timeout_s)
@@ -103,6 +105,7 @@ class ScriptRunner:
     async def _run(
         self, script: str, command: Sequence[str], environment: Mapping[str, str], folder: Path, timeout_s: float
     ) -> ScriptEnd:
+        """Run `command` in `folder` with its output in a new log named after `script`, and return its result."""
         self.group.make()
         self.complaint = ""
         try:
@@ -122,13 +125,14 @@ class ScriptRunner:
         return ScriptEnd(script, _status(process.wait()), time.monotonic() - began, log, timed_out, complaint)
 
     def complain(self, text: str) -> None:
-        """Somebody has called `safekit printe`."""
+        """Record the error that the running script reports by `safekit printe`. Ignored if no script runs."""
         if self.complaint is not None:
             self.complaint = text
 
     def _spawn(
         self, argv: Sequence[str], log: Path, environment: Mapping[str, str], folder: Path
     ) -> subprocess.Popen[bytes]:
+        """Start `argv` in a session of its own, with its output appended to the file `log`."""
         # The output goes into the file without us: a restart of farmd must not break a running application's pipe.
         with log.open("ab") as output:
             return subprocess.Popen(
@@ -142,7 +146,7 @@ class ScriptRunner:
             )
 
     def output(self, run: str, offset: int) -> OutputData:
-        """What a run wrote from `offset` on. A negative offset counts from the end of the log.
+        """Return a piece of the log named `run`, from `offset` on. A negative offset counts from the log's end.
 
         If `run` is unknown, the newest run is taken.
         """
@@ -158,12 +162,13 @@ class ScriptRunner:
         return OutputData(runs=list(logs), run=log.name, text=data.decode(errors="replace"), end=start + len(data))
 
     def trim(self) -> None:
-        """Keep the logs within bounds."""
+        """Empty each script log that has grown beyond `_MOST_LOG_BYTES`."""
         for log in self._every_log():
             if log.stat().st_size > _MOST_LOG_BYTES:
                 os.truncate(log, 0)
 
     def _new_log(self, script: str) -> Path:
+        """Create the log file for a new run of `script`, and delete the oldest logs beyond `_KEPT_LOGS`."""
         self.logs.mkdir(parents=True, exist_ok=True)
         for old in self._every_log()[: -_KEPT_LOGS + 1]:
             old.unlink(missing_ok=True)
@@ -173,17 +178,19 @@ class ScriptRunner:
         return log
 
     def _every_log(self) -> list[Path]:
+        """Return the paths of the module's script logs, oldest first."""
         return sorted(self.logs.glob("userlog_*.ulog"))
 
 
 def _status(returned: int) -> int:
+    """Convert a `Popen` return code to a shell's exit status, in which a signal is 128 plus its number."""
     return returned if returned >= 0 else 128 - returned
 
 
 def _environment(config: ModuleConfig, folder: Path, socket: Path) -> dict[str, str]:
-    """What scripts find: SafeKit's names, the small commands in the path, the module's own variables."""
+    """Return the environment of a module's scripts: SafeKit's variables and commands, and the module's variables."""
     path = f"{COMMANDS}:{os.environ.get('PATH', '/usr/sbin:/usr/bin:/sbin:/bin')}"
-    names: Mapping[str, str] = {
+    variables: Mapping[str, str] = {
         "PATH": path,
         "HOME": os.environ.get("HOME", "/root"),
         "LANG": os.environ.get("LANG", "C.UTF-8"),
@@ -197,4 +204,4 @@ def _environment(config: ModuleConfig, folder: Path, socket: Path) -> dict[str, 
         "FARMD_PYTHON": sys.executable,
         "FARMCTL_SOCKET": str(socket),
     }
-    return {**names, **config.environment}
+    return {**variables, **config.environment}

@@ -22,7 +22,7 @@ SUCCESSOR_WAITS_S = 1.0
 
 @dataclass(frozen=True, slots=True)
 class OwnerSeen:
-    """What a node sees of the farm."""
+    """One node's view of who owns a single-instance module, and who could run it."""
 
     me: NodeId
     allowed: bool
@@ -43,7 +43,7 @@ class OwnerSeen:
 
 @dataclass(slots=True)
 class SingleOwner:
-    """Whether this node may run the application. Times are seconds of any one clock."""
+    """Decides whether this node may run a single-instance application. Times are seconds of any one clock."""
 
     priorities: Mapping[NodeId, int] = field(default_factory=dict)
     """The highest is chosen, and of equal ones the lowest node."""
@@ -62,14 +62,14 @@ class SingleOwner:
     _orphaned_s: float | None = None
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state for people: SECOND if this node could run the module, but another node is chosen."""
+        """Return the module's state for operators: SECOND if this node could run it, but another node is chosen."""
         stands_by = self._is_able or self.is_follower or self.is_last_resort
         if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and stands_by:
             return ModuleState.SECOND, Readiness.READY
         return state, readiness
 
     def poll(self, now_s: float, seen: OwnerSeen, names: dict[NodeId, str]) -> bool:
-        """Whether the application may run here now.
+        """Decide whether the application may run on this node now, and set `why` if it may not.
 
         Without a lease the last decision holds for PATIENCE_S, so a short loss of the network restarts nothing.
         """

@@ -34,7 +34,7 @@ class _LogState:
 
 
 class LogProof:
-    """Notes where the logs end. Make it before the visits, and call `choose` after them."""
+    """Tests which access logs record the site visits. Create it before the visits, and call `choose` after them."""
 
     def __init__(self, sites: Iterable[VirtualHost], main_logs: Sequence[SiteLog]) -> None:
         self._main_logs = main_logs
@@ -45,7 +45,10 @@ class LogProof:
                 self._ends[log] = os.stat(log.target).st_size
 
     def choose(self, served: Sequence[VirtualHost], answered: Sequence[SiteVisit]) -> tuple[list[str], list[str]]:
-        """Return the paths of the logs to follow, the proven ones first, and notes on what stays unseen."""
+        """Return the paths of the access logs to follow, and notes on errors that farmd will not see.
+
+        Logs in which the visits have left a line come first.
+        """
         # The kernel reads the statuses of plain HTTP itself.
         secure = [visit.site for visit in answered if visit.scheme == "https"]
         deadline_s = time.monotonic() + _LINE_S
@@ -79,7 +82,7 @@ class LogProof:
 
 
 def _examine(log: SiteLog, end: int) -> _LogState:
-    """Judge a log that had `end` bytes before the visits."""
+    """Return whether farmd can use the access `log`, and whether it has logged a good request past byte `end`."""
     if why := _why_no_file(log):
         return _LogState(why)
     try:
@@ -101,6 +104,7 @@ def _examine(log: SiteLog, end: int) -> _LogState:
 
 
 def _why_no_file(log: SiteLog) -> str:
+    """Return why farmd cannot follow the target of `log` as a plain file, with the remedy; "" if it can."""
     path = Path(log.target)
     if log.target.startswith("|"):
         return f"it is a pipe. Give rotatelogs `-L FILE`, or log to a file as well, {_AGAIN}"
@@ -118,7 +122,7 @@ def _why_no_file(log: SiteLog) -> str:
 
 
 def _tail(path: str) -> tuple[str, int]:
-    """Return the end of a file, and where that starts. Raises OSError."""
+    """Return the last `_TAIL_BYTES` of a file as text, and the offset at which they start. Raises OSError."""
     if not stat.S_ISREG((status := os.stat(path)).st_mode):  # Opening a FIFO would disturb its reader.
         raise OSError("it is not a regular file")
     start = max(0, status.st_size - _TAIL_BYTES)

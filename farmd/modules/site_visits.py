@@ -33,7 +33,7 @@ _EDIT = "`farmctl module edit`"
 
 @dataclass(frozen=True, slots=True)
 class SiteVisit:
-    """One way to ask a site."""
+    """A request for a site's front page: the host name, port and scheme to use."""
 
     site: VirtualHost = field(compare=False)
     host: str
@@ -44,18 +44,18 @@ class SiteVisit:
 
     @property
     def title(self) -> str:
-        """What messages call it."""
+        """The name of the visited site in messages."""
         return self.host or title_of(self.site)
 
 
 @dataclass(slots=True)
 class VisitedSites:
-    """What the visits have shown."""
+    """The results of visiting all sites: which answered, the checks to propose, and notes."""
 
     served: list[VirtualHost] = field(default_factory=list)
     """The sites that clients of the VIP can reach."""
     answered: list[SiteVisit] = field(default_factory=list)
-    """Where the visits have ended with a good answer."""
+    """The visits, after redirects, that got a good answer."""
     checks: list[dict[str, str]] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 
@@ -65,17 +65,17 @@ class _PageFailed(CheckFailed):
 
 
 def title_of(site: VirtualHost) -> str:
-    """Return what messages call a site."""
+    """Return the name by which messages refer to `site`."""
     return site.name or _pattern_of(site) or "the site without a name"
 
 
 def check_name_of(host: str) -> str:
-    """Return what stands for `host` in the name of a check. It must fit there, and still differ from the others."""
+    """Return `host` for use in a check's name. A long host name is shortened, and kept unique by a checksum."""
     return host if len(host) <= 50 else f"{host[:41]}-{zlib.crc32(host.encode()):08x}"
 
 
 def _pattern_of(site: VirtualHost) -> str:
-    """Return a name of the site that is a pattern, or comes from a variable."""
+    """Return the site's first name that is a pattern or comes from a variable, or "" if it has none."""
     return next((name for name in site.names if set(name) & set("~*?$")), "")
 
 
@@ -85,7 +85,11 @@ class SiteVisitor:
     def __init__(
         self, sites: Sequence[VirtualHost], vip: Address, ports: Collection[int], *, arrives_at: str, asks_at: str
     ) -> None:
-        """`arrives_at`: the destination of clients' packets on this node. `asks_at`: where it can be asked now."""
+        """Prepare visits of the `sites` that clients of `vip` reach on `ports`.
+
+        `arrives_at` is the destination address of clients' packets on this node. `asks_at` is an address at which the
+        web server can be reached now.
+        """
         self._sites = sites
         self._vip = vip
         self._arrives_at = arrives_at
@@ -94,48 +98,52 @@ class SiteVisitor:
         self._by_port = {port: self._reached_on(port) for port in sorted(ports, key=lambda port: port == 80)}
 
     async def visit_all(self) -> VisitedSites:
-        """Return a check for each site that answers now, and a note for each that gets none."""
-        found = VisitedSites()
+        """Visit all sites, and return a check for each that answers now and a note for each that gets no check."""
+        visited = VisitedSites()
         for site in self._sites:
             if any(site in sites for sites in self._by_port.values()):
-                found.served.append(site)
-            found.notes += self._unasked(site)
+                visited.served.append(site)
+            visited.notes += self._unasked(site)
         visits = [SiteVisit(site, site.name, port) for port, sites in self._by_port.items() for site in sites]
         visits = list(dict.fromkeys(visit for visit in visits if visit.host or not _pattern_of(visit.site)))
         tried, left_out = visits[: 2 * _MOST_CHECKS], visits[2 * _MOST_CHECKS :]  # Half of them may only redirect.
         for end, note in await asyncio.gather(*map(self._visit, tried)):
-            found.notes += [note] if note else []
-            found.answered += [end] if end and end not in found.answered else []
-        named = [visit for visit in found.answered if visit.host]  # The plain plan checks each port without a name.
-        found.checks = [self._check(visit) for visit in named[:_MOST_CHECKS]]
+            visited.notes += [note] if note else []
+            visited.answered += [end] if end and end not in visited.answered else []
+        named = [visit for visit in visited.answered if visit.host]  # The plain plan checks each port without a name.
+        visited.checks = [self._check(visit) for visit in named[:_MOST_CHECKS]]
         checked = {visit.title for visit in named[:_MOST_CHECKS]}
         titles = dict.fromkeys(visit.title for visit in named[_MOST_CHECKS:] + left_out)
         if unchecked := [title for title in titles if title not in checked]:
             step = f"Add those that matter with {_EDIT}"
-            found.notes.append(
+            visited.notes.append(
                 f"farmd proposes {_MOST_CHECKS} checks at most, so none for {some_of(unchecked)}. {step}"
             )
-        found.notes = list(dict.fromkeys(found.notes))
-        return found
+        visited.notes = list(dict.fromkeys(visited.notes))
+        return visited
 
     def _reached_on(self, port: int) -> list[VirtualHost]:
-        """Return the sites on a port. Those that name the address hide those that listen on all addresses."""
+        """Return the sites that answer on `port`. Sites bound to the clients' address hide those on all addresses."""
         for is_wanted in (self._is_own, lambda listener: not listener.address):
             sites = []
             for site in self._sites:
-                if any(is_wanted(at) and at.port in (0, port) and not at.needs_proxy_header for at in site.listeners):
+                if any(
+                    is_wanted(listener) and listener.port in (0, port) and not listener.needs_proxy_header
+                    for listener in site.listeners
+                ):
                     sites.append(site)
             if sites:
                 return sites
         return []
 
     def _is_own(self, listener: SiteListener) -> bool:
+        """Return whether `listener` is bound to the very address at which clients' packets arrive."""
         with suppress(ValueError):
             return ip_address(listener.address) == ip_address(self._arrives_at)
         return False
 
     def _unasked(self, site: VirtualHost) -> list[str]:
-        """Return notes on what no visit of the page / will show."""
+        """Return a note if a visit of the page / cannot check the application of `site`, else an empty list."""
         title = title_of(site)
         if not any(site in sites for sites in self._by_port.values()):
             if not site.listeners or not (site.name or site.passed):  # Such as a page of statistics.
@@ -143,7 +151,7 @@ class SiteVisitor:
             if any(listener.needs_proxy_header for listener in site.listeners):
                 step = f"Check its application with {_EDIT}"
                 return [f"{title} gets no check, because it wants the PROXY protocol. {step}"]
-            places = listed([f"{at.address or '*'} port {at.port or '*'}" for at in site.listeners])
+            places = listed([f"{listener.address or '*'} port {listener.port or '*'}" for listener in site.listeners])
             step = "To serve it there, let it listen on all addresses and on a port of the module, and add that again"
             return [f"{title} gets no check: it listens on {places}, where no client of {self._vip} arrives. {step}"]
         if not site.name and _pattern_of(site):
@@ -154,7 +162,10 @@ class SiteVisitor:
         return []
 
     async def _visit(self, first: SiteVisit) -> tuple[SiteVisit | None, str]:
-        """Follow redirects on this server. Returns where they end if that answers well, and perhaps a note."""
+        """Request a site's front page, and follow redirects to other sites on this server.
+
+        Return the last visit, or None if its answer is bad, and a note for the operator, or "".
+        """
         visit = first
         try:
             async with asyncio.timeout(_ANSWER_S):
@@ -179,7 +190,10 @@ class SiteVisitor:
         return visit, ""
 
     async def _front_page(self, visit: SiteVisit) -> tuple[SiteVisit, str]:
-        """Ask as the check will. Returns the visit with its scheme, and the URL of a redirect that leaves the site."""
+        """Request a site's front page as its check will, trying HTTP and HTTPS if the scheme is unknown.
+
+        Return the visit with the scheme that worked, and the URL of a redirect that leaves the site, or "".
+        """
         errors = []
         by_port = sorted(_USUAL_PORTS, key=lambda scheme: _USUAL_PORTS[scheme] != visit.port)
         for scheme in [visit.scheme] if visit.scheme else by_port:
@@ -192,6 +206,10 @@ class SiteVisitor:
         raise errors[0]
 
     async def _follow(self, visit: SiteVisit) -> str:
+        """Request a site's page / and follow its redirects. Return the first URL outside the site, or "".
+
+        Raises CheckFailed for an error status.
+        """
         origin = self._origin(visit.scheme, visit.host, visit.port)
         url = f"{origin}/"
         for _ in range(_MOST_REDIRECTS):
@@ -210,6 +228,7 @@ class SiteVisitor:
         return ""
 
     async def _ask(self, visit: SiteVisit, authority: str, path: str) -> HttpAnswer:
+        """Send one GET for `path` to the local web server, with `authority` as its Host. Raises CheckFailed."""
         secure = {"ssl": tls.unchecked(), "server_hostname": visit.host or str(self._vip)}
         streams = await connect(self._asks_at, visit.port, **(secure if visit.scheme == "https" else {}))
         line = HttpLine(streams, cut_at=_MOST_BYTES)
@@ -221,7 +240,7 @@ class SiteVisitor:
             line.close()
 
     def _visit_of(self, url: str, last: SiteVisit) -> SiteVisit | None:
-        """Return the visit that a redirect leads to, if that is on this server."""
+        """Return the visit that a redirect to `url` leads to, or None if no site of this server serves that URL."""
         try:
             parts = urlsplit(url)
             port = parts.port or _USUAL_PORTS[parts.scheme]
@@ -238,9 +257,11 @@ class SiteVisitor:
         return SiteVisit(fitting[0], host, port, parts.scheme) if fitting else None
 
     def _origin(self, scheme: str, host: str, port: int) -> str:
+        """Return `scheme://host:port` without the scheme's usual port. An empty `host` stands for the VIP."""
         authority = f"{host}:{port}" if host else at_port(self._vip, port)
         return f"{scheme}://{authority.removesuffix(f':{_USUAL_PORTS[scheme]}')}"
 
     def _check(self, visit: SiteVisit) -> dict[str, str]:
+        """Return the `[[check]]` table of an HTTP check that repeats `visit` at the VIP."""
         url = f"{self._origin(visit.scheme, '', visit.port)}/"
         return {"http": url, "host": visit.host, "name": f"{check_name_of(visit.host)}-{visit.port}"}

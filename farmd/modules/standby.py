@@ -26,10 +26,10 @@ _KILLS, _KILL_S = 20, 0.1
 
 
 class StandbyScripts:
-    """The two scripts of one module. What they start outlives farmd, as the application does."""
+    """Runs a module's `start_second` and `stop_second`. Their processes outlive farmd, as the application does."""
 
     def __init__(self, config: ModuleConfig, scripts: ScriptRunner, file: MemoryFile, emit: EmitWithCause) -> None:
-        """`scripts` has a control group that nothing else uses."""
+        """Set up the standby scripts of the module `config`. `scripts` must have a control group of its own."""
         self._config, self._scripts, self._file, self._emit = config, scripts, file, emit
         self._is_used = config.mode is ModuleMode.MIRROR and any(map(scripts.has, STANDBY))
         self._starting: asyncio.Task[None] | None = None
@@ -37,18 +37,18 @@ class StandbyScripts:
 
     @property
     def is_on(self) -> bool:
-        """`start_second` has begun in this boot, and `stop_second` has not followed."""
+        """Whether `start_second` has begun in this boot, and `stop_second` has not followed."""
         return self._file.now.standby_in == boot_id()
 
     def begin(self) -> None:
-        """This node is a standby with all data."""
+        """Start `start_second` in the background, unless it has begun already. Call when the standby is in sync."""
         if self._is_used and not self.is_on:
             self._file.write(replace(self._file.now, standby_in=boot_id()))
             run = self._run(START, [ModuleState.WAIT, ModuleState.SECOND, "start"])
             self._starting = asyncio.create_task(run, name=f"standby of {self._config.name}")
 
     async def end(self, target: ModuleState, action: str) -> None:
-        """This node takes over, or the module stops here. Neither waits for a `start_second` that still runs."""
+        """Run `stop_second`, because this node takes over or the module stops. A running `start_second` is killed."""
         async with self._ending:
             if not self.is_on:
                 return
@@ -64,15 +64,16 @@ class StandbyScripts:
             self._file.write(replace(self._file.now, standby_in=""))
 
     def kill(self) -> None:
-        """End the running script, and all that the scripts have started."""
+        """Kill the running standby script, and all processes that the standby scripts have started."""
         self._scripts.group.end()
 
     def close(self) -> None:
-        """farmd ends."""
+        """Stop waiting for a running `start_second`, because farmd exits. The script itself goes on."""
         if self._starting is not None:
             self._starting.cancel()
 
     async def _run(self, script: str, arguments: Sequence[str]) -> None:
+        """Run a standby `script` if the module has it, and emit an event if it fails."""
         if not self._scripts.has(script):
             return
         try:

@@ -59,7 +59,7 @@ clients, and the application accepts the last of its own.
 
 
 class ModuleSupervisor:
-    """One module on this node, from farmd's start to its end. The application outlives it."""
+    """Supervises one module on this node, from farmd's start to its end. The application outlives the supervisor."""
 
     def __init__(
         self,
@@ -68,7 +68,10 @@ class ModuleSupervisor:
         outside: DaemonCalls,
         place: Callable[[ModuleSupervisor], Placement] = lambda _: Placement(),
     ) -> None:
-        """`folder` is where the module's state and logs are kept. `place` makes its placement."""
+        """Create the supervisor of the module `config`, whose state and logs are kept in `folder`.
+
+        `place` creates the module's placement.
+        """
         self.config = config
         self.serving: bool | None = None
         """Whether this node has the module's clients; None until it is known."""
@@ -79,11 +82,11 @@ class ModuleSupervisor:
         self.has_begun = False
         """`begin` has ended: the supervisor knows whether the application runs, and whether it should run."""
         self.wait_reason = ""
-        """What keeps farmd from looking after the module."""
+        """The reason why farmd cannot supervise the module yet; "" if it can."""
         self.unconfigured = ""
         """How `config` or `postconfig` of this version has failed; "" again when somebody starts or stops it."""
         self._far: Mapping[str, ResourceState] = {}
-        """What failover rules ask about other nodes."""
+        """The states of the resources on other nodes that failover rules refer to."""
         self._outside = outside
         self._file = memory.MemoryFile(folder, lambda text: outside.emit("module.forgetful", text))
         is_known = self._file.now.since and self._file.is_of_this_boot
@@ -122,9 +125,9 @@ class ModuleSupervisor:
         self.machine.has_failed_too_often = has_failed_too_often(self._file.now.trouble)
         self._work: asyncio.Task[None] | None = None
         self._started = False
-        """We have started the application; else it has been running since before farmd started."""
+        """This farmd has started the application; else it has been running since before farmd started."""
         self._cause = ""
-        """What was wrong last, until the application is healthy again."""
+        """The cause of the last failure, until the application is healthy again."""
         self._abandoning: asyncio.Task[None] | None = None
         self._was_killed = False
         """`allow` has killed the application, and not allowed it since. A second kill would hit its stop scripts."""
@@ -132,7 +135,7 @@ class ModuleSupervisor:
         self._only: tuple[str, ...] = ()
         """The services that the next restart is about; empty: all services."""
         self._early_commands: list[tuple[str, str]] = []
-        """What people have commanded before `has_begun`."""
+        """The commands that arrived before `has_begun`, each as verb and cause."""
         self._has_command = asyncio.Event()
         self._emitted_state = ""
         self._is_rolled = False
@@ -141,7 +144,9 @@ class ModuleSupervisor:
     # -- life -------------------------------------------------------------------------------------------------------
 
     async def begin(self) -> None:
-        """Take over an application that runs already, or start it if it should run. Call it again if it raises."""
+        """Adopt the module's application if it runs already, or start it if it should run. Call
+        again if this raises.
+        """
         try:
             await self._prepare()
             self.unconfigured = await self._configure()
@@ -162,6 +167,7 @@ class ModuleSupervisor:
                 self.command(*command)
 
     async def _prepare(self) -> None:
+        """Prepare the module's scripts, unit settings, checks and OCF agents for a start."""
         self.scripts.prepare()
         await self._application.prepare()
         await self.checks.begin()
@@ -169,6 +175,7 @@ class ModuleSupervisor:
         self._is_prepared = True
 
     async def _take_up(self) -> None:
+        """Resume from the module's state file: adopt, restart or start the application, or leave it stopped."""
         before = self._file.now
         same_boot, may_run = self._file.is_of_this_boot, self._file.may_run
         if may_run:  # Another version of the module may have other services.
@@ -204,7 +211,7 @@ class ModuleSupervisor:
             self._execute(self.machine.start())
 
     async def _configure(self) -> str:
-        """Run `config` and `postconfig` once for each new version of the module; what has failed, if anything."""
+        """Run the scripts `config` and `postconfig` once per version of the module. Return the failure, or ""."""
         digest = memory.digest_of(self.config.folder)
         if digest == self._file.now.configured:
             return ""
@@ -223,7 +230,7 @@ class ModuleSupervisor:
         return ""
 
     def end(self) -> None:
-        """farmd ends: stop the checks, and leave the application as it is."""
+        """Stop supervising because farmd exits: stop the checks, and leave the application as it is."""
         self.checks.end()
         self._standby.close()
         if self._work is not None:
@@ -237,7 +244,7 @@ class ModuleSupervisor:
     # -- commands ----------------------------------------------------------------------------------------------------
 
     def command(self, verb: str, cause: str = "") -> None:
-        """Carry out `start`, `stop`, `restart`, `stopstart` or `forcestop`. With a cause it counts as a failure.
+        """Carry out the `verb` `start`, `stop`, `restart`, `stopstart` or `forcestop`. A `cause` makes it a failure.
 
         Raises Refused if the module's state does not allow it.
         """
@@ -275,35 +282,44 @@ class ModuleSupervisor:
             self._end_rest()
 
     def set_rolled(self, is_rolled: bool) -> None:
-        """Say whether a rolling operation works on the application. Failed checks then restart nothing."""
+        """Set whether a rolling operation is working on the application. Failed checks then restart nothing."""
         if is_rolled != self._is_rolled:
             self._is_rolled = is_rolled
             self.reconsider(has_turn=False)
 
     def set_remote(self, resources: Mapping[str, ResourceState]) -> None:
-        """Take the states of the resources on other nodes that failover rules ask about."""
+        """Store the states of other nodes' resources that failover rules refer to, and evaluate the rules again."""
         if resources != self._far:
             self._far = resources
             self._evaluate()
 
     def reconsider(self, *, has_turn: bool) -> None:
-        """Decide again, because the placement knows more. `has_turn`: a restart that `awaits_turn` may begin."""
+        """Evaluate the failover rules again, after news from the placement.
+
+        `has_turn` lets a restart begin that has been waiting for other nodes (`awaits_turn`).
+        """
         if self.has_begun:
             self._evaluate(has_turn=has_turn)
 
     def after_update(self, *, is_stopped: bool) -> None:
-        """The package manager has ended. Checks begin anew, as after a start: what they saw meanwhile is no failure."""
+        """Restart the checks after a package update, and the application too if the update left it stopped.
+
+        Checks begin anew, as after a start: what they saw during the update is no failure.
+        """
         self.checks.end()
         self._started = True
         self._execute(self.machine.command(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
         self._end_rest()
 
     def set_at_boot(self, policy: BootPolicy) -> None:
-        """Set what the module does at boot on this node. This overrides module.toml until a person changes it."""
+        """Set whether the module starts at boot on this node. This overrides module.toml until it is changed again."""
         self._file.write(replace(self._file.now, at_boot="" if policy is self.config.boot else policy))
 
     def allow(self, allowed: bool, *, at_once: bool) -> None:
-        """Modes `mirror` and `light`: the application may run on this node, or must not. `at_once`: it is killed."""
+        """Set whether a mirror or single-instance application may run on this node.
+
+        With `at_once`, an application that must not run is killed instead of stopped.
+        """
         if allowed:
             self._was_killed = False
         elif at_once and self.machine.runs and not self._was_killed:  # Also if an orderly stop has begun.
@@ -317,13 +333,13 @@ class ModuleSupervisor:
         self._subscribers.append(on_change)
 
     def note_others(self, *, can: bool) -> None:
-        """Whether another node could run the application now, or, in mode farm, serves its clients."""
+        """Record whether another node could run the application now or, in mode farm, serves its clients."""
         if self.has_begun and can is not self.machine.others_can:
             self._execute(self.machine.note_others(can=can))
         self.note_standby()
 
     def note_standby(self) -> None:
-        """If this node has become a standby, run its script, and emit an event: no other event says it."""
+        """Run `start_second` and emit the standby event if this node has become the module's standby."""
         is_idle = self.has_begun and self.machine.busy is None
         if is_idle and self.standing == (ModuleState.SECOND, Readiness.READY):
             self._standby.begin()
@@ -333,12 +349,15 @@ class ModuleSupervisor:
                 self._outside.emit(ModuleEventType.STANDBY, f"is {self.state}")
 
     def last_will(self) -> str:
-        """A shell script that ends the application where no farmd runs any more; "" if it does not run."""
+        """Return a shell script that stops the application when farmd no longer runs; "" if it is not running."""
         return self._application.last_will() + self._file.unsettle_command if self.machine.runs else ""
 
     async def stop_strays(self, but: Set[str] = frozenset()) -> None:
-        """Stop services that run though they must not: the server started them, or a person. Raises FarmError."""
-        units = (one for one in self.config.services if one not in but)
+        """Stop the module's services that systemd or an operator has started though they must not run here.
+
+        The units in `but` are spared. Raises FarmError.
+        """
+        units = (unit for unit in self.config.services if unit not in but)
         for unit in await self._application.end_services(units, self._file.note_displaced):
             self._outside.emit(
                 "module.stray", f"had to stop {unit}: it runs on one node at a time, and farmd chooses which"
@@ -348,12 +367,12 @@ class ModuleSupervisor:
 
     @property
     def is_paused(self) -> bool:
-        """Somebody has paused its checks."""
+        """Whether an operator has paused the module's checks."""
         return self._file.now.paused
 
     @property
     def cause(self) -> str:
-        """What was wrong last, until the application is healthy again."""
+        """The cause of the application's last failure; "" once it is healthy again."""
         return self._cause
 
     @property
@@ -371,19 +390,19 @@ class ModuleSupervisor:
 
     @property
     def at_boot(self) -> BootPolicy:
-        """What the module does when this server starts."""
+        """The boot policy in force: whether the module starts when this server boots."""
         return BootPolicy(self._file.now.at_boot or self.config.boot)
 
     @property
     def standing(self) -> tuple[ModuleState, Readiness]:
-        """The module's state on this node, as people know it."""
+        """The module's state and readiness on this node, as operators see them."""
         if self.wait_reason and self._early_commands:  # STOP would say that a command to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
         return self.placement.standing(self.machine.state, self.machine.readiness)
 
     @property
     def waits_for(self) -> WaitReason:
-        """What is missing until the module can serve, here or on its other node."""
+        """The reason why the module cannot serve yet, on this node or its peer; empty if there is none."""
         if slow := self._application.slow_stop:
             return slow
         if self.is_paused and self.machine.rests_for:
@@ -398,14 +417,17 @@ class ModuleSupervisor:
 
     @property
     def state(self) -> str:
-        """`UP (Ready)`."""
+        """The module's state and readiness as text, such as `UP (Ready)`."""
         state, readiness = self.standing
         return f"{state_word(state)} ({readiness})"
 
     # -- how it is done ---------------------------------------------------------------------------------------------
 
     def _execute(self, commands: list[ModuleCommand], why: Mapping[str, object] | None = None) -> None:
-        """`why`: the rule and the values that caused it, if a rule did."""
+        """Carry out the state machine's `commands`: emit events, set pause timers, and start transitions.
+
+        `why` has the failover rule and the resource states that caused the commands, for the events' data.
+        """
         for command in commands:
             match command:
                 case Report(kind, text, cause):
@@ -425,11 +447,12 @@ class ModuleSupervisor:
         self._settle()
 
     def _end_rest(self) -> None:
-        """Try a failed start again, but not during a pause: a person may be restoring the application's files."""
+        """Retry a failed start, unless the module is paused or being updated: its files may be half restored."""
         if not (self.is_paused or self.placement.is_updated()):
             self._execute(self.machine.rested())
 
     async def _run(self, row: object, rest_s: float) -> None:
+        """Run the state machine's current transition `row` after waiting `rest_s`, and report the result to it."""
         transition = self.machine.busy
         assert transition is not None
         assert transition is row
@@ -460,6 +483,7 @@ class ModuleSupervisor:
         self._execute(commands)
 
     def _settle(self) -> None:
+        """Make the checks, this node's share of clients and the state file agree with the state machine."""
         self.checks.follow(self.machine, is_new=self._started)
         self._settle_share()
         self._file.follow(self.machine, self.config.services, self.since)
@@ -467,7 +491,7 @@ class ModuleSupervisor:
             on_change()
 
     def _settle_share(self) -> None:
-        """Clients come after the first good look of every check, and go at the first bad one."""
+        """Give this node the module's clients once all checks pass, and take them away at the first failure."""
         self.placement.note_health()
         good, bad = self.checks.verdict()
         if not self.machine.serves:
@@ -486,18 +510,21 @@ class ModuleSupervisor:
             self._outside.serve(wanted, reason, is_commanded=not self._cause and not bad)
 
     def _needs(self) -> dict[str, list[str]]:
-        """For an event's data, if the module checks other modules: those that are not ready."""
-        checks = [one for one in self.config.checks if one.kind is CheckKind.MODULE]
+        """Return event data that names the needed modules which are down; {} if the module checks no other module."""
+        checks = [check for check in self.config.checks if check.kind is CheckKind.MODULE]
         states = self.checks.states()
-        down = [one.target for one in checks if states.get(one.resource) is ResourceState.DOWN]
+        down = [check.target for check in checks if states.get(check.resource) is ResourceState.DOWN]
         return {"needs": down} if checks else {}
 
     def _due(self) -> Due:
-        """What failover rules ask for, with what the checks saw last."""
+        """Return the actions that the failover rules call for, given the checks' latest results."""
         return decide(self._rules, {**self.checks.for_rules(), **self._far}, self.checks.seen())
 
     def _evaluate(self, *, has_turn: bool = False) -> None:
-        """A check has news."""
+        """Evaluate the failover rules, and begin the recovery action that is due, if any.
+
+        `has_turn` lets a restart begin that has been waiting for other nodes.
+        """
         self.awaits_turn = False
         if self.machine.state in RUNNING and (self.is_paused or self._is_rolled or self.placement.is_updated()):
             self._settle_share()
@@ -533,5 +560,6 @@ class ModuleSupervisor:
             self._settle_share()
 
     def _services_of(self, due: Due) -> tuple[str, ...]:
+        """Return the services to which the check that caused `due` limits a restart; empty means all."""
         causes = {name for verdict in due.verdicts for name, _ in verdict.causes}
         return next((check.services for check in self.config.checks if check.resource in causes), ())

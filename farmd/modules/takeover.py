@@ -96,7 +96,7 @@ class ReplicaRole(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ReplicaSeen:
-    """What the mirror's agent says."""
+    """The state of this node's replica, as the mirror's agent reports it."""
 
     role: ReplicaRole
     in_sync: bool = False
@@ -121,7 +121,7 @@ class ReplicaSeen:
 
 @dataclass(frozen=True, slots=True)
 class PairSeen:
-    """All that the machine decides by."""
+    """The inputs of `TakeoverMachine`: the replica, the view, and whether each node wants the module."""
 
     replica: ReplicaSeen
     in_view: bool
@@ -152,7 +152,7 @@ class MirrorVerb(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class DirectMirror:
-    """Give the mirror this command, then call `answered`."""
+    """Command: send `verb` to the mirror's agent, then call `TakeoverMachine.answered`."""
 
     verb: MirrorVerb
 
@@ -177,7 +177,7 @@ class ReportPair:
 
     @property
     def text(self) -> str:
-        """The event's sentence."""
+        """The event's text: what happens, and its cause if there is one."""
         return f"{self.what}: {self.cause}" if self.cause else self.what
 
 
@@ -192,7 +192,10 @@ PairCommand = DirectMirror | AllowApplication | ReportPair | AskForHandover
 
 
 class TakeoverMachine:
-    """One node of the pair. Times are seconds of any one clock. Every method returns what is to be done, in order."""
+    """Decides when this node of a mirror's pair takes the module over, or hands it over.
+
+    Times are seconds of any one clock. Methods return the commands to carry out, in order.
+    """
 
     def __init__(
         self,
@@ -203,11 +206,11 @@ class TakeoverMachine:
         only_person: WaitReason | None = None,
         is_fenced: bool = True,
     ) -> None:
-        """`peer` is what people call the other node.
+        """Create the machine of one node. `peer` is the other node's name.
 
-        `manual` and `only_person` say why only a person can decide; None if that is not so.
-        `manual`: a person decides each move. `only_person`: a person decides if the other node is silent.
-        `is_fenced`: this node's kernel lets nobody reach the application without a lease.
+        `manual` and `only_person` each say why an operator has to decide, or are None: `manual` if an operator decides
+        each move, `only_person` if one decides when the other node is silent. `is_fenced` says that this node's kernel
+        lets nobody reach the application without a lease.
         """
         self.state = PairState.WAIT
         self.why = "farmd has just begun to manage it, and does not know its role yet"
@@ -237,7 +240,7 @@ class TakeoverMachine:
 
     @property
     def wait_reason(self) -> WaitReason:
-        """What keeps the module from running here."""
+        """The reason why the module does not run on this node, with the remedy if there is one."""
         if self.state is PairState.TAKING:  # After a refusal the promotion is only tried again.
             return self._refusal or WaitReason(
                 f"{self.why}, so this node asks the mirror's arbiter to let it take over"
@@ -245,11 +248,11 @@ class TakeoverMachine:
         return WaitReason(self.why, self._remedy if self.state is PairState.WAIT else "")
 
     def hand_over(self) -> None:
-        """A person or a failover rule wants the other node to be primary."""
+        """Request a switchover to the other node, for an operator or a failover rule. The next `poll` begins it."""
         self._handing = True
 
     def poll(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
-        """The commands that follow from what this node sees now."""
+        """Update the state from what this node sees now, and return the commands that follow."""
         if seen.replica.role is ReplicaRole.SILENT:
             if self.state is PairState.SECOND:
                 self.why = "its mirror does not answer"  # Not ready: the primary may have gone on alone.
@@ -270,10 +273,10 @@ class TakeoverMachine:
             self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
         if seen.replica.role is ReplicaRole.PRIMARY:
             is_handed, self._has_asked = self._has_asked and self.state is not PairState.TAKING, False
-            news = [
+            reports = [
                 ReportPair(ModuleEventType.TAKES_OVER, "takes over", f"{self._peer} was primary, but did not serve it")
             ]
-            return [*news * is_handed, *self._as_primary(now_s, seen)]
+            return [*reports * is_handed, *self._as_primary(now_s, seen)]
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
         if seen.runs:
@@ -283,7 +286,7 @@ class TakeoverMachine:
         return self._as_other(now_s, seen)
 
     def answered(self, now_s: float, refusal: WaitReason | None = None) -> list[PairCommand]:
-        """The mirror has carried out the last command, or refused it."""
+        """Record the mirror's answer to the last command: success, or a `refusal`. Return any event to emit."""
         verb, self._asked = self._asked, None
         if verb in (MirrorVerb.SWAP, MirrorVerb.DEMOTE):
             self._handing = False
@@ -301,14 +304,16 @@ class TakeoverMachine:
         return [ReportPair(ModuleEventType.REFUSED, f"cannot {_WORDS[verb] if verb else 'go on'}", refusal.why, verb)]
 
     def is_for_peer(self, seen: PairSeen) -> bool:
-        """Whether this node is alone in the farm and may not run the module, while the silent peer may have data."""
+        """Return whether this node is alone in the cluster and may not run the module, as the peer
+        may have the data.
+        """
         is_alone = self.state is PairState.WAIT and seen.in_view and not (seen.peer_in_view or seen.replica.connected)
         # A refusal without a remedy says nothing about the data: the register did not answer, for example.
         may_not = self._refusal.remedy if self._refusal else self._reason_to_wait(seen)
         return is_alone and seen.replica.role is ReplicaRole.IDLE and bool(may_not)
 
     def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
-        """The module's state for people, from that of its application here. PRIM: both replicas are in sync."""
+        """Return the module's state for operators, given that of its local application. PRIM means in sync."""
         is_primary = self.state in (PairState.ALONE, PairState.FENCED, PairState.HANDING)
         if state is ModuleState.PRIM and is_primary and self._in_sync_since_s is None:
             return ModuleState.ALONE, readiness
@@ -321,6 +326,7 @@ class TakeoverMachine:
     # ---- the primary ----
 
     def _as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+        """Return the commands for a node whose replica is primary: serve, wait for a lease, or hand over."""
         self._nobody_since_s = None
         self._note_sync(now_s, seen)
         should_leave = seen.drained or seen.is_cut_off or seen.follows or seen.replica.is_full or not seen.wanted
@@ -343,6 +349,7 @@ class TakeoverMachine:
         return [AllowApplication(True)]
 
     def _without_lease(self, now_s: float) -> list[PairCommand]:
+        """Return the commands for a primary without a lease: its application is killed soon, unless it is fenced."""
         self.state, self.why = PairState.FENCED, "this node has no lease, so it has no clients"
         if self._no_lease_since_s is None:
             self._no_lease_since_s = now_s
@@ -351,7 +358,7 @@ class TakeoverMachine:
         return [AllowApplication(False, at_once=True)]
 
     def _why_to_leave(self, seen: PairSeen) -> str:
-        """Why the module should go to the other node; "" if there is no reason, or if that node cannot take it."""
+        """Return why the module should move to the other node; "" if it need not, or that node cannot take it."""
         if not (self._by_itself and can_hand_over(seen)):
             return ""
         if seen.drained:
@@ -363,7 +370,7 @@ class TakeoverMachine:
         return "its node's disk has no room left" if seen.replica.is_full else ""
 
     def _note_sync(self, now_s: float, seen: PairSeen) -> None:
-        """Give the module back to its default primary when that has been in sync for a while."""
+        """Track how long the replicas have been in sync, and hand over to the default primary after `RETURN_S`."""
         if not seen.peer_in_view:
             self._gave_back = False  # The default primary had failed.
         if not seen.replica.in_sync:
@@ -377,6 +384,7 @@ class TakeoverMachine:
             self._handing |= self._gave_back
 
     def _leave(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+        """Return the next commands of a handover: stop the application, then swap or demote the replica."""
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"
         if seen.runs:
             return [AllowApplication(False)]
@@ -388,6 +396,7 @@ class TakeoverMachine:
     # ---- the node that is not primary ----
 
     def _as_other(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+        """Return the commands for a node whose replica is not primary: stand by, wait, or take over."""
         replica = seen.replica
         if replica.role is ReplicaRole.AWAY:
             self._wait(replica.wait_reason or WaitReason("its mirror does not run"))
@@ -410,11 +419,11 @@ class TakeoverMachine:
         reason = "nobody serves it" if replica.connected else f"the mirror on {self._peer} does not answer"
         reason = reason if seen.peer_in_view else f"{self._peer} is gone"
         reason = reason if seen.wanted else f"{self._peer} is chosen to run it, but lacks data that this replica has"
-        news: list[PairCommand] = (
+        reports: list[PairCommand] = (
             [] if self._refusal else [ReportPair(ModuleEventType.TAKES_OVER, "takes over", reason)]
         )
         self.state, self.why = PairState.TAKING, reason
-        return [*news, self._direct(MirrorVerb.PROMOTE)]
+        return [*reports, self._direct(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Ask the primary to hand over if its engine hangs while its replica goes on, or if its farmd was stopped."""
@@ -429,12 +438,12 @@ class TakeoverMachine:
         asks = ReportPair(
             ModuleEventType.ASKS, f"asks {self._peer} to hand over", f"{self._peer} is primary, but {why}"
         )
-        news: list[PairCommand] = [] if self._has_asked else [asks]
+        reports: list[PairCommand] = [] if self._has_asked else [asks]
         self._fenced_since_s, self._has_asked = now_s + RETRY_S, True
-        return [*news, AskForHandover(if_idle=seen.peer_in_view)]
+        return [*reports, AskForHandover(if_idle=seen.peer_in_view)]
 
     def _reason_to_wait(self, seen: PairSeen) -> WaitReason | None:
-        """Why this node must not take over now, however long nobody serves."""
+        """Return why this node must not take over, however long nobody serves; None if it may."""
         if seen.replica.wait_reason:
             return seen.replica.wait_reason
         if not (seen.wanted or self._is_needed(seen)):
@@ -450,11 +459,14 @@ class TakeoverMachine:
         return None
 
     def _is_needed(self, seen: PairSeen) -> bool:
-        """The other node wants the module, which is stopped here, and may be refused until it has this replica's
-        data."""
+        """Return whether this replica has to become primary for the peer's sake, though the module is stopped here.
+
+        The peer wants the module, and may be refused until it has this replica's data.
+        """
         return self._by_itself and seen.replica.connected and seen.peer_in_view and seen.peer_wanted
 
     def _patience_s(self, seen: PairSeen) -> float:
+        """Return how long nobody must have served the module before this node promotes its replica."""
         if not seen.wanted:
             return SILENT_PATIENCE_S
         if not seen.peer_in_view and not seen.replica.connected:
@@ -464,19 +476,22 @@ class TakeoverMachine:
         return SILENT_PATIENCE_S
 
     def _wait(self, wait_reason: WaitReason) -> None:
+        """Enter the state WAIT, and record `wait_reason` as its cause."""
         self.state, self.why, self._remedy = PairState.WAIT, wait_reason.why, wait_reason.remedy
 
     def _direct(self, verb: MirrorVerb) -> DirectMirror:
+        """Return the command that sends `verb` to the mirror's agent, and record that its answer is pending."""
         self._asked = verb
         return DirectMirror(verb)
 
 
 def can_hand_over(seen: PairSeen) -> bool:
-    """The other node could take the module from this one now."""
+    """Return whether the other node could take the module over from this primary now."""
     return seen.replica.in_sync and seen.in_view and seen.peer_in_view and not _is_unfit_there(seen)
 
 
 def _is_unfit_there(seen: PairSeen) -> bool:
+    """Return whether the other node is unfit to run the module: full, drained, unable or unwilling to serve."""
     return seen.replica.peer_is_full or seen.replica.peer_cannot_serve or seen.peer_drained or not seen.peer_wanted
 
 

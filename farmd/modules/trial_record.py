@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a standby remembers of its trials, and when the next one is due. Pure. Times are seconds since 1970."""
+"""A standby's record of its drills, and when the next one is due. Pure. Times are seconds since 1970."""
 
 from __future__ import annotations
 
@@ -10,82 +10,82 @@ _DAY_S = 86400.0
 _FIRST_RETRY_S = 30.0
 _LAST_RETRY_S = 900.0
 _REST_FACTOR = 10
-"""In the long run, automatic trials take at most one part in so many of the time."""
+"""In the long run, automatic drills take at most one part in so many of the time."""
 _LEAST_COST_S = 30.0
-"""A shorter trial counts as this long, because it also pauses the primary's writes."""
+"""A shorter drill counts as this long, because it also pauses the primary's writes."""
 _CREDIT_S = 7200.0
-"""So much rest may be put off, so that a person who tries several settings gets each answer at once."""
+"""So much rest may be put off, so that an operator who tries several settings gets each answer at once."""
 
 
 @dataclass(frozen=True, slots=True)
 class TrialRecord:
-    """The trials of one module on one node. Its texts follow the module's name in a sentence."""
+    """The drills of one module on one node. Its texts follow the module's name in a sentence."""
 
     began_s: float = 0.0
     is_automatic: bool = False
-    """Nobody has asked for the last trial."""
+    """Nobody has asked for the last drill."""
     trying: Mapping[str, str] = field(default_factory=dict)
-    """The `stamps` of the trial that runs."""
+    """The fingerprints (`stamps`) of the drill that runs."""
     stamps: Mapping[str, str] = field(default_factory=dict)
-    """Digests of what the last trial has tried, by subject. Empty if another trial is due."""
+    """Fingerprints of what the last drill has tested, by subject. Empty if another drill is due."""
     ended_s: float = 0.0
     text: str = ""
     misses: int = 0
-    """Trials in a row that have not passed."""
+    """The number of drills in a row that have not passed."""
     passed_s: float = 0.0
     failure: str = ""
-    """Why the application would not serve. A trial that could not be made does not end that."""
+    """Why the application would not serve. A drill that could not be made does not clear this."""
     paths: tuple[str, ...] = ()
     """The files that the application has complained about."""
     rested_s: float = 0.0
-    """When all trials so far will have had their rest."""
+    """The time at which the rest that is owed for all drills so far will be over."""
     impossible: str = ""
-    """Why the module can have no trial."""
+    """Why the module can have no drill."""
     makes_backup: bool = False
-    """The trial that runs begins with a backup."""
+    """The drill that runs begins with a backup."""
     is_drill: bool = True
-    """False: it ends with that."""
+    """False if the run only makes a backup."""
     lacks_data: bool = False
-    """The application has answered in the last trial, but the primary has data that the clone lacked."""
+    """The application has answered in the last drill, but the primary has data that the clone lacked."""
 
     def has_changed(self, stamps: Mapping[str, str]) -> bool:
-        """Return whether the last trial has tried something else. A stamp that could not be taken is no change."""
+        """Return whether the fingerprints `stamps` differ from the last drill's. A missing one is no change."""
         return not self.stamps or any(self.stamps.get(name, stamp) != stamp for name, stamp in stamps.items())
 
     def is_due(self, now_s: float, stamps: Mapping[str, str], *, is_daily: bool) -> bool:
-        """Return whether an automatic trial should begin. `is_daily`: no time of day is set for the regular one."""
+        """Return whether an automatic drill should begin. `is_daily` says that no time of day is set for it."""
         age_s = now_s - self.began_s
         if age_s < 0 or (is_daily and age_s >= _DAY_S):  # Negative: the clock was set back.
             return True
         if self.has_changed(stamps):
             return self.rested_s - now_s <= _CREDIT_S
         retry_s = min(_FIRST_RETRY_S * self.misses**2, _LAST_RETRY_S)
-        # Retries leave half of the credit for the trial after the repair.
+        # Retries leave half of the credit for the drill after the repair.
         is_worth_retry = self.misses > 0 and not self.lacks_data  # A stamp tells when those data are mirrored.
         return is_worth_retry and now_s - self.ended_s >= retry_s and self.rested_s - now_s <= _CREDIT_S / 2
 
     def charged(self, now_s: float) -> TrialRecord:
-        """Return the record with the rest that the trial which ends now has earned."""
+        """Return the record with the rest period added that an automatic drill, ending now, has to be followed by."""
         if not self.is_automatic:
             return self
         rest_s = _REST_FACTOR * max(now_s - self.began_s, _LEAST_COST_S)
         return replace(self, rested_s=min(max(self.rested_s, self.began_s) + rest_s, now_s + _DAY_S))
 
     def passed(self, now_s: float, text: str) -> TrialRecord:
-        """Return the record after a trial in which the application has served."""
+        """Return the record after a drill in which the application has served."""
         return replace(self, ended_s=now_s, text=text, misses=0, passed_s=now_s, failure="", paths=(), lacks_data=False)
 
     def missed(self, now_s: float, text: str, *, is_failure: bool) -> TrialRecord:
-        """Return the record after a trial that has failed, or could not be made."""
+        """Return the record after a drill that has failed (`is_failure`), or could not be made."""
         failure = text if is_failure else self.failure
         return replace(self, ended_s=now_s, text=text, misses=self.misses + 1, failure=failure, lacks_data=False)
 
     def answered_without_data(self, now_s: float, text: str) -> TrialRecord:
-        """Return the record after a trial in which the application has served, though not with all its data."""
+        """Return the record after a drill in which the application has served, though not with all its data."""
         return replace(self.passed(now_s, text), misses=self.misses + 1, passed_s=0.0, lacks_data=True)
 
     def served(self) -> TrialRecord:
-        """Return the record of a node that serves as primary. That outdates its trials, and refutes a failure."""
+        """Return the record for a node that now serves as primary, which outdates its drills and refutes a failure."""
         if self.misses:
             return TrialRecord(rested_s=self.rested_s)
         return replace(self, stamps={})

@@ -23,7 +23,7 @@ _RETURN_IF_HUNG_S = 60.0
 
 
 class Turn(StrEnum):
-    """What a node does about its restart."""
+    """A node's next step towards restarting its application."""
 
     WAIT = "wait"
     CLAIM = "claim"
@@ -31,7 +31,7 @@ class Turn(StrEnum):
 
 
 class RestartTurns:
-    """One node's part for one module. Times are seconds of one clock."""
+    """Decides when this node may restart a module, so that nodes restart one at a time. Times: seconds of one clock."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -44,14 +44,17 @@ class RestartTurns:
         """The nodes that serve if the claim succeeds."""
 
     def see(self, now_s: float, serving: frozenset[NodeId], out: frozenset[NodeId]) -> None:
-        """Note which nodes a started view gives new clients, and which it calls unavailable."""
+        """Record which nodes the current view gives new clients (`serving`), and which are unavailable (`out`)."""
         if serving != self._serving:
             self._serving = serving
             self._moved_s = now_s
         self._out_since_s = {node: self._out_since_s.get(node, now_s) for node in out}
 
     def decide(self, now_s: float, *, is_due: bool, hangs: bool) -> Turn:
-        """Return the next step. `is_due`: a restart is wanted. `hangs`: the application gives no answer at all."""
+        """Return whether this node should wait, claim its turn by draining, or restart the application now.
+
+        `is_due` says that a restart is wanted, and `hangs` that the application gives no answer at all.
+        """
         if not is_due:
             return self._end(Turn.WAIT)
         if self._claimed_s is not None:
@@ -73,6 +76,7 @@ class RestartTurns:
         return Turn.CLAIM
 
     def _earliest_s(self, due_s: float, *, hangs: bool) -> float:
+        """Return the earliest time at which this node may claim its turn for a restart that is due since `due_s`."""
         if self._me not in self._serving:
             return self._moved_s + _SETTLE_S
         patience_s = _RETURN_IF_HUNG_S if hangs else _RETURN_S
@@ -80,6 +84,7 @@ class RestartTurns:
         return free_s + _STAGGER_S * (sorted(self._serving).index(self._me) + 0.5)
 
     def _end(self, turn: Turn) -> Turn:
+        """Forget the pending restart and its claim, and return `turn`."""
         self._due_s = None
         self._claimed_s = None
         return turn

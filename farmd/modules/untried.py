@@ -18,7 +18,7 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, Modu
 from farmd.modules.memory import MemoryFile, content_of
 
 _PACE = ("interval_s", "rise", "fall", "sets_weight")
-"""These settings cannot make a good look bad, so a check stays the same check if they change."""
+"""These settings cannot make a passing check fail, so a check stays the same check if they change."""
 
 
 class UntriedChecks:
@@ -31,7 +31,7 @@ class UntriedChecks:
         """The resources that the untried checks set."""
 
     def begin(self, broken: Set[str] = frozenset()) -> None:
-        """Compare the module's checks with those that the last farmd knew.
+        """Find the untried checks, by comparing the module's checks with those in its state file.
 
         `broken` checks cannot be built. They have never passed, though release 80bd2e1d ran the application without
         them: an upgrade must not stop that.
@@ -63,11 +63,12 @@ class UntriedChecks:
         self._keep(frozenset(untried))
 
     def passed(self, resources: Set[str]) -> None:
-        """The checks of these resources are good now."""
+        """Mark the checks of `resources`, which pass now, as tried."""
         if self.resources & resources:
             self._keep(self.resources - resources)
 
     def _keep(self, resources: frozenset[str]) -> None:
+        """Set `resources` as the untried checks, and save that in the module's state file."""
         self.resources = resources
         checks = {digest: name not in resources for name, digest in self._digests.items()}
         if checks != self._file.now.checks:
@@ -75,11 +76,14 @@ class UntriedChecks:
 
 
 def _digest(check: ModuleCheck, config: ModuleConfig) -> str:
-    """Defaults are left out, so that a version of farmd with one more setting finds the same digest."""
+    """Return a digest of a check's settings and script, by which a changed check is recognized.
+
+    Defaults are left out, so that a version of farmd with one more setting finds the same digest.
+    """
     settings = [
-        f"{one.name}={value}"
-        for one in fields(check)
-        if (value := getattr(check, one.name)) != one.default and one.name not in _PACE
+        f"{setting.name}={value}"
+        for setting in fields(check)
+        if (value := getattr(check, setting.name)) != setting.default and setting.name not in _PACE
     ]
     digest = hashlib.sha256("\n".join(sorted(settings)).encode())
     if check.kind is CheckKind.SCRIPT:

@@ -22,7 +22,7 @@ _LIBRARY = re.compile(r"=> (/\S+) \(")
 
 
 async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> None:
-    """Read the programs of `services` again and again while this node is a standby, until cancelled.
+    """Keep the programs of `services` in the page cache while this node is a standby, until cancelled.
 
     A file that cannot be found or read is left out.
     """
@@ -34,23 +34,27 @@ async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> 
 
 
 async def _files(services: Sequence[str]) -> set[str]:
-    """The programs of these units that are root's, and the libraries that they load."""
+    """Return the paths of the root-owned programs that `services` run, and of the libraries that those load."""
     programs = [program for unit in services for program in await systemd.programs(unit)]
-    found = await asyncio.to_thread(lambda: {real for real in map(os.path.realpath, programs) if _is_roots(real)})
-    for program in sorted(found):
-        found |= set(_LIBRARY.findall((await command.run(["ldd", program], "Install libc-bin")).output))
-    return found
+    paths = await asyncio.to_thread(lambda: {real for real in map(os.path.realpath, programs) if _is_roots(real)})
+    for program in sorted(paths):
+        paths |= set(_LIBRARY.findall((await command.run(["ldd", program], "Install libc-bin")).output))
+    return paths
 
 
 def _is_roots(path: str) -> bool:
-    """Whether only root can change or replace this file. `ldd` runs as root, and a program can make it run any code."""
+    """Return whether only root can change or replace the file `path`.
+
+    `ldd` runs as root, and a program can make it run any code.
+    """
     with suppress(OSError):
-        stats = [one.lstat() for one in (Path(path), *Path(path).parents)]
-        return all(one.st_uid == 0 and not one.st_mode & (stat.S_IWGRP | stat.S_IWOTH) for one in stats)
+        stats = [part.lstat() for part in (Path(path), *Path(path).parents)]
+        return all(status.st_uid == 0 and not status.st_mode & (stat.S_IWGRP | stat.S_IWOTH) for status in stats)
     return False
 
 
 def _read(files: Iterable[str]) -> None:
+    """Read `files` to their ends, so that they are in the page cache. Unreadable files are skipped."""
     buffer = bytearray(1 << 20)
     for name in files:
         with suppress(OSError), Path(name).open("rb", buffering=0) as file:

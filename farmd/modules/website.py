@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the ready modules `nginx`, `apache` and `caddy` propose for the sites that the server has."""
+"""Proposes checks, services, logs and shared roots for a server's sites, in the nginx, Apache and Caddy templates."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _PHP_FPM = "*php*-fpm*"
 
 @dataclass(slots=True)
 class SiteProposal:
-    """What a web server's module gets beside the server itself."""
+    """The additions to a web server's module that its sites need."""
 
     services: list[str] = field(default_factory=list)
     checks: list[dict[str, str]] = field(default_factory=list)
@@ -41,25 +41,25 @@ class SiteProposal:
 
 
 async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> SiteProposal:
-    """Return what to add to `planned`, the plain plan of the ready module `ready`. Raises KernelError."""
+    """Return what the local sites need in `planned`, the basic plan from the template `ready`. Raises KernelError."""
     unit = planned.services[0].removesuffix(".service")
     if not (pid := (await systemd.show(unit)).main_pid):
         return SiteProposal(notes=[f"{unit} does not run. To have its sites checked, add the module again later"])
     # Also one that no site uses yet: a site that is published later would run old code without a word.
     php = await systemd.running(_PHP_FPM)
-    proposal = SiteProposal(reloads=[shlex.join([f"{SCRIPTS}/reload-php-fpm", one]) for one in php])
+    proposal = SiteProposal(reloads=[shlex.join([f"{SCRIPTS}/reload-php-fpm", php_unit]) for php_unit in php])
     try:
-        found = await web_server.survey(ready, pid)
+        survey = await web_server.survey(ready, pid)
     except (FarmError, TimeoutError) as error:
         cause = error.cause if isinstance(error, FarmError) else "it takes too long"
         step = "Add checks for its sites with `farmctl module edit`"
         proposal.notes.append(f"farmd cannot read the configuration of {unit}: {cause}. {step}")
         return proposal
-    if found.outline.caches_files:
+    if survey.outline.caches_files:
         proposal.reloads.append(shlex.join([f"{SCRIPTS}/reload-{ready}", unit]))
-    taken = {one.removesuffix(".service") for module in config.modules for one in module.services}
-    for backend in sorted(found.backends.keys() - {unit}):
-        needs_site = found.backends[backend] and backend not in php
+    taken = {service.removesuffix(".service") for module in config.modules for service in module.services}
+    for backend in sorted(survey.backends.keys() - {unit}):
+        needs_site = survey.backends[backend] and backend not in php
         if backend in taken:
             continue
         uses = f"{unit} passes requests to {backend}"
@@ -73,21 +73,21 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
             proposal.notes.append(f"{uses}. To have farmd run that, add the module again after `farmctl sync`")
         else:
             proposal.services.append(backend)
-    await _prove_sites(proposal, found, planned, config)
-    proposal.notes += _certificate_notes(found.outline.certificates, config)
+    await _prove_sites(proposal, survey, planned, config)
+    proposal.notes += _certificate_notes(survey.outline.certificates, config)
     return proposal
 
 
 async def _prove_sites(
     proposal: SiteProposal, found: web_server.WebSurvey, planned: ModuleConfig, config: FarmConfig
 ) -> None:
-    """Ask each site once, and propose the checks, logs and roots of those that clients of the VIP reach."""
+    """Visit each site once, and add to `proposal` the checks, logs and roots of those that the VIP's clients reach."""
     vip, outline = planned.vips[0], found.outline
     ports = [rule.ports[0] for rule in planned.rules if rule.protocol is Protocol.TCP]
     arrives_at = config.reached(str(vip))
     # Loopback only if need be: a site may admit it, and refuse the address that the check will come from.
-    own = (str(address) for address in config.me.addresses if address.version == vip.version)
-    asks_at = arrives_at if vip in config.vips else next(own, "localhost")
+    node_addresses = (str(address) for address in config.me.addresses if address.version == vip.version)
+    asks_at = arrives_at if vip in config.vips else next(node_addresses, "localhost")
     logs = await asyncio.to_thread(LogProof, outline.sites, outline.logs)
     visited = await SiteVisitor(outline.sites, vip, ports, arrives_at=arrives_at, asks_at=asks_at).visit_all()
     proposal.checks += visited.checks
@@ -98,7 +98,10 @@ async def _prove_sites(
 
 
 def _watch_own_certificates(proposal: SiteProposal, sites: Sequence[VirtualHost], vip: Address) -> None:
-    """Have each node report a certificate that it lacks. Such a check stops nothing: a stopped server gets none."""
+    """Add a certificate check to `proposal` for each of `sites`, whose nodes obtain their own certificates.
+
+    Such a check only reports, and stops nothing: a stopped server would get no certificate.
+    """
     by_name = {site.name: site for site in sites}
     for host, site in by_name.items():
         url = f"https://{at_port(vip, site.listeners[0].port).removesuffix(':443')}/"
@@ -141,4 +144,5 @@ def _certificate_notes(certificates: Sequence[str], config: FarmConfig) -> list[
 
 
 def _is_below(path: str, folders: Iterable[str]) -> bool:
+    """Return whether `path` is one of `folders` or lies below one. Links are not resolved."""
     return any(map(Path(path).is_relative_to, folders))

@@ -34,22 +34,25 @@ _POLL_S = 0.1
 
 
 def main(words: Sequence[str]) -> int:
-    """Print the lines for people, and append the steps to a file. Returns the exit code."""
-    given = _parser().parse_args(words)
+    """Run the operation that the arguments `words` name, print and record its progress, and return the exit code."""
+    arguments = _parser().parse_args(words)
 
     def record(progress: Progress) -> None:
+        """Print one step of progress, and append it to the steps file."""
         # A full disk must not end a removal or an upgrade halfway.
         with suppress(OSError):
             sys.stdout.buffer.write(f"{progress.line}\n".encode(errors="replace"))
             sys.stdout.flush()
-        with suppress(OSError), given.steps.open("a") as file:
+        with suppress(OSError), arguments.steps.open("a") as file:
             file.write(as_line(progress))
 
     with suppress(OSError):
         # It stays open, and so locked, until the process ends.
-        fcntl.flock(os.open(given.steps, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX)
+        fcntl.flock(
+            os.open(arguments.steps, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o644), fcntl.LOCK_EX
+        )
     try:
-        run(_operation(given), record)
+        run(_operation(arguments), record)
     except FarmError as error:
         text = paragraph(error.subject, error.cause, error.next_step)
         record(Progress("error", text, values=error_data(error), outcome="error", kind="remark"))
@@ -61,9 +64,10 @@ def main(words: Sequence[str]) -> int:
 
 
 def _interrupt_when(cancel: Path) -> None:
-    """Press Ctrl-C once, when this file exists."""
+    """Start a thread that sends SIGINT to the calling thread, as Ctrl-C would, once the file `cancel` exists."""
 
     def watch() -> None:
+        """Wait for the cancel file, then interrupt the main thread."""
         while not cancel.exists():
             time.sleep(_POLL_S)
         signal.pthread_kill(main_thread, signal.SIGINT)
@@ -74,6 +78,7 @@ def _interrupt_when(cancel: Path) -> None:
 
 
 def _operation(given: argparse.Namespace) -> Steps[None]:
+    """Return the generator of steps for the operation that the parsed command line names."""
     cluster = Clients(given.socket)
     if given.operation == "release":
         os.environ["SUDO_USER"] = given.by  # The client names it to farmd, for the history.
@@ -90,6 +95,7 @@ def _operation(given: argparse.Namespace) -> Steps[None]:
 
 
 def _parser() -> argparse.ArgumentParser:
+    """Build the command-line parser, with one subcommand per operation."""
     parser = argparse.ArgumentParser(prog="python -m farmd.operations")
     parser.add_argument("--socket", type=Path, required=True)
     parser.add_argument("--steps", type=Path, required=True)

@@ -20,7 +20,9 @@ from farmd.modules.scripts import ScriptRunner
 
 
 class ApplicationAgents:
-    """An agent is stopped with the parameters of its start, also if the module has changed since."""
+    """The OCF agents of a module's application. Each is stopped with the parameters of its start, even if the module
+    has changed since.
+    """
 
     def __init__(self, config: ModuleConfig, calls: OcfCalls, scripts: ScriptRunner, file: MemoryFile) -> None:
         self._agents, self._calls, self._scripts, self._file = config.application_agents, calls, scripts, file
@@ -29,17 +31,17 @@ class ApplicationAgents:
 
     @property
     def have_changed(self) -> bool:
-        """Whether the module has other agents or parameters than at its last start."""
-        started, wanted = ([_resource(one) for one in agents] for agents in (self._started(), self._agents))
+        """Whether the module's OCF agents or their parameters differ from those of its last start."""
+        started, wanted = ([_resource(agent) for agent in agents] for agents in (self._started(), self._agents))
         return started != wanted
 
     async def prepare(self) -> None:
-        """Learn the agents' timeouts and intervals."""
+        """Read each OCF agent's meta-data, which has its timeouts and intervals."""
         for agent in self._agents:
             await self._calls.learn(agent)
 
     async def start(self) -> str:
-        """Start them in order; how the first one failed, or "". Raises FarmError and OSError."""
+        """Start the OCF agents in order, and return the first failure's text, or "". Raises FarmError and OSError."""
         text = json.dumps([asdict(agent) for agent in self._agents]) if self._agents else ""
         if text != self._file.now.agents:
             self._file.write(replace(self._file.now, agents=text))
@@ -50,7 +52,10 @@ class ApplicationAgents:
         return ""
 
     async def stop(self, *, again: bool) -> str:
-        """Stop all in reverse order, or `again` those whose stop has failed; what went wrong, or ""."""
+        """Stop the OCF agents in reverse order, and return the failures' text, or "".
+
+        With `again`, only the agents whose previous stop has failed are stopped.
+        """
         agents, self._unstopped = self._unstopped if again else self._started()[::-1], []
         failures = []
         for agent in agents:
@@ -61,29 +66,32 @@ class ApplicationAgents:
         return "; ".join(failures)
 
     async def stop_stray(self, agent: OcfAgent, is_forbidden: Callable[[], bool]) -> AgentEnd | None:
-        """Stop one that runs on a standby. None if this node has begun to take over meanwhile."""
+        """Stop an OCF agent that runs on a standby. Return None instead if this node has begun to take over."""
         async with self._turn:
             return await self._stop(agent) if is_forbidden() else None
 
     def stop_commands(self) -> list[str]:
-        """`stop` as lines of a shell script."""
+        """Return the shell commands that stop the started OCF agents, in reverse order."""
         stops = [self._calls.command(agent, "stop") for agent in reversed(self._started())]
         return [shell.with_variables(stop, self._scripts.environment) for stop in stops]
 
     def _started(self) -> Sequence[OcfAgent]:
+        """Return the OCF agents of the application's last start, as recorded in the module's state file."""
         with suppress(ValueError, TypeError):
-            started = [OcfAgent(**one) for one in json.loads(self._file.now.agents)]
+            started = [OcfAgent(**fields) for fields in json.loads(self._file.now.agents)]
             # A new `stop_timeout` counts at once.
             return [next((new for new in self._agents if _resource(new) == _resource(old)), old) for old in started]
         return []
 
     async def _stop(self, agent: OcfAgent) -> AgentEnd:
+        """Run the `stop` action of `agent`. An error in running it is returned as a failed result, not raised."""
         try:
             return await self._run(agent, "stop")
         except (FarmError, OSError, RuntimeError) as error:  # The others must stop, too.
             return AgentEnd(agent, "stop", 1, reason(error))
 
     async def _run(self, agent: OcfAgent, action: str) -> AgentEnd:
+        """Run `action` of the OCF `agent` in the control group of the module's scripts, and return its result."""
         await self._calls.learn(agent)
         timeout_s = self._calls.meta(agent).timeout_s(agent, action) + GRACE_S
         end = await self._scripts.run_command(
@@ -93,5 +101,5 @@ class ApplicationAgents:
 
 
 def _resource(agent: OcfAgent) -> tuple[object, ...]:
-    """What an agent starts, without its pace."""
+    """Return the fields that identify the resource which `agent` starts, without its timeouts and intervals."""
     return agent.agent, agent.name, agent.parameters, agent.secret_files

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An action of an agent as a command line, which a module runs as it runs hooks and checks; and what its end means."""
+"""Turns an OCF agent's action into a command line, runs it like a hook or check, and interprets its exit status."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ _MEANINGS = {
 
 @dataclass(frozen=True, slots=True)
 class AgentEnd:
-    """How an action ended. `said` is the agent's exit reason, or else its last line."""
+    """The result of an OCF agent's action. `said` is the agent's exit reason, or else its last line of output."""
 
     agent: OcfAgent
     action: str
@@ -66,29 +66,29 @@ class AgentEnd:
 
     @property
     def text(self) -> str:
-        """For people."""
+        """A sentence for operators that says how the action ended."""
         if not self.status:
             return f"{self.action} of agent {self.agent.name} has succeeded"
         meaning = f" ({_MEANINGS[self.status]})" if self.status in _MEANINGS else ""
-        said = f": {private(self.said[:240])}" if self.said else ""
-        return f"{self.action} of agent {self.agent.name} ended with status {self.status}{meaning}{said}"
+        detail = f": {private(self.said[:240])}" if self.said else ""
+        return f"{self.action} of agent {self.agent.name} ended with status {self.status}{meaning}{detail}"
 
 
 class OcfCalls:
     """Calls the agents of one module on this node."""
 
     def __init__(self, config: ModuleConfig, node: str, environment: Mapping[str, str], group: str) -> None:
-        """`group`: the control group below which `ask` runs agents."""
+        """Prepare calls for the agents of the module `config`. `ask` runs them below the control group `group`."""
         self._config, self._node, self._environment, self._group = config, node, environment, group
         self._meta: dict[str, AgentMetaData] = {}
         self._learning = asyncio.Lock()
 
     def meta(self, agent: OcfAgent) -> AgentMetaData:
-        """What `learn` has found."""
+        """Return the cached meta-data of `agent`, or the defaults if `learn` has not read any."""
         return self._meta.get(agent.agent, AgentMetaData())
 
     async def learn(self, agent: OcfAgent) -> None:
-        """Read the agent's meta-data, unless they are known. It may be installed later, so a failure is not kept."""
+        """Read and cache the meta-data of `agent`. A failure is not cached, as the agent may be installed later."""
         async with self._learning:
             if agent.agent not in self._meta:
                 with suppress(CheckNotRun, FarmError, OSError, ValueError):
@@ -96,7 +96,10 @@ class OcfCalls:
                     self._meta[agent.agent] = parse_meta_data((await self._run(line, "meta-data", META_DATA_S))[1])
 
     def command(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> str:
-        """The line for `/bin/sh`. `is_probe`: a monitor where the resource should not run."""
+        """Return the shell command line that runs `action` of `agent`.
+
+        `is_probe` marks a monitor on a node where the resource should not run.
+        """
         meta = self.meta(agent)
         timeout_s = meta.timeout_s(agent, action)
         interval_s = meta.monitor_every_s(agent) if action == "monitor" and not is_probe else 0
@@ -110,7 +113,7 @@ class OcfCalls:
         return self._line(agent, action, timeout_s, parameters)
 
     async def ask(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> AgentEnd:
-        """Run an action that leaves no process behind. Cancelling it kills the agent."""
+        """Run an `action` of `agent` that leaves no process behind, such as a monitor. Cancelling kills the agent."""
         await self.learn(agent)
         line, timeout_s = self.command(agent, action, is_probe=is_probe), self.meta(agent).timeout_s(agent, action)
         try:
@@ -120,7 +123,7 @@ class OcfCalls:
         return AgentEnd(agent, action, status, last_line(output))
 
     def monitor(self, check: ModuleCheck) -> tuple[ModuleCheck, ModuleProbe]:
-        """An agent's check with the agent's pace, and its probe."""
+        """Return an OCF `check` with its agent's interval and timeout, and the probe that runs the agent's monitor."""
         agent = next(agent for agent in self._config.agents if agent.name == check.name)
         meta = self.meta(agent)
         timeout_s = meta.timeout_s(agent, "monitor") + GRACE_S
@@ -128,18 +131,23 @@ class OcfCalls:
         return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), probe
 
     def _line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
-        names = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
+        """Return the shell command line that has `launch` run `action` of `agent` with these extra `parameters`."""
+        variables = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
         call = {
             "path": str(agent_path(self._config, agent)),
             "action": action,
             "timeout_s": timeout_s,
-            "environment": agent_environment(self._config, agent) | names,
+            "environment": agent_environment(self._config, agent) | variables,
             "secret_files": dict(agent.secret_files),
         }
         program = shlex.join([sys.executable, "-I", "-S", launch.__file__])
         return f"export {launch.CALL}={shlex.quote(json.dumps(call))}; exec {program}"
 
     async def _run(self, line: str, name: str, timeout_s: float) -> tuple[int, bytes]:
+        """Run the shell command `line` outside farmd's sandbox, and return its exit status and output.
+
+        `name` names the command's control group.
+        """
         group = ControlGroup(f"{self._group}/{name}")
         argv, environment = shell.launcher(line, "", group, self._environment)
         call = RunProgram(argv, environment, "/", group.name, timeout_s + GRACE_S, keeps_daemons=False)
@@ -148,6 +156,8 @@ class OcfCalls:
 
 
 class _Monitor(ModuleProbe):
+    """The probe of an OCF check: it runs the agent's `monitor` action."""
+
     keeps_time = True
 
     def __init__(self, calls: OcfCalls, agent: OcfAgent) -> None:
@@ -155,6 +165,7 @@ class _Monitor(ModuleProbe):
         self._agent = agent
 
     async def poll(self) -> str:
+        """Run the agent's monitor, and return its message. Raises CheckFailed unless the resource runs."""
         end = await self._calls.ask(self._agent, "monitor")
         if not end.is_good:
             raise CheckFailed(end.text)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd makes up for in the agents of resource-agents that route a VIP in a cloud."""
+"""Workarounds for the OCF agents of the package resource-agents that route a VIP in a cloud."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _WATCHED_TOOL = Path(__file__).with_name("watched-tool")
 
 
 def parameters_for(agent: OcfAgent, meta: AgentMetaData, action: str) -> dict[str, str]:
-    """Return the agent's parameters, with those that let its monitor tell the truth about a route."""
+    """Return the agent's parameters for `action`, plus those that make its monitor report a route correctly."""
     parameters = dict(agent.parameters)
     if not agent.routes_vip:
         return parameters
@@ -25,10 +25,16 @@ def parameters_for(agent: OcfAgent, meta: AgentMetaData, action: str) -> dict[st
 
 
 def probe_proves_rights(agent: OcfAgent) -> bool:
-    """Whether a good probe shows that this node may change the route. Other agents' monitors only read, at best."""
+    """Return whether a successful probe of `agent` proves that this node may change the VIP's route.
+
+    Only farmd's own agents test that. The monitors of others only read, at best.
+    """
     return agent.agent.startswith("farmd:")
 
 
 def stop_fails_falsely(agent: OcfAgent) -> bool:
-    """Whether a stop fails just because the VIP is still on lo. This agent's stop never changes the route anyway."""
+    """Return whether the stop of `agent` fails merely because the VIP is still on the loopback interface.
+
+    That agent's stop never changes the route anyway.
+    """
     return agent.agent == "heartbeat:aws-vpc-move-ip"

@@ -81,7 +81,7 @@ class _AgentExit(Exception):
 
 
 class _HetznerApi:
-    """Repeats a request that may succeed later: until the deadline, or at most `tries` times."""
+    """A client of Hetzner Cloud's API. It retries transient failures until the deadline, or at most `tries` times."""
 
     def __init__(self, endpoint: str, token_file: str, deadline_s: float, tries: int) -> None:
         self._url, self._deadline_s, self._tries = urlsplit(endpoint), deadline_s, tries
@@ -97,13 +97,13 @@ class _HetznerApi:
         self._token_file = token_file
 
     def pause(self, pause_s: float, failure: _AgentExit) -> None:
-        """Raises `failure` if no time would be left."""
+        """Sleep `pause_s` before a retry, or raise `failure` if that would pass the deadline."""
         if time.monotonic() + pause_s >= self._deadline_s:
             raise failure
         time.sleep(pause_s)
 
     def call(self, method: str, path: str, body: object = None) -> Any:
-        """The API's answer. Raises _AgentExit."""
+        """Send a request to Hetzner's API, with retries, and return the parsed JSON answer. Raises _AgentExit."""
         pause_s, tries = _FIRST_PAUSE_S, 0
         while True:
             try:
@@ -126,6 +126,7 @@ class _HetznerApi:
             pause_s = min(2 * pause_s, _MOST_PAUSE_S)
 
     def _exchange(self, method: str, path: str, body: object) -> tuple[int, str, bytes]:
+        """Send one HTTP request to Hetzner's API, and return the status, the `RateLimit-Limit` header and the body."""
         timeout_s = max(min(self._deadline_s - time.monotonic(), _REQUEST_S), 0.1)
         context = tls.public() if self._url.scheme == "https" else None
         server = HttpEndpoint(str(self._url.hostname), self._url.port or (443 if context else 80), timeout_s, context)
@@ -135,36 +136,37 @@ class _HetznerApi:
         return answer.status, answer.getheader("RateLimit-Limit", ""), data
 
     def _refusal(self, status: int, data: bytes) -> _AgentExit:
-        said = str(status)
+        """Return the agent's exit for an HTTP error of Hetzner's API, with the token masked in its message."""
+        detail = str(status)
         with suppress(ValueError, LookupError, TypeError):
-            said += " {code}: {message}".format_map(json.loads(data)["error"]).replace(self._token, "***")[:120]
+            detail += " {code}: {message}".format_map(json.loads(data)["error"]).replace(self._token, "***")[:120]
         if status in (401, 403):
-            return _AgentExit(_NOT_PERMITTED, f"Hetzner refuses the token in {self._token_file} with {said}", status)
-        return _AgentExit(_FAILED, f"Hetzner answers {said}", status)
+            return _AgentExit(_NOT_PERMITTED, f"Hetzner refuses the token in {self._token_file} with {detail}", status)
+        return _AgentExit(_FAILED, f"Hetzner answers {detail}", status)
 
 
 class _FloatingIp:
     """One floating IP, as this server sees it."""
 
     def __init__(self, names: Mapping[str, str], action: str) -> None:
-        """Raises ValueError for a wrong parameter."""
-        given = {name.removeprefix("OCF_RESKEY_"): names[name] for name in names if name.startswith("OCF_RESKEY_")}
-        self._address = ip_address(given.get("ip", "").strip().partition("/")[0])
-        node = given.get("CRM_meta_on_node") or os.uname().nodename
-        servers = [word.partition("=") for word in given.get("servers", "").replace(",", " ").split()]
+        """Read the agent's parameters from the environment variables `names`. Raises ValueError for a wrong one."""
+        parameters = {name.removeprefix("OCF_RESKEY_"): names[name] for name in names if name.startswith("OCF_RESKEY_")}
+        self._address = ip_address(parameters.get("ip", "").strip().partition("/")[0])
+        node = parameters.get("CRM_meta_on_node") or os.uname().nodename
+        servers = [word.partition("=") for word in parameters.get("servers", "").replace(",", " ").split()]
         if not all(server for _, _, server in servers):
             raise ValueError('servers is not like "node1=web-1 node2=web-2"')
         self._name = next((server for name, _, server in servers if name == node), node)
-        self.is_probe = given.get("CRM_meta_interval", "0") == "0"
+        self.is_probe = parameters.get("CRM_meta_interval", "0") == "0"
         # Ending early leaves time to say why. A monitor gives up soon, because it is repeated anyway.
-        deadline_s = time.monotonic() + 0.8 * int(given.get("CRM_meta_timeout", "20000")) / 1000
-        endpoint, tries = given.get("endpoint") or _ENDPOINT, 0 if action == "start" else 2
-        self._api = _HetznerApi(endpoint, given.get("token_file") or _TOKEN_FILE, deadline_s, tries)
+        deadline_s = time.monotonic() + 0.8 * int(parameters.get("CRM_meta_timeout", "20000")) / 1000
+        endpoint, tries = parameters.get("endpoint") or _ENDPOINT, 0 if action == "start" else 2
+        self._api = _HetznerApi(endpoint, parameters.get("token_file") or _TOKEN_FILE, deadline_s, tries)
         key = hashlib.sha256(f"{endpoint} {self._address} {self._name}".encode()).hexdigest()[:16]
         self._file = Path(names.get("HA_RSCTMP", "/run/resource-agents"), f"hetzner-floating-ip-{key}")
 
     def start(self) -> None:
-        """Assign it, and wait until Hetzner has done so."""
+        """Assign the floating IP to this server, and wait until Hetzner has done so."""
         ip, me = self._poll()
         if ip["server"] == me:
             return
@@ -179,7 +181,10 @@ class _FloatingIp:
             raise _AgentExit(_FAILED, f"Hetzner could not assign {self._address}: {action['error']['message']}")
 
     def monitor(self) -> None:
-        """A probe also tries whether the token may write, by an update that changes nothing."""
+        """Raise _AgentExit unless Hetzner routes the floating IP to this server.
+
+        A probe also tests whether the token may write, by an update that changes nothing.
+        """
         ip, me = self._poll()
         if self.is_probe:
             try:
@@ -194,7 +199,10 @@ class _FloatingIp:
             raise _AgentExit(_NOT_RUNNING, f"Hetzner routes {self._address} to {where}, and {self._name} is {me}")
 
     def _poll(self) -> tuple[Any, int]:
-        """The floating IP as the API has it now, and this server's id."""
+        """Fetch the floating IP's record from Hetzner's API, and return it with this server's id.
+
+        Both ids are cached in a file, so that one request is usually enough.
+        """
         try:
             ip_id, me = map(int, self._file.read_text().split())
             return self._api.call("GET", f"/floating_ips/{ip_id}")["floating_ip"], me
@@ -215,6 +223,7 @@ class _FloatingIp:
         return ip, servers[0]["id"]
 
     def _find(self) -> Any:
+        """Search the project's floating IPs for the configured address, and return its record. Raises _AgentExit."""
         page = 1
         while page:
             answer = self._api.call("GET", f"/floating_ips?per_page=50&page={page}")
@@ -226,6 +235,7 @@ class _FloatingIp:
 
 
 def _act(action: str, names: Mapping[str, str]) -> None:
+    """Run the OCF `action` with the environment variables `names`. Raises _AgentExit if the action fails."""
     if action == "meta-data":
         sys.stdout.write(_META_DATA)
         return
@@ -247,7 +257,7 @@ def _act(action: str, names: Mapping[str, str]) -> None:
 
 
 def main(action: str, names: Mapping[str, str]) -> int:
-    """Carry out `action` with the environment `names`; the exit status."""
+    """Run the OCF `action` with the environment variables `names`, and return the agent's exit status."""
     try:
         _act(action, names)
     except _AgentExit as end:

@@ -28,7 +28,10 @@ _POLL_S = 0.02
 
 
 def read_secret(path: str) -> str:
-    """A file's text without what editors put around it. Raises OSError, and ValueError, which never has the text."""
+    """Return the secret in the file `path`, without a byte order mark or surrounding line breaks.
+
+    Raises OSError, or a ValueError that never quotes the secret.
+    """
     with open(path, "rb") as file:
         data = file.read(_PIECE)
     try:
@@ -41,7 +44,7 @@ def read_secret(path: str) -> str:
 
 
 class _Output:
-    """Copies whole lines, so that no secret is split."""
+    """Forwards an agent's output with its secrets masked. It works on whole lines, so that no secret is split."""
 
     def __init__(self, secrets: list[str]) -> None:
         lines = {line.strip() for secret in secrets for line in secret.encode().splitlines()}
@@ -50,6 +53,7 @@ class _Output:
         self.tool_failure = b""
 
     def copy(self, data: bytes) -> None:
+        """Print the complete lines in `data` with secrets masked, and hold back the agent's exit reason."""
         *lines, self._rest = (self._rest + data).split(b"\n")
         if len(self._rest) > 16 * _PIECE:
             self._rest = b""
@@ -64,18 +68,23 @@ class _Output:
                 _say(line)
 
     def end(self) -> None:
+        """Flush the last partial line, then print the agent's exit reason as the final line."""
         self.copy(b"\n" if self._rest else b"")
         if reason := self.tool_failure or self._reason:
             _say(reason)
 
 
 def _say(line: bytes) -> None:
+    """Write `line` to standard output, ignoring errors."""
     with contextlib.suppress(OSError):  # A full disk must not break off a stop.
         os.write(1, line + b"\n")
 
 
 def _follow(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -> int:
-    """Copy the output until the agent ends. A daemon that it has started may keep the pipe open for good."""
+    """Forward the agent's output until it exits or `timeout_s` is over, and return its exit status.
+
+    This does not wait for the end of the pipe: a daemon that the agent has started may keep it open for good.
+    """
     assert agent.stdout is not None
     pipes, deadline_s = [agent.stdout.fileno()], time.monotonic() + timeout_s
     while (status := agent.poll()) is None:
@@ -95,10 +104,12 @@ def _follow(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -
 
 
 def main() -> int:
-    """Returns the agent's exit status."""
+    """Run the agent's action that `FARMD_OCF` describes, and return its exit status."""
     call = json.loads(os.environ[CALL])
-    names = {name: value for name, value in os.environ.items() if name not in (CALL, "FARMD_COMMAND", "FARMD_LAUNCH")}
-    names |= call["environment"]
+    environment = {
+        name: value for name, value in os.environ.items() if name not in (CALL, "FARMD_COMMAND", "FARMD_LAUNCH")
+    }
+    environment |= call["environment"]
     secrets = {}
     for name, path in call["secret_files"].items():
         try:
@@ -108,13 +119,13 @@ def main() -> int:
             if call["action"] != "stop":  # Most agents stop without their secret.
                 return _BAD_ARGUMENTS
     with contextlib.suppress(OSError):
-        os.makedirs(names["HA_RSCTMP"], mode=0o1755, exist_ok=True)
+        os.makedirs(environment["HA_RSCTMP"], mode=0o1755, exist_ok=True)
     try:
         agent = subprocess.Popen(
             [call["path"], call["action"]],
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
-            env=names | secrets,
+            env=environment | secrets,
             start_new_session=True,
         )
     except OSError as error:
