@@ -79,10 +79,10 @@ async def propose(ready: str, planned: ModuleConfig, config: FarmConfig) -> Site
 
 
 async def _prove_sites(
-    proposal: SiteProposal, found: web_server.WebSurvey, planned: ModuleConfig, config: FarmConfig
+    proposal: SiteProposal, survey: web_server.WebSurvey, planned: ModuleConfig, config: FarmConfig
 ) -> None:
     """Visit each site once, and add to `proposal` the checks, logs and roots of those that the VIP's clients reach."""
-    vip, outline = planned.vips[0], found.outline
+    vip, outline = planned.vips[0], survey.outline
     ports = [rule.ports[0] for rule in planned.rules if rule.protocol is Protocol.TCP]
     arrives_at = config.reached(str(vip))
     # Loopback only if need be: a site may admit it, and refuse the address that the check will come from.
@@ -93,7 +93,7 @@ async def _prove_sites(
     proposal.checks += visited.checks
     proposal.access_logs, log_notes = await asyncio.to_thread(logs.choose, visited.served, visited.answered)
     proposal.notes += visited.notes + log_notes
-    _add_roots(proposal, visited.served, found.unsafe_roots, config)
+    _add_roots(proposal, visited.served, survey.unsafe_roots, config)
     _watch_own_certificates(proposal, [site for site in visited.served if site.validates_alone], vip)
 
 
