@@ -225,7 +225,9 @@ class DecisionData(TypedDict):
 
 
 class TrialData(TypedDict):
-    """How the last start on a clone of a secondary's replica went. `at` is its end; empty if there was none yet."""
+    """The result of the last drill on a clone of the standby's replica. `at` is its end; empty if
+    there was none yet.
+    """
 
     at: str
     good: bool

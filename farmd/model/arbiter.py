@@ -114,7 +114,7 @@ def own_register_after(register: Register, generation: Generation, node: NodeId)
 
 
 def encode_register(mirror: bytes, register: Register) -> bytes:
-    """The register as a file or a store keeps it."""
+    """Serialize the `register` of `mirror` with a checksum, for a file or a store. The inverse of `decode_register`."""
     generation = register.generation
     body = _FILE.pack(_MAGIC, _VERSION, generation.epoch, generation.tag, register.moves, register.holder, mirror)
     return body + _CRC.pack(zlib.crc32(body))

@@ -58,7 +58,7 @@ class Bitmaps:
 
     @property
     def claims(self) -> int:
-        """Every bucket of which this node may have connections."""
+        """The bitmap of all buckets of which this node may have connections: those it owns or still holds."""
         return self.own | self.held
 
 
@@ -83,7 +83,7 @@ def acquire(bitmaps: Bitmaps, share: int, claimed_elsewhere: int, *, bereft: boo
 
 
 def closed_anew(used: bool) -> Bitmaps:
-    """The bitmaps of a group whose clients a new configuration hashes into other buckets: the old buckets mean nothing.
+    """Return the bitmaps that refuse all new clients, for a group that a new configuration hashes differently.
 
     New clients are refused; connections that have a socket here go on. `used`: there may be such connections, of this
     group or of one whose clients come to it.
@@ -97,6 +97,9 @@ def forget_held(bitmaps: Bitmaps, buckets: int) -> Bitmaps:
 
 
 def settle(bitmaps: Bitmaps, claimed_elsewhere: int = 0) -> Bitmaps:
-    """Keep only `claimed_elsewhere` fresh. In our other buckets the stack may reset segments that it does not know."""
+    """Return `bitmaps` with only the buckets `claimed_elsewhere` left fresh.
+
+    In the node's other buckets, the kernel may then reset segments of connections that it does not know.
+    """
     fresh = bitmaps.fresh & claimed_elsewhere
     return Bitmaps(own=bitmaps.own, held=bitmaps.held, fresh=fresh, bereft=bitmaps.bereft & fresh)

@@ -23,7 +23,7 @@ _DIGITS = tuple(bytes(48 + (owner == node) for owner in range(256)) for node in 
 
 
 def seats(weights: Mapping[NodeId, int], owned: Mapping[NodeId, int]) -> dict[NodeId, int]:
-    """How many buckets each node gets.
+    """Return how many buckets each node gets for its weight. `owned` has the numbers that the nodes own now.
 
     Every node gets the floor or the ceiling of its exact share `BUCKETS * weight / total` (so equal weights differ by
     at most one bucket), and weight 0 gets none. The odd buckets go first to nodes that already hold more than their
@@ -46,7 +46,7 @@ def seats(weights: Mapping[NodeId, int], owned: Mapping[NodeId, int]) -> dict[No
 
 
 def assign(previous: bytes, weights: Mapping[NodeId, int]) -> bytes:
-    """The owner map for `weights` that moves fewest buckets away from `previous`.
+    """Return the owner map for `weights` that moves the fewest buckets away from the map `previous`.
 
     Invariants: counts equal `seats(...)`; a bucket changes hands only if its owner is gone or holds more than its
     seats; so a dead node's buckets are the only ones that move when it dies, and a joiner takes just its share. With no
@@ -60,10 +60,10 @@ def assign(previous: bytes, weights: Mapping[NodeId, int]) -> bytes:
     room = seats(weights, owned)
     # Whole-map operations of bytes instead of a loop over buckets: a takeover waits for this.
     owners = bytearray(previous.translate(bytes(node if room.get(NodeId(node), 0) else NOBODY for node in range(256))))
-    for node, has in owned.items():
-        kept = min(has, room[node])
+    for node, count in owned.items():
+        kept = min(count, room[node])
         if kept:
-            _disown_last(owners, node, has - kept)
+            _disown_last(owners, node, count - kept)
             room[node] -= kept
     homeless = positions(bytes(owners), NOBODY)
     # Deal the rest out in turn, so that a dead node's neighbours in bucket space don't all land on one survivor.
@@ -86,7 +86,7 @@ def _disown_last(owners: bytearray, node: NodeId, count: int) -> None:
 
 
 def positions(owners: bytes, owner: int) -> list[int]:
-    """The buckets whose entry is `owner`, ascending."""
+    """Return the numbers of the buckets that `owner` has in the map `owners`, ascending."""
     marks = bytes(number == owner for number in range(256))
     return list(compress(range(len(owners)), owners.translate(marks)))
 
@@ -96,17 +96,17 @@ BitmapOf = Callable[[bytes, NodeId], int]
 
 
 def bitmap_of(owners: bytes, node: NodeId) -> int:
-    """The bitmap of the buckets that `node` owns."""
+    """Return the bitmap of the buckets that `node` has in the map `owners`."""
     digits = owners.translate(_DIGITS[node])
     return int(digits[::-1], 2)
 
 
 def bitmap_from_bits(bits: Iterable[bool]) -> int:
-    """The bitmap whose bit b is the b-th truth value of `bits`."""
+    """Return the bitmap whose bit b is the b-th truth value of `bits`."""
     digits = "".join("1" if bit else "0" for bit in bits)
     return int(digits[::-1] or "0", 2)
 
 
 def bitmap_bytes(bitmap: int) -> bytes:
-    """`bitmap` as the kernel's 512 bytes (64-bit words of a little-endian machine)."""
+    """Return `bitmap` as the kernel's 512 bytes (64-bit words of a little-endian machine)."""
     return bitmap.to_bytes(BITMAP_BYTES, "little")

@@ -36,11 +36,11 @@ class Caller:
 
     @property
     def account(self) -> str:
-        """The name without the node that `on` has added. No account has a blank in its name."""
+        """The caller's account: its name without the suffix " on NODE". No account has a blank in its name."""
         return account_of(self.name)
 
     def on(self, node: str) -> Caller:
-        """This caller as other nodes know it: "ops on node1". The first node that it has asked stays."""
+        """Return this caller as other nodes know it, such as "ops on node1". A name that has a node already stays."""
         return self if self.name != self.account else Caller(f"{self.name}{_ON}{node}", self.role)
 
 

@@ -97,12 +97,12 @@ def relation(mine: Generation, my_history: History, theirs: Generation, their_hi
 
 
 def newer(mine: Generation | None, theirs: Generation | None) -> str:
-    """Which replica has the higher epoch: `this`, `peer` or `neither`.
+    """Return which replica has the higher epoch: `this`, `peer` or `neither`.
 
     Pass None for a replica that is not consistent. The replicas must not have diverged.
     """
-    here, there = (0 if one is None else one.epoch for one in (mine, theirs))
-    return "neither" if here == there else "this" if here > there else "peer"
+    own_epoch, peer_epoch = (0 if generation is None else generation.epoch for generation in (mine, theirs))
+    return "neither" if own_epoch == peer_epoch else "this" if own_epoch > peer_epoch else "peer"
 
 
 def knows(history: History, generation: Generation) -> bool:
@@ -111,5 +111,5 @@ def knows(history: History, generation: Generation) -> bool:
 
 
 def extended(history: History, entry: HistoryEntry) -> History:
-    """`history` with one more entry. The oldest is dropped if there are too many."""
+    """Return `history` with `entry` appended, dropping the oldest entry if there are too many."""
     return (*history, entry)[-MAX_HISTORY:]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the data plane needs to know of a network interface."""
+"""The facts about a network interface that decide how the filter is attached to it."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class InterfaceFacts:
 
     @property
     def native_flaw(self) -> str:
-        """Why the filter would not work in this card's driver, although the driver takes it; "" if it would."""
+        """The reason why the filter would not work as native XDP in this driver, though it loads; "" if it would."""
         if self.driver == "hv_netvsc":
             return "hv_netvsc hands native XDP on to its virtual function, of which the filter knows nothing"
         if self.driver == "mlx5_core" and self.has_jumbo_frames:
@@ -46,7 +46,7 @@ class InterfaceFacts:
 
     @property
     def against_native(self) -> str:
-        """The same, or another reason why `auto` does not try native XDP."""
+        """The reason why the mode `auto` does not try native XDP on this interface; "" if it does."""
         if self.driver == "virtio_net":
             return "virtio_net switches its receive offloads off for native XDP"
         if self.native_flaw or self.driver in TRUSTED_DRIVERS:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a person says of a module when adding or changing it; the rest is found on the server."""
+"""The options that a person gives when adding or changing a module. The rest is detected on the server."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class ReadyOptions:
-    """What the person has chosen. An empty field means: use what is found on the server."""
+    """The options for adding a module from a template. An empty field means: use what is found on the server."""
 
     vip: str = ""
     service: str = ""
@@ -27,7 +27,7 @@ class ReadyOptions:
 
 @dataclass(frozen=True, slots=True)
 class MirrorOptions:
-    """What a person wants to change in a module's mirror. An empty field changes nothing."""
+    """The changes that a person wants in a module's mirror. An empty field changes nothing."""
 
     add: tuple[str, ...] = ()
     """Directories to mirror from now on."""

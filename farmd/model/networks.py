@@ -109,5 +109,6 @@ def split_networks(joined: bytes) -> list[PackedNetwork]:
 
 
 def _shortened(address: bytes, prefix_bits: int) -> PackedNetwork:
+    """Return the packed network of `prefix_bits` that contains the 16-byte `address`."""
     host_bits = _ALL_BITS - prefix_bits
     return (int.from_bytes(address) >> host_bits << host_bits).to_bytes(16) + bytes([prefix_bits])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farmctl patch`, its operation and the nodes say to each other."""
+"""The values that `farmctl patch`, its operation and the nodes exchange."""
 
 from __future__ import annotations
 

@@ -21,14 +21,14 @@ class Placed:
 
 
 def displaced(before: Sequence[Placed], after: Sequence[Placed]) -> frozenset[int]:
-    """Groups of `after` with clients that `before` puts into other buckets. Only clients that both serve count."""
+    """Return the groups of `after` with clients that `before` puts into other buckets. Only shared ports count."""
     return frozenset(
         new.group for new, old in _shared(sorted(before), sorted(after)) if (new.group, new.way) != (old.group, old.way)
     )
 
 
 def _shared(before: Sequence[Placed], after: Sequence[Placed]) -> Iterator[tuple[Placed, Placed]]:
-    """Each of `after` with each of `before` that has a port in common with it."""
+    """Yield each pair (new, old) from the sorted `after` and `before` that has a port in common."""
     at = 0
     for new in after:
         while at < len(before) and (before[at].service, before[at].last) < (new.service, new.first):
@@ -40,5 +40,5 @@ def _shared(before: Sequence[Placed], after: Sequence[Placed]) -> Iterator[tuple
 
 
 def added(before: Sequence[Placed], after: Sequence[Placed]) -> frozenset[int]:
-    """Groups of `after` with an entry that `before` does not have exactly so."""
-    return frozenset(one.group for one in set(after) - set(before))
+    """Return the groups of those entries of `after` that `before` does not have in exactly this form."""
+    return frozenset(entry.group for entry in set(after) - set(before))

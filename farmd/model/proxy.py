@@ -23,12 +23,12 @@ class RequestCounts:
 
     @property
     def failed(self) -> int:
-        """Whether the client has seen that or not."""
+        """The number of failed requests, whether they were retried on another node or the client saw the failure."""
         return self.repeated + self.lost
 
     @property
     def ended(self) -> int:
-        """Well or badly."""
+        """The number of requests that have ended, answered or failed."""
         return self.answered + self.failed
 
     def __add__(self, other: RequestCounts) -> RequestCounts:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `farmctl debug explain` can be asked."""
+"""The question that `farmctl debug explain` asks: a client, a service and a kind of packet."""
 
 from __future__ import annotations
 

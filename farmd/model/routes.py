@@ -21,7 +21,9 @@ _FULL = bytes(255 * (digit == ord("1")) for digit in range(256))
 
 
 def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
-    """The layers of one group; `claims` are the bitmaps of buckets of which each node may have connections.
+    """Return the layers of one group: maps that name each bucket's first holder, second holder, and so on.
+
+    `claims` are the bitmaps of buckets of which each node may have connections.
 
     Holders are in the order of `claims`, and those beyond `MAX_HOLDERS` are left out.
     Whole-map operations on integers instead of a loop over buckets: a takeover waits for this.
@@ -30,32 +32,32 @@ def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
     nobody = int.from_bytes(NO_OWNERS, "little")
     for node, bitmap in claims.items():
         waiting = _spread(bitmap) & ~_marks(owners, node)
-        mine = int.from_bytes(bytes([node]) * BUCKETS, "little")
+        node_map = int.from_bytes(bytes([node]) * BUCKETS, "little")
         for rank, layer in enumerate(layers):
             place = waiting & _marks(_bytes(layer), NOBODY)
-            layers[rank] = layer & ~place | mine & place
+            layers[rank] = layer & ~place | node_map & place
             waiting &= ~place
         if waiting and len(layers) < MAX_HOLDERS:
-            layers.append(nobody & ~waiting | mine & waiting)
+            layers.append(nobody & ~waiting | node_map & waiting)
     return tuple(_bytes(layer) for layer in layers)
 
 
 def following(me: NodeId, owners: bytes, layers: Sequence[bytes]) -> bytes:
-    """By bucket, the node to which `me` passes unknown packets on: the next holder, or `NOBODY`."""
+    """Return a map with, for each bucket, the next holder to which `me` passes unknown packets, or `NOBODY`."""
     answer = int.from_bytes(NO_OWNERS, "little")
     for askers, asked in zip((owners, *layers), layers, strict=False):
-        mine = _marks(askers, me)
-        answer = answer & ~mine | int.from_bytes(asked, "little") & mine
+        own_buckets = _marks(askers, me)
+        answer = answer & ~own_buckets | int.from_bytes(asked, "little") & own_buckets
     return _bytes(answer)
 
 
 def spokesman(view: View) -> NodeId | None:
-    """The node that speaks to neighbours for all: the lowest one, if possible one that serves."""
+    """Return the node that speaks to neighbours for the cluster: the lowest member, if possible one not drained."""
     return min(view.members - view.drained or view.members, default=None)
 
 
 def announcer(before: View, after: View) -> NodeId | None:
-    """Delivery `directed`: the node that tells neighbours where the VIPs are now. None: no node is lost, so they know.
+    """Return the node that announces the VIPs after a view change in delivery `directed`; None if no node is lost.
 
     One announcement corrects every neighbour, so one node makes it: among those that were members before, the next by
     number after the lowest lost one, if possible one that serves.
@@ -64,7 +66,9 @@ def announcer(before: View, after: View) -> NodeId | None:
 
 
 def next_after(lost: frozenset[NodeId], stayed: frozenset[NodeId], drained: frozenset[NodeId]) -> NodeId | None:
-    """The next of `stayed` by number after the lowest of `lost`, if possible one that is not drained."""
+    """Return the next of `stayed` by number after the lowest of `lost`, if possible not drained; None if either is
+    empty.
+    """
     candidates = stayed - drained or stayed
     if not lost or not candidates:
         return None
@@ -73,14 +77,15 @@ def next_after(lost: frozenset[NodeId], stayed: frozenset[NodeId], drained: froz
 
 
 def _spread(bitmap: int) -> int:
-    """A byte 255 for each bucket of the bitmap, 0 for the others, as one number."""
+    """Expand `bitmap` to one byte per bucket (255 if its bit is set, else 0), packed into one integer."""
     return int.from_bytes(f"{bitmap:0{BUCKETS}b}".encode().translate(_FULL), "big")
 
 
 def _marks(owners: bytes, node: int) -> int:
-    """A byte 255 where `node` stands in the map."""
+    """Return one byte per bucket (255 where `owners` names `node`, else 0), packed into one integer."""
     return int.from_bytes(owners.translate(bytes(255 * (number == node) for number in range(256))), "little")
 
 
 def _bytes(number: int) -> bytes:
+    """Convert an integer with one byte per bucket back into a map of buckets."""
     return number.to_bytes(BUCKETS, "little")

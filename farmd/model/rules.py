@@ -67,7 +67,7 @@ class ServicePorts:
 
     @classmethod
     def parse(cls, text: str) -> Self:
-        """From `80`, `53/udp` or `30000-30099/tcp`. Raises ValueError."""
+        """Parse ports from text such as `80`, `53/udp` or `30000-30099/tcp`. Raises ValueError."""
         match = re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?(?:/(tcp|udp))?", text.strip().lower())
         if match is None or not 0 < int(match[1]) <= int(match[2] or match[1]) < 65536:
             raise ValueError(f"{text!r} is not a port")
@@ -77,7 +77,7 @@ class ServicePorts:
         return ports_text(self.ports) + "/udp" * (self.protocol is Protocol.UDP)
 
     def overlaps(self, other: ServicePorts) -> bool:
-        """Whether both name one port of one protocol."""
+        """Return whether these ports and `other` have a port of the same protocol in common."""
         return self.protocol is other.protocol and (self.ports[0] in other.ports or other.ports[0] in self.ports)
 
 
@@ -109,12 +109,12 @@ class Rule:
 
     @property
     def ports(self) -> range:
-        """All its ports."""
+        """The range of all ports that the rule covers."""
         return range(self.port, (self.port if self.last_port is None else self.last_port) + 1)
 
     @property
     def ports_text(self) -> str:
-        """Its ports as farm.toml says them."""
+        """The rule's ports as written in farm.toml: `80`, `8000-8099` or `any`."""
         return ports_text(self.ports)
 
     @property
@@ -124,12 +124,12 @@ class Rule:
 
     @property
     def served_at(self) -> str:
-        """`192.0.2.100:80/tcp`, `[2001:db8::100]:80/tcp`: also in paths of the API."""
+        """The rule's VIP, ports and protocol, such as `192.0.2.100:80/tcp`. The API's paths use this form, too."""
         return f"{at_port(self.vip, self.ports_text)}/{self.protocol}"
 
     @property
     def place(self) -> str:
-        """Its name and where it leads, for people: `web (192.0.2.100:80)`."""
+        """The rule's name and address for messages, such as `web (192.0.2.100:80)`."""
         return f"{self.name} ({at_port(self.vip, self.ports_text)})"
 
 
@@ -138,7 +138,7 @@ _CONTROL_PORTS = frozenset({21, 69, 135, 554, 990, 2121, 3478, 5060, 5061, 5349}
 
 
 def with_listeners(rules: Sequence[Rule]) -> list[Rule]:
-    """The rules on whose ports a healthy service always listens.
+    """Return those of `rules` on whose ports a healthy service always listens.
 
     That leaves out a range beside the control port of a protocol that opens ports on demand: same VIP, same group.
     """
@@ -149,23 +149,23 @@ def with_listeners(rules: Sequence[Rule]) -> list[Rule]:
 
 
 def mapped(address: Address) -> bytes:
-    """The 16 bytes of an address in IPv6 form (IPv4: ::ffff:a.b.c.d)."""
+    """Return the 16 bytes of `address` in IPv6 form (IPv4 as ::ffff:a.b.c.d)."""
     return address.packed if address.version == 6 else bytes(10) + b"\xff\xff" + address.packed
 
 
 def unmapped(packed: bytes) -> Address:
-    """The inverse of `mapped`."""
+    """Return the address in the 16 bytes `packed`, as IPv4 if it is ::ffff:a.b.c.d. The inverse of `mapped`."""
     address = IPv6Address(packed)
     return address.ipv4_mapped or address
 
 
 def at_port(address: Address | str, port: object) -> str:
-    """An address with a port, as URLs have it: `192.0.2.1:80`, `[2001:db8::1]:80`."""
+    """Format `address` and `port` as in a URL: `192.0.2.1:80` or `[2001:db8::1]:80`."""
     return f"[{address}]:{port}" if ":" in str(address) else f"{address}:{port}"
 
 
 def ports_text(ports: range) -> str:
-    """Ports as farm.toml says them: `80`, `8000-8099` or `any`."""
+    """Format `ports` as in farm.toml: `80`, `8000-8099` or `any`."""
     if ports == ALL_PORTS:
         return "any"
     return str(ports[0]) if len(ports) == 1 else f"{ports[0]}-{ports[-1]}"
@@ -180,13 +180,13 @@ class RuleBook:
             self._services.setdefault((rule.vip, rule.protocol), []).append(rule)
 
     def find(self, vip: Address, protocol: Protocol, port: int) -> Rule | None:
-        """The rule that names this port."""
+        """Return the rule that covers `port` of `vip` and `protocol`, or None if there is none."""
         rules = self._services.get((vip, protocol), [])
         at = bisect_right(rules, port, key=lambda rule: rule.port) - 1
         return rules[at] if at >= 0 and port in rules[at].ports else None
 
     def orphan(self, vip: Address, protocol: Protocol) -> Rule | None:
-        """The rule for a later fragment whose first fragment this node has not seen. Only the first one has ports.
+        """Return the rule for an IP fragment without ports, whose first fragment this node has not seen, or None.
 
         If all rules of the VIP and protocol have the same group, and the same affinity other than `client-ip-port`, the
         port does not matter, and the first of these rules is taken. Else None.
@@ -199,7 +199,7 @@ class RuleBook:
         return first if alike else None
 
     def services(self) -> Iterable[tuple[Address, Protocol]]:
-        """Every VIP and protocol with rules."""
+        """Return every pair of VIP and protocol that has rules."""
         return self._services.keys()
 
 

@@ -19,10 +19,12 @@ _MASK = (1 << 64) - 1
 
 
 def _rotl(value: int, bits: int) -> int:
+    """Rotate the 64-bit `value` left by `bits`."""
     return ((value << bits) | (value >> (64 - bits))) & _MASK
 
 
 def _round(v0: int, v1: int, v2: int, v3: int) -> tuple[int, int, int, int]:
+    """Apply one SipHash round to the four state words, and return them."""
     v0 = (v0 + v1) & _MASK
     v1 = _rotl(v1, 13) ^ v0
     v0 = _rotl(v0, 32)
@@ -37,7 +39,7 @@ def _round(v0: int, v1: int, v2: int, v3: int) -> tuple[int, int, int, int]:
 
 
 def siphash13(key: bytes, message: bytes) -> int:
-    """SipHash-1-3 of `message` under a 16-byte `key`; 64 bits."""
+    """Return the 64-bit SipHash-1-3 of `message` under a 16-byte `key`."""
     if len(key) != 16:
         raise ValueError(f"a SipHash key has 16 bytes, not {len(key)}")
     k0, k1 = int.from_bytes(key[:8], "little"), int.from_bytes(key[8:], "little")
@@ -57,12 +59,12 @@ def siphash13(key: bytes, message: bytes) -> int:
 
 @lru_cache(maxsize=16)
 def factors(key: bytes) -> tuple[int, ...]:
-    """The five secret factors of `shortened`, 64 bits each: SipHash-1-3 of "address" and the factor's number."""
+    """Derive from `key` the five secret 64-bit factors with which `shortened` hashes IPv6 addresses."""
     return tuple(siphash13(key, b"address" + bytes([number])) for number in range(5))
 
 
 def shortened(secret: tuple[int, ...], address: bytes) -> int:
-    """32 bits that stand for the 16 bytes of an IPv6 address: pair-multiply-shift over its four 32-bit words.
+    """Hash the 16 bytes of an IPv6 `address` to 32 bits, by pair-multiply-shift with the factors `secret`.
 
     For any two addresses, equal with probability 2^-32 over the choice of `secret`. Sources: Thorup, "High Speed
     Hashing for Integers and Strings" (2015), section 3.3, after Dietzfelbinger (1996); NH in Black, Halevi, Krawczyk,
@@ -75,14 +77,14 @@ def shortened(secret: tuple[int, ...], address: bytes) -> int:
 
 
 def network_of(client: Address) -> Address:
-    """The network of a client that `client-network` hashes: /24 of IPv4, /64 of IPv6, as its first address."""
+    """Return the first address of the network that the affinity `client-network` hashes: /24 of IPv4, /64 of IPv6."""
     if isinstance(client, IPv4Address):
         return IPv4Address(int(client) & 0xFFFFFF00)
     return IPv6Address(int(client) >> 64 << 64)
 
 
 def client_message(key: bytes, affinity: Affinity, client: Address, extra: int) -> bytes:
-    """What is hashed for a client. Its bucket is `siphash13` of that, modulo `BUCKETS`.
+    """Return the bytes that are hashed for `client`. Its bucket is their `siphash13`, modulo `BUCKETS`.
 
     IPv4: the address and `extra` in network order, 6 bytes. IPv6: `shortened` (little-endian), `extra` and the number
     6, 7 bytes, so that no client of one family stands for one of the other. `extra` is the client's port with

@@ -24,12 +24,15 @@ class StatusCounts:
 
     @property
     def logged_beyond_plain(self) -> float:
-        """The lines that plain HTTP does not explain. A site may log only its redirects to HTTPS, or all but those."""
+        """The number of access log lines that answers in plain HTTP do not explain.
+
+        A site may log only its redirects to HTTPS, or all but those.
+        """
         return min(self.logged, abs(self.logged - self.plain))
 
     @property
     def are_seen(self) -> bool:
-        """Whether errors would have shown."""
+        """Whether the HTTP statuses of enough answers are known that errors would have shown."""
         if not self.answers:
             return self.logged > 0
         hidden = self.answers - self.plain

@@ -85,11 +85,11 @@ class StoryList(TypedDict):
 
 
 def text_of(sentences: Sequence[str]) -> str:
-    """The sentences, each with its full stop."""
-    return " ".join(f"{one}." for one in sentences)
+    """Join `sentences` into one text, adding a full stop to each."""
+    return " ".join(f"{sentence}." for sentence in sentences)
 
 
 def with_sentences(story: StoryData, lasting: Sequence[str], present: Sequence[str] = ()) -> StoryData:
-    """`story` with another text."""
+    """Return a copy of `story` whose text is the `lasting` sentences, followed by those true only at `present`."""
     sentences, end = [*lasting, *present], f" {text_of(present)}" if present else ""
     return {**story, "text": text_of(sentences), "sentences": sentences, "lasting": len(lasting), "present": end}

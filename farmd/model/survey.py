@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one node finds at some VIPs, whoever serves them."""
+"""The survey of some VIPs: what one node finds at them, whoever serves them."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class VipService:
 
     @classmethod
     def parse(cls, text: str) -> VipService:
-        """The inverse of `str`. Raises ValueError."""
+        """Parse a service from text such as `192.0.2.1 80/tcp`. Raises ValueError."""
         vip, port = text.split(" ")
         return cls(ip_address(vip), *port_and_protocol(port))
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node measures of its real traffic.
+"""The measurements that a node takes of its real traffic.
 
 A *request* begins when a client sends data on a TCP connection, and is *answered* by the next data back.
 """
@@ -51,6 +51,7 @@ class RuleTraffic:
         return self._plus(other, -1)
 
     def _plus(self, other: RuleTraffic, sign: int) -> RuleTraffic:
+        """Return these counters plus (`sign` 1) or minus (`sign` -1) those of `other`."""
         return RuleTraffic(
             self.connections + sign * other.connections,
             self.bytes_in + sign * other.bytes_in,
@@ -64,7 +65,7 @@ class RuleTraffic:
         )
 
     def as_data(self, service: str, seconds: float) -> ServiceTrafficData:
-        """Return it for the API, as the traffic of a whole service within `seconds`."""
+        """Return these counters in the API's form, as the traffic of `service` within `seconds`."""
         return {
             "service": service,
             "seconds": round(seconds, 3),
@@ -114,7 +115,7 @@ class ClientWait(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SocketActivity:
-    """What the kernel says of the server's end of a TCP connection."""
+    """The kernel's counters for the server's end of a TCP connection."""
 
     sent_ms: int
     received_ms: int
@@ -127,10 +128,12 @@ class SocketActivity:
 
     @property
     def silence_ms(self) -> int:
-        """How long neither end has spoken."""
+        """The milliseconds since either end of the connection last sent data."""
         return min(self.sent_ms, self.received_ms)
 
     @property
     def is_unread(self) -> bool:
-        """Whether it waits for the application. One that has written since the data came is not stuck."""
+        """Whether the connection waits for the application: not accepted yet, or with unread data
+        and no write since.
+        """
         return not self.is_accepted or (self.unread_bytes > 0 and self.received_ms <= self.sent_ms)

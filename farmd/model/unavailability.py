@@ -21,7 +21,7 @@ class Unavailability(IntEnum):
 
     @property
     def word(self) -> str:
-        """For JSON."""
+        """The reason's name in JSON, such as `no-listener`."""
         return self.name.lower().replace("_", "-")
 
 

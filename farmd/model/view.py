@@ -62,19 +62,19 @@ class VoterSet:
 
     @property
     def voters(self) -> Voters:
-        """Everybody on any list."""
+        """All nodes that are on any of the set's lists of voters."""
         return frozenset().union(*self.lists)
 
     def quorum(self, nodes: AbstractSet[NodeId]) -> bool:
-        """`nodes` have a majority of each list."""
+        """Return whether `nodes` include a majority of each list of voters."""
         return all(2 * len(voters & nodes) > len(voters) for voters in self.lists)
 
     def needs(self, node: NodeId) -> bool:
-        """No list has a majority without `node`: also while the lists change, nothing is decided without it."""
+        """Return whether no list of voters has a majority without `node`, so that nothing is decided without it."""
         return all(2 * len(voters - {node}) <= len(voters) for voters in self.lists)
 
     def reached(self, values: Mapping[NodeId, int]) -> int:
-        """The highest value that a whole quorum reaches. `values` must have entries for a quorum at least."""
+        """Return the highest value that all nodes of some quorum reach. `values` must have entries for a quorum."""
         tops = []
         for voters in self.lists:
             ranked = sorted((values[node] for node in voters if node in values), reverse=True)
@@ -82,7 +82,7 @@ class VoterSet:
         return min(tops)
 
     def covers(self, old: VoterSet) -> bool:
-        """May this one take the place of `old` on a disk?"""
+        """Return whether this voter set may safely replace `old` on a voter's disk."""
         if self.settled > NO_BALLOT and old.since <= self.settled:
             return True
         if old.since == NO_BALLOT and old.voters in self.lists:
@@ -90,16 +90,16 @@ class VoterSet:
         return self == old or set(old.lists) <= set(self.lists)
 
     def founded(self) -> VoterSet:
-        """The voter set of a farm that has begun, made from its `first_voter_set`: one list of all members."""
+        """Return the voter set that follows a new cluster's `first_voter_set`: a single list of all members."""
         return VoterSet(NO_BALLOT, (self.voters,))
 
     def adding(self, ballot: Ballot, *more: Voters) -> VoterSet:
-        """With `more` behind the lists that it has."""
+        """Return this voter set under `ballot`, with the lists `more` behind those that it has."""
         kept = tuple(voters for voters in self.lists if voters not in more)
         return VoterSet(ballot, (*kept, *dict.fromkeys(more)), self.settled)
 
     def covering(self, ballot: Ballot, others: Iterable[VoterSet], target: Voters) -> VoterSet:
-        """With the lists of `others` too, so that it covers each of these sets.
+        """Return this voter set under `ballot`, extended by the lists of `others`, so that it covers each of them.
 
         The last list is `target` if any of them has that, else the same as before.
         """
@@ -109,7 +109,10 @@ class VoterSet:
         )
 
     def ended(self, ballot: Ballot) -> VoterSet:
-        """Only the newest list is left. A lease must have been granted under this voter set."""
+        """Return the voter set under `ballot` that keeps only the newest list, which ends a change of voters.
+
+        A lease must have been granted under this voter set.
+        """
         return VoterSet(ballot, self.lists[-1:], self.since)
 
 
@@ -118,7 +121,7 @@ ABOVE_ALL = 1_000_000
 
 
 def voter_set_of_one(node: NodeId, latest: Ballot) -> VoterSet:
-    """The voter set by which `node` decides alone, on a person's command. It covers all earlier sets of the farm.
+    """Return the voter set by which `node` decides alone, on a person's command. It covers all earlier sets.
 
     `latest`: the highest ballot that `node` knows.
     """
@@ -131,7 +134,7 @@ NO_VOTER_SET = VoterSet(NO_BALLOT, (frozenset(),))
 
 
 def first_voter_set(everyone: frozenset[NodeId]) -> VoterSet:
-    """The voter set of a new farm: every member must agree once, also members that will not vote.
+    """Return the voter set of a new cluster: every member must agree once, also members that will not vote.
 
     A server with an empty disk cannot know whether the others have long been a farm without it. Only they know.
     """
@@ -187,35 +190,38 @@ class View:
         return self.drained - self.departures.drained
 
     def weight(self, group: int, node: NodeId) -> int:
-        """The weight that counts for `node` now: 0 while it is away, unavailable, or drained and not needed."""
+        """Return the weight that counts for `node` in `group` now: 0 while it is away, unavailable, or drained and not
+        needed.
+        """
         table = self.weights[group]
         unavailable = self.unavailable[group] if self.unavailable else frozenset()
         away = node not in self.members or node in _idle(self.members, self.drained, table, unavailable | self.lacking)
         return 0 if away else table[node]
 
     def share(self, group: int, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> int:
-        """The bitmap of buckets that `node` owns in `group`."""
+        """Return the bitmap of the buckets that `node` owns in `group`."""
         return bitmap_of(self.owners[group], node)
 
     def shares(self, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> tuple[int, ...]:
-        """`share` for every group."""
+        """Return the bitmap of the buckets that `node` owns, for every group."""
         return tuple(bitmap_of(owners, node) for owners in self.owners)
 
     def owner(self, group: int, bucket: int) -> NodeId | None:
-        """The node that owns `bucket` in `group`, if any."""
+        """Return the node that owns `bucket` in `group`, or None if nobody does."""
         owner = self.owners[group][bucket]
         return None if owner == NOBODY else NodeId(owner)
 
 
 def weights_table(weights: Mapping[NodeId, int]) -> bytes:
-    """A `View.weights` entry from a mapping; nodes that it does not name get 0."""
+    """Convert `weights` into an entry of `View.weights`, one byte per node. Nodes that it does not name get 0."""
     return bytes(weights.get(NodeId(node), 0) for node in range(MAX_NODES))
 
 
 def _idle(
     members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, unavailable: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """The nodes that should own nothing in a group. Drained nodes serve if all others are away or unavailable.
+    """Return the nodes that should own no buckets of a group. Drained nodes serve if all others are away or
+    unavailable.
 
     If only one node has a weight, a drain takes no clients away: the application itself must move to another node.
     """
@@ -234,11 +240,11 @@ def successor(
     unavailable: tuple[frozenset[NodeId], ...] = (),
     lacking: frozenset[NodeId] = frozenset(),
 ) -> View:
-    """The view that follows `previous` with these members: the same weights, the fewest buckets moved."""
+    """Return the view that follows `previous` with these `members`: the same weights, and the fewest buckets moved."""
     drained = previous.drained if drained is None else drained
     nobody: frozenset[NodeId] = frozenset()
-    each = zip(previous.weights, unavailable or (nobody,) * len(previous.weights), strict=True)
-    idle = tuple(_idle(members, drained, table, nodes | lacking) for table, nodes in each)
+    per_group = zip(previous.weights, unavailable or (nobody,) * len(previous.weights), strict=True)
+    idle = tuple(_idle(members, drained, table, nodes | lacking) for table, nodes in per_group)
     owners = tuple(
         assign(old, {node: 0 if node in idle_nodes else table[node] for node in members})
         for old, table, idle_nodes in zip(previous.owners, previous.weights, idle, strict=True)

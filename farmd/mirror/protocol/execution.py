@@ -26,7 +26,7 @@ from farmd.model.generation import BLANK
 
 
 def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
-    """Begin to carry out the request, or refuse it."""
+    """Begin to carry out `request` (promote, demote, stop, resync, verify or give up), or refuse it."""
     match request:
         case Promote():
             _promote(state, now_ns, request)
@@ -44,6 +44,7 @@ def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
 
 
 def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
+    """Begin a promotion by claiming the register, or refuse it. On a primary the request succeeds at once."""
     error = _refusal(state, request)
     if error is not None:
         state.refuse(request, error)
@@ -70,7 +71,8 @@ def on_hello(state: MirrorState) -> None:
 
 
 def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
-    record, theirs = state.record, state.peer_hello
+    """Return the error that forbids the promotion `request`, or None if this node may be promoted."""
+    record, peer_hello = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:
         return refusals.wrong_role("promote", "still starting", "Try again in a moment.")
     if state.phase is MirrorPhase.CLAIMING:
@@ -81,7 +83,7 @@ def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
         return None
     if state.disk_hangs:
         return refusals.disk_hangs(state)
-    if theirs is not None and theirs.primary and not state.split_brain:
+    if peer_hello is not None and peer_hello.primary and not state.split_brain:
         return refusals.peer_serves(state)
     if state.handed_over and request.accept < Accept.STALE:
         return refusals.handed_over(state)
@@ -102,21 +104,24 @@ def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
 
 
 def _refusal_for_blank_replica(state: MirrorState, request: Promote) -> FarmError | None:
-    theirs, accept = state.peer_hello, request.accept
-    if theirs is not None and theirs.generation != BLANK:
-        return refusals.peer_has_data(state) if theirs.consistent else refusals.beside_half_synced(state)
+    """Return the error that forbids promoting a new or given-up replica, or None if `request` accepts enough."""
+    peer_hello, accept = state.peer_hello, request.accept
+    if peer_hello is not None and peer_hello.generation != BLANK:
+        return refusals.peer_has_data(state) if peer_hello.consistent else refusals.beside_half_synced(state)
     if state.record.is_mixed:
         return None if accept is Accept.INCONSISTENT else refusals.given_up_mixed(state, request)
     # The register may still name a generation of a mirror that was removed. The administrator overrules the
     # register with `--accept stale`. Without a blank peer, that needs a replica that was given up (it has a tally), or
     # whose `--accept first` the arbiter has denied (`peer_stale`). A new disk must not pass for a stale replica.
-    may_overrule = theirs is not None or state.record.tally or state.record.peer_stale
+    may_overrule = peer_hello is not None or state.record.tally or state.record.peer_stale
     may_begin = accept is Accept.FIRST or (accept is Accept.STALE and may_overrule)
     return None if may_begin else refusals.blank(state)
 
 
 def _refusal_for_peers_files(state: MirrorState, request: Promote) -> FarmError | None:
-    """Refuse to discard what programs may have written to the peer's replica. No arbiter knows of such writes.
+    """Return an error if the promotion would discard unmirrored writes to the peer's replica; otherwise None.
+
+    No arbiter knows of such writes.
 
     Also refuse a person's request if the peer is blank, but may have been the last primary: its files may be newer.
     farmd's own request for a module passes, because the peer's disk is usually empty.
@@ -136,15 +141,15 @@ def _refusal_for_peers_files(state: MirrorState, request: Promote) -> FarmError 
 
 
 def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
-    """With the operator's arbiter: refuse a promotion that may lose data. None: the promotion may go on.
+    """Return an error if a promotion under the arbiter `operator` may lose data; otherwise None.
 
     Each node then has its own register, which does not show what the peer did. So this node judges by the peer's last
     `Hello`, and by what it knows of its own past.
     """
-    record, theirs = state.record, state.peer_hello
+    record, peer_hello = state.record, state.peer_hello
     if (newer := state.newer_peer) is not None:
         return refusals.denied(state, Register(newer.generation, newer.node))
-    peer_has_replica = theirs is not None and theirs.generation != BLANK
+    peer_has_replica = peer_hello is not None and peer_hello.generation != BLANK
     if state.missed_no_writes or record.peer_stale or peer_has_replica:
         return None
     return refusals.peer_may_have_served(state)
@@ -154,6 +159,7 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
 
 
 def _resync(state: MirrorState, request: ResyncRequest) -> None:
+    """Order a full comparison with the peer. Refuse unless this node is primary, and there is no split brain."""
     if state.phase is not MirrorPhase.PRIMARY:
         state.refuse(request, refusals.wrong_role("resync", str(state.phase), "Give the command to the primary."))
         return
@@ -165,6 +171,7 @@ def _resync(state: MirrorState, request: ResyncRequest) -> None:
 
 
 def _verify(state: MirrorState, request: VerifyRequest) -> None:
+    """Start a comparison of both replicas. Refuse unless this node is a primary whose peer is in sync."""
     if state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.SYNCED and state.session is not None:
         state.out.append(Verify(state.session, request.repair))
         state.done(request)
@@ -176,6 +183,7 @@ def _verify(state: MirrorState, request: VerifyRequest) -> None:
 
 
 def _give_up(state: MirrorState, request: GiveUp) -> None:
+    """Make this replica blank, so that the peer may overwrite it. Refuse unless this node is WAITING."""
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
         serves = (

@@ -33,21 +33,24 @@ class HandshakeResult(StrEnum):
 
 
 def shake_hands(mine: Hello, theirs: Hello, *, alone: bool) -> HandshakeResult:
-    """Decide for the node that sent `mine`. `alone`: that node acknowledges writes without its peer."""
+    """Decide what the node that sent `mine` must do about the peer that sent `theirs`.
+
+    `alone` says that the node acknowledges writes without its peer.
+    """
     if mine.mirror != theirs.mirror or mine.node == theirs.node:
         return HandshakeResult.FOREIGN
-    standing = compare(mine, theirs)
-    if standing is Relation.DIVERGED:
+    order = compare(mine, theirs)
+    if order is Relation.DIVERGED:
         return HandshakeResult.SPLIT_BRAIN
     if mine.primary:
-        return _as_primary(theirs, standing, alone=alone)
+        return _as_primary(theirs, order, alone=alone)
     if theirs.primary:
-        return HandshakeResult.WAIT if standing is Relation.AHEAD else HandshakeResult.TARGET
+        return HandshakeResult.WAIT if order is Relation.AHEAD else HandshakeResult.TARGET
     return HandshakeResult.WAIT
 
 
 def compare(mine: Hello, theirs: Hello) -> Relation:
-    """How this node's replica relates to the peer's.
+    """Return whether this node's replica (`mine`) equals, is ahead of, is behind or has diverged from the peer's.
 
     A replica that is not consistent is behind a consistent replica, even if it has the newer generation. Two replicas
     that are not consistent count as EQUAL. The exception is a consistent replica that was begun anew: see
@@ -61,18 +64,18 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
         return Relation.BEHIND
     if not mine.consistent and not theirs.consistent:
         return Relation.EQUAL
-    standing = relation(mine.generation, mine.history, theirs.generation, theirs.history)
+    order = relation(mine.generation, mine.history, theirs.generation, theirs.history)
     # A restored node lacks writes that its peer has. If the node has begun a generation after it was restored, it may
     # also have writes that the peer lacks: split brain.
     if mine.is_restored(theirs):
-        return Relation.BEHIND if standing in {Relation.EQUAL, Relation.BEHIND} else Relation.DIVERGED
+        return Relation.BEHIND if order in {Relation.EQUAL, Relation.BEHIND} else Relation.DIVERGED
     if theirs.is_restored(mine):
-        return Relation.AHEAD if standing in {Relation.EQUAL, Relation.AHEAD} else Relation.DIVERGED
-    return standing
+        return Relation.AHEAD if order in {Relation.EQUAL, Relation.AHEAD} else Relation.DIVERGED
+    return order
 
 
 def _was_begun_anew(one: Hello, other: Hello) -> bool:
-    """Whether a person has named `one` the first content, although the half-synced `other` has an earlier content.
+    """Return whether a person made `candidate` the first content, although the half-synced `other` has an earlier one.
 
     `other` may have the only snapshot of that content. A replica that was given up has no such protection.
     """
@@ -81,13 +84,14 @@ def _was_begun_anew(one: Hello, other: Hello) -> bool:
     if not (one.consistent and one.history and one.history[0].cause is Cause.FIRST):
         return False
     if other.history:
-        return not any(knows(other.history, its.generation) for its in one.history)
+        return not any(knows(other.history, entry.generation) for entry in one.history)
     # A comparison of everything has erased the history. A resync's source adopts its target's tally, so with
     # tally 0 `one` cannot have begun that comparison.
     return one.tally == 0 and one.is_restored(other)
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:
+    """Decide what a primary does about the peer that sent `theirs`, given how its own replica relates to the peer's."""
     if standing is Relation.BEHIND:
         return HandshakeResult.SPLIT_BRAIN if alone else HandshakeResult.STEP_DOWN
     if theirs.primary:

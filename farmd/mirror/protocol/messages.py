@@ -30,23 +30,30 @@ class Plan(StrEnum):
 
 
 def _unsigned(value: object, bits: int) -> int:
+    """Return `value` if it is an unsigned integer of at most `bits` bits. Raises ValueError otherwise."""
     if type(value) is not int or not 0 <= value < 1 << bits:
         raise ValueError(f"{value!r} is not a number of {bits} bits")
     return value
 
 
 def _read_history(rows: Any) -> History:
+    """Decode a history of generations from its JSON `rows`. Raises ValueError if it is too long."""
     if len(rows) > MAX_HISTORY:
         raise ValueError(f"a history of {len(rows)} generations")
     return tuple(HistoryEntry(*from_json(_HISTORY_ROW, row, is_strict=True)) for row in rows)
 
 
 def _write_history(history: History) -> list[Any]:
-    return [to_json((one.generation, one.node, one.at_s, one.cause), _HISTORY_ROW) for one in history]
+    """Encode a `history` of generations as JSON rows. The inverse of `_read_history`."""
+    return [to_json((entry.generation, entry.node, entry.at_s, entry.cause), _HISTORY_ROW) for entry in history]
 
 
 _Generation = Annotated[
-    Generation, WireForm(lambda one: [one.epoch, one.tag], lambda row: Generation(*(_unsigned(one, 64) for one in row)))
+    Generation,
+    WireForm(
+        lambda generation: [generation.epoch, generation.tag],
+        lambda row: Generation(*(_unsigned(number, 64) for number in row)),
+    ),
 ]
 _HISTORY_ROW: Any = tuple[_Generation, NodeId, int, Cause]
 _History = Annotated[History, WireForm(_write_history, _read_history)]
@@ -131,7 +138,7 @@ MirrorMessage = Hello | BecomeTarget | TargetReady | Done | Consistent | Resigne
 
 
 def decode(said: Any) -> MirrorMessage:
-    """Read a peer's message from its JSON. Ignores unknown fields. Raises ValueError if the message is invalid."""
+    """Decode a peer's message from its parsed JSON, ignoring unknown fields. Raises ValueError if it is invalid."""
     try:
         message = CoreMessage.decode(said)
     except (KeyError, TypeError) as error:

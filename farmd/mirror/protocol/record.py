@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one node of a mirror must still know after a crash, and the format of the file that holds it.
+"""The record: the state that a mirror's node must still know after a crash, and the format of its file.
 
 The file has two slots of 4 KiB. A record is written into both, one after the other, and only then does the node act on
 it. An interrupted write damages only its own slot, so after a crash the node reads either the new record or the
@@ -72,12 +72,12 @@ class MirrorRecord:
 
     @property
     def is_blank(self) -> bool:
-        """The replica is new or was given up, and no claim is open."""
+        """Whether the replica is new or was given up, and no claim is open."""
         return self.generation == BLANK and self.claim is None
 
     @property
     def half_synced(self) -> bool:
-        """A resync has begun to overwrite the replica and has not ended, the disk failed, or the replica was unguarded.
+        """Whether the replica cannot be trusted: a resync has not ended, its disk failed, or it was unguarded.
 
         A primary's failed disk counts only if that primary has handed over because of it.
         *Unguarded*: programs could write to the replica without the mirror (`farmd.mirror.datapath.guard_mounts`).
@@ -86,7 +86,9 @@ class MirrorRecord:
 
     @property
     def is_mixed(self) -> bool:
-        """The files may be a mixture of old and new: the replica is half-synced, or was given up while it was."""
+        """Whether the files may be a mixture of old and new: the replica is half-synced, or was
+        given up while it was.
+        """
         return self.gave_up_mixed if self.generation == BLANK else self.half_synced
 
 
@@ -95,7 +97,10 @@ class RecordDamaged(Exception):
 
 
 def encode_slot(record: MirrorRecord, counter: int) -> bytes:
-    """The content of one slot, for offset `(counter % 2) * SLOT_BYTES`. `counter` rises by one with every write."""
+    """Serialize `record` as one checksummed slot, for the file offset `(counter % 2) * SLOT_BYTES`.
+
+    `counter` rises by one with every write.
+    """
     flags = (
         _CONSISTENT * record.consistent
         | _WAS_PRIMARY * record.was_primary
@@ -107,8 +112,8 @@ def encode_slot(record: MirrorRecord, counter: int) -> bytes:
     )
     claim = (record.claim.expected, record.claim.new) if record.claim else (BLANK, BLANK)
     bases = sorted(record.bases)[-MAX_BASES:]
-    body = b"".join(_GENERATION.pack(one.epoch, one.tag) for one in (record.generation, *claim))
-    body += bytes((len(bases),)) + b"".join(_GENERATION.pack(one.epoch, one.tag) for one in bases)
+    body = b"".join(_GENERATION.pack(generation.epoch, generation.tag) for generation in (record.generation, *claim))
+    body += bytes((len(bases),)) + b"".join(_GENERATION.pack(base.epoch, base.tag) for base in bases)
     history = record.history[-MAX_HISTORY:]
     body += bytes((len(history),)) + b"".join(_pack_entry(entry) for entry in history)
     body += _TALLY.pack(record.tally)
@@ -118,28 +123,30 @@ def encode_slot(record: MirrorRecord, counter: int) -> bytes:
 
 
 def decode_slots(data: bytes) -> tuple[MirrorRecord, int] | None:
-    """The newest readable record and its counter; None if nothing was ever written.
+    """Return the newest readable record in the file's `data` with its counter, or None if none was ever written.
 
     Raises RecordDamaged if something was written but neither slot can be read.
     """
-    found, causes = [], []
+    decoded, causes = [], []
     for start in (0, SLOT_BYTES):
         slot = data[start : start + SLOT_BYTES]
         if any(slot):
             try:
-                found.append(_decode(slot))
+                decoded.append(_decode(slot))
             except (ValueError, IndexError, struct.error) as error:  # the last two: valid checksum, invalid body
                 causes.append(str(error))
-    if not found and causes:
+    if not decoded and causes:
         raise RecordDamaged("; ".join(causes))
-    return max(found, key=lambda each: each[1]) if found else None
+    return max(decoded, key=lambda record_and_counter: record_and_counter[1]) if decoded else None
 
 
 def _pack_entry(entry: HistoryEntry) -> bytes:
+    """Serialize one `entry` of the history for the record's file."""
     return _ENTRY.pack(entry.generation.epoch, entry.generation.tag, entry.node, entry.at_s, _CAUSES.index(entry.cause))
 
 
 def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
+    """Parse one `slot` of the record's file into the record and its counter. Raises ValueError if it is damaged."""
     if len(slot) < _HEAD.size + _CRC.size:
         raise ValueError("the slot is cut short")
     magic, version, length, counter, mirror, node, flags = _HEAD.unpack_from(slot)
@@ -179,6 +186,7 @@ def _decode(slot: bytes) -> tuple[MirrorRecord, int]:
 
 
 def _generations(slot: bytes, start: int, count: int) -> tuple[list[Generation], int]:
+    """Unpack `count` generations from `slot` at the offset `start`. Return them and the offset after them."""
     size = _GENERATION.size
-    found = [Generation(*_GENERATION.unpack_from(slot, start + number * size)) for number in range(count)]
-    return found, start + count * size
+    generations = [Generation(*_GENERATION.unpack_from(slot, start + number * size)) for number in range(count)]
+    return generations, start + count * size

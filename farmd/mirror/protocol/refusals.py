@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which refusal fits the state of a mirror, and which next step. `farmd.findings.catalogue.roles` has the kinds.
+"""Builds the refusal that fits a mirror's state, with its next step. `farmd.findings.catalogue.roles` has the kinds.
 
 The value `accept` appends `: --accept WORD` to the next step. The administrator must use that option on the node
 that refuses. So such a step must end with a command for this node, not for the peer.
@@ -43,39 +43,39 @@ ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database
 
 
 def give_up(state: MirrorState) -> str:
-    """The command that gives a replica up."""
+    """Return the quoted `farmctl` command that gives this mirror's replica up, for use in advice."""
     return f"`farmctl mirror resync {state.settings.name} --give-up`"
 
 
 def promote_peer(state: MirrorState) -> str:
-    """The advice to promote the other node."""
+    """Return the phrase that advises promoting the other node; for a module it points to `farmctl status` there."""
     peer = state.peer_name
     return f"do what `farmctl status` says on {peer}" if state.settings.has_module else f"promote {peer}"
 
 
 def _promote_peer(state: MirrorState) -> str:
-    """At the start of a sentence."""
+    """Return the advice to promote the other node, capitalized for the start of a sentence."""
     return promote_peer(state).capitalize()
 
 
 def _and_promote_it(state: MirrorState) -> str:
-    """What follows the advice to start the other node."""
+    """Return the phrase that follows "Start node N": to promote it, or for a module, that it takes over."""
     return (
         ": it takes over, or `farmctl status` there says why not" if state.settings.has_module else ", and promote it"
     )
 
 
 def denied(state: MirrorState, register: Register) -> FarmError:
-    """The register is not at this replica's generation: the arbiter has said so, or the peer's `Hello` shows it."""
-    if register.generation == BLANK and (known := state.newer_peer) is not None:  # A new arbiter knows less.
-        register = Register(known.generation, known.node)
-    mine, registered = state.record.generation, register.generation
+    """Return the refusal of a promotion because `register` does not name this replica's generation."""
+    if register.generation == BLANK and (newer_hello := state.newer_peer) is not None:  # A new arbiter knows less.
+        register = Register(newer_hello.generation, newer_hello.node)
+    own, registered = state.record.generation, register.generation
     if registered == BLANK:
         return ARBITER_IS_NEW.error(peer=state.peer_name, accept=Accept.STALE.word)
-    if mine.epoch > registered.epoch:
-        return ARBITER_IS_BEHIND.error(generation=str(mine), registered=str(registered), accept=Accept.STALE.word)
+    if own.epoch > registered.epoch:
+        return ARBITER_IS_BEHIND.error(generation=str(own), registered=str(registered), accept=Accept.STALE.word)
     peer, theirs = state.peer_name, state.peer_hello
-    if theirs is not None and theirs.generation == mine == BLANK:
+    if theirs is not None and theirs.generation == own == BLANK:
         return ARBITER_REMEMBERS.error(registered=str(registered), peer=peer, accept=Accept.STALE.word)
     if (newer := state.newer_peer) is not None and not newer.consistent:
         step = (
@@ -88,7 +88,7 @@ def denied(state: MirrorState, register: Register) -> FarmError:
         )
     elif theirs is not None:
         step = f"{_promote_peer(state)} instead. Only if you give its replica up, promote this node"
-    elif mine == BLANK:
+    elif own == BLANK:
         step = (
             f"Let {peer} connect, and try again: it must run, and its port must be open. "
             "If neither replica counts then, "
@@ -98,18 +98,18 @@ def denied(state: MirrorState, register: Register) -> FarmError:
     else:
         step = f"Start {peer} instead{_and_promote_it(state)}. Only if it is lost for good, promote this node"
     return REPLICA_STALE.error(
-        generation=str(mine), registered=str(registered), holder=register.holder, remedy=step, accept=Accept.STALE.word
+        generation=str(own), registered=str(registered), holder=register.holder, remedy=step, accept=Accept.STALE.word
     )
 
 
 def restored(state: MirrorState) -> FarmError:
-    """This node's disk was restored to an earlier moment, as from a virtual machine's snapshot. The peer's was not."""
-    peer, theirs = state.peer_name, state.peer_hello
+    """Return the refusal of a promotion because this node was restored to an earlier moment, as from a VM snapshot."""
+    peer, peer_hello = state.peer_name, state.peer_hello
     step = f"{_promote_peer(state)} instead"
     back = f"Only if you want to go back to that moment, first run {give_up(state)} on {peer}, then promote this node"
-    if theirs is None:
+    if peer_hello is None:
         step, back = f"Start {peer}{_and_promote_it(state)}", "Only if it is lost for good, promote this node"
-    if theirs is not None and not theirs.consistent:
+    if peer_hello is not None and not peer_hello.consistent:
         step = (
             f"The replica of {peer} is newer, but half-synced. To keep it, stop this node, "
             "so that no resync overwrites "
@@ -119,7 +119,7 @@ def restored(state: MirrorState) -> FarmError:
 
 
 def _look_first(state: MirrorState) -> str:
-    """The next step beside a blank peer, whose directory may still have the newest files."""
+    """Return the advice to look at a blank peer's files before promoting, since they may still be the newest."""
     peer, word = state.peer_name, accept_for_blank_replicas(state)
     return (
         f"First look at the files of {peer}: `status` there names their path. If they lack your latest data, "
@@ -130,7 +130,7 @@ def _look_first(state: MirrorState) -> str:
 
 
 def peer_may_have_served(state: MirrorState) -> FarmError:
-    """The peer may have been primary while this node was down."""
+    """Return the refusal of a promotion because the peer may have been primary while this node was down."""
     peer = state.peer_name
     if state.peer_hello is not None:
         return BLANK_PEER_MAY_HAVE_SERVED.error(peer=peer, remedy=_look_first(state), accept=Accept.STALE.word)
@@ -138,7 +138,7 @@ def peer_may_have_served(state: MirrorState) -> FarmError:
 
 
 def half_synced(state: MirrorState, request: Promote) -> FarmError:
-    """This replica is a mixture of old and new files."""
+    """Return the refusal of the promotion `request` because this replica is a mixture of old and new files."""
     kept = "; its last consistent state is kept" if request.has_snapshot else ""
     peer = state.peer_name
     step = f"Start {peer} and let the resync end. Only if {peer} is lost for good, promote this node"
@@ -166,7 +166,7 @@ def half_synced(state: MirrorState, request: Promote) -> FarmError:
 
 
 def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> str:
-    """The next step if one replica is blank and the other is half-synced. The blank one may be the only whole one."""
+    """Return the advice for when one replica is blank and the other half-synced: the blank one may be the whole one."""
     return (
         f"The replica of {blank_node} is new or was given up, but may still have whole files: look at those first. "
         f"If they are all there, run {give_up(state)} on {mixed_node}, and promote {blank_node} with "
@@ -175,25 +175,25 @@ def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> st
 
 
 def beside_half_synced(state: MirrorState) -> FarmError:
-    """This replica is blank, and the peer's is half-synced."""
+    """Return the refusal of a promotion because this replica is blank, and the peer's is half-synced."""
     peer = state.peer_name
     return PEER_HALF_SYNCED.error(peer=peer, remedy=keep_whole_files(state, "this node", peer))
 
 
 def differs(state: MirrorState) -> FarmError:
-    """A verify has found differences, and nobody has repaired them."""
+    """Return the refusal of a promotion because a verify has found differences that nobody has repaired."""
     peer = state.peer_name
     return REPLICA_DIFFERS.error(mirror=state.settings.name, peer=peer, accept=Accept.STALE.word)
 
 
 def peer_touched(state: MirrorState) -> FarmError:
-    """Programs may have written to the peer's replica without the mirror."""
+    """Return the refusal of a promotion because programs may have written to the peer's replica without the mirror."""
     cause, step = touched_advice(state)
     return PEER_HAS_UNMIRRORED_WRITES.error(cause=cause, peer=state.peer_name, remedy=step, accept=Accept.STALE.word)
 
 
 def touched_advice(state: MirrorState) -> tuple[str, str]:
-    """Which replica programs may have changed without the mirror, and how to keep their writes. Also for the status."""
+    """Return two texts: which replica programs may have changed without the mirror, and how to keep their writes."""
     peer, is_both = state.peer_name, state.is_touched and state.touched_peer is not None
     touched, other = (peer, "this node") if state.touched_peer else ("this node", peer)
     cause = (
@@ -219,14 +219,14 @@ def touched_advice(state: MirrorState) -> tuple[str, str]:
 
 
 def blank(state: MirrorState) -> FarmError:
-    """This replica is new, or was given up."""
+    """Return the refusal of a promotion because this replica is new, or was given up."""
     if state.peer_hello is not None and state.peer_hello.generation == BLANK:
         return BOTH_REPLICAS_NEW.error(accept=accept_for_blank_replicas(state))
     return REPLICA_IS_NEW.error(peer=state.peer_name, accept=Accept.FIRST.word)
 
 
 def given_up_mixed(state: MirrorState, request: Promote) -> FarmError:
-    """This replica was given up while it was half-synced."""
+    """Return the refusal of the promotion `request` because this replica was given up while it was half-synced."""
     kept = "; its last consistent state is kept" if request.has_snapshot else ""
     return GIVEN_UP_HALF_SYNCED.error(
         kept=kept, peer=state.peer_name, accept=(Accept.STALE if request.has_snapshot else Accept.INCONSISTENT).word
@@ -234,23 +234,23 @@ def given_up_mixed(state: MirrorState, request: Promote) -> FarmError:
 
 
 def accept_for_blank_replicas(state: MirrorState) -> str:
-    """The word for `--accept` while both replicas are blank. A shared register remembers a mirror that has had data."""
+    """Return the word for `--accept` while both replicas are blank: `stale` if a shared register remembers data."""
     had_data = state.record.tally or (state.peer_hello is not None and state.peer_hello.tally)
     return (Accept.STALE if had_data and not state.settings.by_operator else Accept.FIRST).word
 
 
 def peer_has_data(state: MirrorState) -> FarmError:
-    """This replica is blank, as on a new disk, and the peer's is not."""
+    """Return the refusal of a promotion because this replica is blank, as on a new disk, and the peer's is not."""
     return PEER_HAS_DATA.error(mirror=state.settings.name, peer=state.peer_name, first_step=_promote_peer(state))
 
 
 def not_first(state: MirrorState) -> FarmError:
-    """`--accept first`, although the mirror has content."""
+    """Return the refusal of `--accept first` because the mirror already has content."""
     return MIRROR_HAS_CONTENT.error(generation=str(state.record.generation))
 
 
 def peer_serves(state: MirrorState) -> FarmError:
-    """The peer is primary and connected."""
+    """Return the refusal of a promotion because the peer is primary and connected."""
     peer = state.peer_name
     step = f"Run `switchover` on {peer}: it hands over without losing anything."
     if state.phase is not MirrorPhase.SECONDARY:
@@ -263,44 +263,44 @@ def peer_serves(state: MirrorState) -> FarmError:
 
 
 def disk_hangs(state: MirrorState) -> FarmError:
-    """A data path still waits for this node's disk, and may yet change the replica."""
+    """Return the refusal of a promotion because a data path still waits for this disk, and may yet write to it."""
     return PROMOTION_DISK_HANGS.error(repair=disk_remedy(state))
 
 
 def disk_remedy(state: MirrorState) -> str:
-    """The next step for a node that is not primary, and whose disk hangs."""
+    """Return the advice for a node that is not primary, and whose disk hangs."""
     if state.record.peer_stale and state.newer_peer is None:
         return f"repair that disk: {state.peer_name} may lack what was written here"
     return f"repair that disk, or {promote_peer(state)}"
 
 
 def handed_over(state: MirrorState) -> FarmError:
-    """The peer was asked to take over and has not answered yet."""
+    """Return the refusal of a promotion because the peer was asked to take over and has not answered yet."""
     if state.successor_awaits_arbiter:
         return SUCCESSOR_AWAITS_ARBITER.error(peer=state.peer_name)
     return SUCCESSOR_SILENT.error(peer=state.peer_name, accept=Accept.STALE.word)
 
 
 def not_handed_over(state: MirrorState) -> FarmError:
-    """The peer was lost while this node resigned."""
+    """Return the error for a switchover whose peer was lost while this node resigned."""
     return SUCCESSOR_LOST.error(peer=state.peer_name)
 
 
 def split(state: MirrorState, verb: str) -> FarmError:
-    """Each replica may have writes that the other lacks."""
+    """Return the refusal of the command `verb` because of a split brain, with the histories of both replicas."""
     hello = state.peer_hello or state.earlier_hello
-    theirs = hello.history if hello else ()
+    peer_history = hello.history if hello else ()
     return (MODULE_REPLICAS_DIVERGED if state.settings.has_module else REPLICAS_DIVERGED).error(
         mirror=state.settings.name,
         command=verb,
         history=listed(state.record.history),
         peer=state.peer_name,
-        peer_history=listed(theirs),
+        peer_history=listed(peer_history),
     )
 
 
 def not_in_sync(state: MirrorState, verb: str) -> FarmError:
-    """The request needs a peer in sync, and this primary has none."""
+    """Return the refusal of the command `verb` because it needs a peer in sync, and this primary has none."""
     step = "Wait for the end of the resync. `farmctl status --verbose` shows its progress, or what holds it up."
     if state.peer_sync is PeerSync.NONE:
         step = "No resync runs: `farmctl status --verbose` says why."
@@ -308,12 +308,12 @@ def not_in_sync(state: MirrorState, verb: str) -> FarmError:
 
 
 def wrong_role(verb: str, role: str, next_step: str) -> FarmError:
-    """A node in this role cannot carry out the request."""
+    """Return the refusal of the command `verb` because the node is in `role`, with the advice `next_step`."""
     return WRONG_ROLE.error(
         command=verb, role="the standby" if role == MirrorPhase.SECONDARY else role, remedy=next_step
     )
 
 
 def listed(history: History) -> str:
-    """The last four generations of a history, newest last."""
+    """Return the last four generations of `history` as text, newest last."""
     return ", ".join(str(entry.generation) for entry in history[-4:]) or str(BLANK)

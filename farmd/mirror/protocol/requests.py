@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node may be asked to do, by the administrator, by farmd for a module, or by the node's own agent."""
+"""The requests that the administrator, farmd (for a module) or the agent itself can give a mirror's node."""
 
 from __future__ import annotations
 

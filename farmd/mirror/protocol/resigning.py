@@ -41,6 +41,7 @@ def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
 
 
 def _demote(state: MirrorState, now_ns: int, request: Demote) -> None:
+    """Begin to resign for a demotion or switchover, or refuse `request` if this node's state forbids it."""
     verb = "swap" if request.handover else "demote"
     if state.resign_request is not None and state.resign_request is not request:
         state.refuse(
@@ -61,6 +62,7 @@ def _demote(state: MirrorState, now_ns: int, request: Demote) -> None:
 
 
 def _stop(state: MirrorState, now_ns: int, request: Stop) -> None:
+    """Stop this node: a primary first resigns or steps down, and a waiting demotion is refused."""
     if isinstance(waiting := state.resign_request, Demote):
         verb = "swap" if waiting.handover else "demote"
         state.refuse(waiting, refusals.wrong_role(verb, "being stopped", f"See `status` on {state.peer_name}."))
@@ -77,6 +79,7 @@ def _stop(state: MirrorState, now_ns: int, request: Stop) -> None:
 
 
 def _halt(state: MirrorState, request: Stop) -> None:
+    """Enter the phase STOPPED, confirm `request`, and command the agent to end."""
     state.phase = MirrorPhase.STOPPED
     state.claim_at_ns = state.peer_due_ns = state.step_down_at_ns = FAR_NS
     state.done(request)
@@ -140,12 +143,13 @@ def resign_if_due(state: MirrorState, now_ns: int) -> None:
 
 
 def on_serving_ended(state: MirrorState) -> None:
-    """No application uses the directory any more: make this replica durable, and the peer's if it is in sync."""
+    """Sync this replica, and the peer's if it is in sync, once a resigning primary has stopped serving."""
     if state.phase is MirrorPhase.RESIGNING:
         _make_durable(state)
 
 
 def _make_durable(state: MirrorState) -> None:
+    """Command a checkpoint of both disks if the peer is in sync, or else a flush of this disk alone."""
     if state.peer_sync is PeerSync.SYNCED and state.session is not None:
         state.out.append(Checkpoint(state.session))
     else:
@@ -153,7 +157,7 @@ def _make_durable(state: MirrorState) -> None:
 
 
 def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
-    """Both replicas are equal and durable, so the primary resigns. Either node may be promoted next."""
+    """Finish resigning now that both replicas are equal and durable, and hand over if that was requested."""
     if (
         state.phase is not MirrorPhase.RESIGNING
         or state.peer_sync is not PeerSync.SYNCED
@@ -178,14 +182,14 @@ def _await_takeover(state: MirrorState, now_ns: int) -> None:
 
 
 def on_hello(state: MirrorState, hello: Hello) -> None:
-    """The peer's `Hello` may show that a handover has ended: the peer is primary, or no longer claims the register."""
+    """End the wait for a handover if the peer's `hello` shows that it is primary, or has stopped claiming."""
     gave_up = state.peer_hello is not None and state.peer_hello.claiming and not hello.claiming
     if hello.primary or gave_up:
         state.handed_over = False
 
 
 def on_flushed(state: MirrorState) -> None:
-    """This replica is durable, so the primary resigns without its peer.
+    """Finish resigning without the peer, now that this replica is durable.
 
     If the primary had gone on alone, only this node may be promoted next. If the primary lost a peer in sync while it
     resigned, either node may be promoted.
@@ -200,7 +204,7 @@ def on_flushed(state: MirrorState) -> None:
 
 
 def on_lost(state: MirrorState) -> None:
-    """The peer is lost while this node resigns. Suspended I/O fails: a resigning node does not claim to go on alone."""
+    """Handle the loss of the peer while resigning: let suspended I/O fail, and flush this replica alone."""
     state.peer_sync = PeerSync.NONE
     if state.gate is AckGate.PEER:
         state.set_gate(AckGate.CLOSED)
@@ -209,6 +213,7 @@ def on_lost(state: MirrorState) -> None:
 
 
 def _resigned(state: MirrorState, message: Resigned | None) -> None:
+    """Give up the primary role, send the peer `message` (None: disconnect instead), and answer the request."""
     request, state.resign_request = state.resign_request, None
     state.persist(was_primary=False)
     if message is not None:
@@ -224,6 +229,7 @@ def _resigned(state: MirrorState, message: Resigned | None) -> None:
 
 
 def _answer(state: MirrorState, request: Demote | Stop | None, *, has_notified_peer: bool) -> None:
+    """Complete the `request` that made this node resign. A switchover fails unless the peer was notified."""
     if isinstance(request, Stop):
         _halt(state, request)
     elif isinstance(request, Demote) and request.handover and not has_notified_peer:

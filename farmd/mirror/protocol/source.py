@@ -19,7 +19,7 @@ from farmd.model.generation import BLANK, Cause, Generation
 
 
 def why_no_resync(state: MirrorState) -> str:
-    """The reason against a resync of the peer's replica; "" if there is none. `is_resync_forced` overrules it."""
+    """Return why no resync to the peer may begin by itself, or "" if one may. `is_resync_forced` overrules it."""
     name, peer, theirs = state.settings.name, state.peer_name, state.peer_hello
     where = f"Run `farmctl status {name}` on {peer}: the line `replica at` says where its files are"
     if state.disk_failed:
@@ -58,8 +58,7 @@ def why_no_resync(state: MirrorState) -> str:
 
 
 def _has_no_lasting_generation(theirs: Hello) -> bool:
-    """The peer's replica is blank, or the peer has become the target of an unfinished resync that compares
-    everything."""
+    """Return whether the peer's replica is blank, or the target of an unfinished resync that compares everything."""
     return theirs.generation.epoch == 0
 
 
@@ -90,10 +89,10 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
         # claim: the register need not hold its generation. The resync ends only when that is granted: see
         # `finish_resync`.
         claims.claim_by_force(state, now_ns, ClaimReason.ALONE)
-    known = theirs.generation in record.bases or theirs.generation == record.generation
-    mine = state.hello()
-    restored = theirs.is_restored(mine) or mine.is_restored(theirs)
-    by_log = known and state.log_usable and theirs.log_usable and not state.is_resync_forced and not restored
+    is_base = theirs.generation in record.bases or theirs.generation == record.generation
+    own_hello = state.hello()
+    restored = theirs.is_restored(own_hello) or own_hello.is_restored(theirs)
+    by_log = is_base and state.log_usable and theirs.log_usable and not state.is_resync_forced and not restored
     base = theirs.generation
     if not by_log:
         # The activity log says "everything" from now on, which covers the differences to any replica. If this resync is
@@ -113,7 +112,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
     state.peer_due_ns = now_ns + state.settings.answer_ns
     state.send(BecomeTarget(record.generation, plan, base))
     text = f"bringing {state.peer_name} up to date"
-    if theirs.consistent and theirs.is_restored(mine):
+    if theirs.consistent and theirs.is_restored(own_hello):
         text += ": it was restored to an earlier moment, so everything is compared"
     elif theirs.touched:
         text += ": this discards what programs may have written there without the mirror"
@@ -123,7 +122,7 @@ def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
 
 
 def _is_first_resync(record: MirrorRecord) -> bool:
-    """The mirror is still in its first generation, and no resync is unfinished.
+    """Return whether the mirror is still in its first generation, and no resync is unfinished.
 
     After an interrupted resync, a person may have promoted the half-synced peer, and so changed the register.
     """
@@ -131,7 +130,7 @@ def _is_first_resync(record: MirrorRecord) -> bool:
 
 
 def on_ready(state: MirrorState) -> None:
-    """The target has recorded that its replica is not consistent: begin to send."""
+    """Start sending the resync, now that the target has recorded that its replica is not consistent."""
     if state.peer_sync is PeerSync.ASKED and state.session is not None:
         state.peer_sync = PeerSync.COPYING
         state.peer_due_ns = FAR_NS
@@ -139,7 +138,7 @@ def on_ready(state: MirrorState) -> None:
 
 
 def on_sent(state: MirrorState, now_ns: int) -> None:
-    """The peer has applied everything that it lacked, and gets each new change."""
+    """Go on to finish the resync, now that the peer has applied everything that it lacked."""
     if state.peer_sync is PeerSync.COPYING:
         state.peer_sync = PeerSync.SENT
         finish_resync(state, now_ns)
@@ -159,7 +158,10 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
 
 
 def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
-    """The peer may be promoted from now on. Drop all bases (rule 9 in `core`): the peer has the current generation."""
+    """Mark the peer as in sync after its `Consistent`, and drop all bases (rule 9 in `core`).
+
+    If this node has begun a new generation meanwhile, send `Done` again instead.
+    """
     if state.peer_sync not in {PeerSync.CONFIRMING, PeerSync.SYNCED}:
         return
     if message.generation != state.record.generation:
@@ -179,7 +181,7 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
 
 
 def on_lost(state: MirrorState, now_ns: int) -> None:
-    """The peer is lost. Nothing is acknowledged alone before the arbiter has agreed (rule 3 in `core`)."""
+    """Handle the primary's loss of its peer: suspend I/O, and ask the arbiter to go on alone (rule 3 in `core`)."""
     if state.peer_sync is PeerSync.SYNCED:
         state.lost_when_full = state.is_full
     state.peer_sync, state.peer_due_ns = PeerSync.NONE, FAR_NS
@@ -191,7 +193,7 @@ def on_lost(state: MirrorState, now_ns: int) -> None:
 
 
 def on_space_freed(state: MirrorState) -> None:
-    """This disk has room again, so files were removed here. Let a resync remove them from the peer's full disk, too.
+    """Allow a resync to the peer's full disk once this disk has room again, so that removed files go there, too.
 
     Do that only if this disk was full when the peer was lost, and the peer's disk is full now. If this disk still had
     room then, the peer's disk may simply be smaller, and the resync would never end.
@@ -201,7 +203,7 @@ def on_space_freed(state: MirrorState) -> None:
 
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
-    """A request to resync: disconnect the peer, and compare everything when it is back."""
+    """Carry out a request to resync: disconnect the peer, and compare everything when it is back."""
     if by_person:  # A person vouches for this replica. The agent's own request must not overrule `why_no_resync`.
         state.is_resync_forced, state.disk_failed, state.is_disputed = True, False, False
     else:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a node's core remembers between two events, and small actions that the other modules share."""
+"""The state of a node's state machine between two events, and small actions that the other modules share."""
 
 from __future__ import annotations
 
@@ -212,43 +212,43 @@ class MirrorState:
 
     @property
     def can_peer_take_over(self) -> bool:
-        """The peer is in sync, and has not said that it cannot write."""
+        """Whether the peer is in sync, and has not reported that it cannot write."""
         return self.peer_sync is PeerSync.SYNCED and not self.is_peer_unwritable
 
     @property
     def is_primary(self) -> bool:
-        """Applications may be using the directory."""
+        """Whether this node is primary or still resigning, so that applications may be using the directory."""
         return self.phase in {MirrorPhase.PRIMARY, MirrorPhase.RESIGNING}
 
     @property
     def io_suspended(self) -> bool:
-        """This node is primary and has lost its peer. Operations wait until the arbiter lets it go on alone."""
+        """Whether this primary has lost its peer, so that operations wait until the arbiter lets it go on alone."""
         has_peer = self.peer_sync in {PeerSync.CONFIRMING, PeerSync.SYNCED}
         return self.phase is MirrorPhase.PRIMARY and self.gate is AckGate.PEER and not has_peer
 
     @property
     def is_restored(self) -> bool:
-        """This node is new, or its whole server was set back to an earlier state (rule 10 in `core`).
+        """Whether this node is new, or its whole server was set back to an earlier state (rule 10 in `core`).
 
         Its tally is then two or more behind that of a peer that has a replica, even a half-synced replica.
         """
-        theirs = self.peer_hello or self.earlier_hello
-        return theirs is not None and theirs.generation != BLANK and self.hello().is_restored(theirs)
+        peer_hello = self.peer_hello or self.earlier_hello
+        return peer_hello is not None and peer_hello.generation != BLANK and self.hello().is_restored(peer_hello)
 
     @property
     def newer_peer(self) -> Hello | None:
-        """The peer's last `Hello`, if it showed a later generation of this node's data.
+        """The peer's last `Hello` if it showed a later generation of this node's data; otherwise None.
 
         A half-synced replica counts, too: its disk may have failed after it acknowledged writes alone.
         """
-        theirs = self.peer_hello or self.earlier_hello
-        return theirs if theirs is not None and knows(theirs.history[:-1], self.record.generation) else None
+        peer_hello = self.peer_hello or self.earlier_hello
+        return peer_hello if peer_hello is not None and knows(peer_hello.history[:-1], self.record.generation) else None
 
     @property
     def touched_peer(self) -> Hello | None:
-        """The peer's last `Hello`, if programs may have changed its consistent replica without the mirror."""
-        theirs = self.peer_hello or self.earlier_hello
-        return theirs if theirs is not None and theirs.touched and theirs.consistent else None
+        """The peer's last `Hello` if programs may have changed its consistent replica without the mirror; else None."""
+        peer_hello = self.peer_hello or self.earlier_hello
+        return peer_hello if peer_hello is not None and peer_hello.touched and peer_hello.consistent else None
 
     @property
     def served_last(self) -> bool:
@@ -257,33 +257,33 @@ class MirrorState:
 
     @property
     def blank_peer_may_be_newer(self) -> bool:
-        """The peer is blank, and may have been primary after this node.
+        """Whether the peer's replica is blank, and the peer may have been primary after this node.
 
         Under the operator's arbiter that is always possible: only the peer's lost record knew of its promotion.
         """
-        theirs = self.peer_hello or self.earlier_hello
-        is_blank = theirs is not None and theirs.generation == BLANK
+        peer_hello = self.peer_hello or self.earlier_hello
+        is_blank = peer_hello is not None and peer_hello.generation == BLANK
         return is_blank and (self.settings.by_operator or not self.served_last)
 
     @property
     def has_stale_peer(self) -> bool:
-        """The peer is connected, and this replica has a later generation of the peer's data."""
+        """Whether the peer is connected, and this replica has a later generation of the peer's data."""
         return self.peer_hello is not None and knows(self.record.history[:-1], self.peer_hello.generation)
 
     @property
     def successor_awaits_arbiter(self) -> bool:
-        """This node has asked the peer to take over, and the arbiter has not answered the peer's claim yet."""
+        """Whether this node has asked the peer to take over, and the arbiter has not answered the peer's claim yet."""
         is_claiming = self.peer_hello is not None and self.peer_hello.claiming
         return self.handed_over and is_claiming and not self.settings.by_operator
 
     @property
     def peer_name(self) -> str:
-        """What people call the other node."""
+        """The other node's name for messages, such as "node 2"."""
         return f"node {self.settings.peer}"
 
     @property
     def why_half_synced(self) -> str:
-        """Why this replica is half-synced.
+        """The reason why this replica is half-synced, as a phrase for messages.
 
         The record does not show whether a resync was interrupted or the replica was unguarded, so the text names both.
         """
@@ -297,7 +297,7 @@ class MirrorState:
         self.out.append(Persist(self.record))
 
     def begin_generation(self, now_ns: int, claim: Claim, cause: Cause, **changes: Any) -> None:
-        """The arbiter granted `claim`: record its new generation as that of this replica.
+        """Record the new generation of the granted `claim` as this replica's, with the further record `changes`.
 
         The old generation is added to `record.bases`: a peer that has it differs only where the activity log says.
         """
@@ -317,7 +317,7 @@ class MirrorState:
         self.out.append(SetGate(gate))
 
     def hello(self) -> Hello:
-        """This node's `Hello` as it would be now."""
+        """Return the `Hello` message that describes this node's present role and replica."""
         record = self.record
         return Hello(
             mirror=record.mirror,

@@ -61,26 +61,28 @@ class MirrorStatus:
 
 
 class Why(NamedTuple):
-    """`MirrorStatus.why` and its `promotion_advice`."""
+    """A sentence that explains a node's state, and whether it advises a promotion."""
 
     text: str
     advice: PromotionAdvice = PromotionAdvice.NONE
 
     def after(self, words: str) -> Why:
-        """With `words` before it."""
+        """Return a copy of this explanation with `words` put in front of its text."""
         return Why(words + self.text, self.advice)
 
 
 def _conditional(text: str) -> Why:
+    """Return an explanation with `text` that advises a promotion only after a further step."""
     return Why(text, PromotionAdvice.CONDITIONAL)
 
 
 def _plain(text: str) -> Why:
+    """Return an explanation with `text` that says that only a promotion is missing."""
     return Why(text, PromotionAdvice.PLAIN)
 
 
 def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus:
-    """The node as it is now. `has_snapshot`: see `Promote`."""
+    """Return the node's status, derived from `state`. `has_snapshot`: a half-synced replica could be restored."""
     why = _why(state, Promote(has_snapshot=has_snapshot))
     return MirrorStatus(
         phase=state.phase,
@@ -101,19 +103,27 @@ def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus
 
 
 def _newer(state: MirrorState) -> str | None:
-    mine, theirs = state.hello(), state.peer_hello
-    if theirs is None or state.split_brain or not (mine.consistent or theirs.consistent):
+    """Return which replica has data that the other lacks: "this", "peer" or "neither"; None if that is unknown."""
+    own_hello, peer_hello = state.hello(), state.peer_hello
+    if peer_hello is None or state.split_brain or not (own_hello.consistent or peer_hello.consistent):
         return None
     # A half-synced replica may have writes that the other lacks: its disk may have failed while it was primary alone.
-    if (state.has_stale_peer and not mine.consistent) or (state.newer_peer and not theirs.consistent):
+    if (state.has_stale_peer and not own_hello.consistent) or (state.newer_peer and not peer_hello.consistent):
         return None
     # A node that was restored to an earlier moment may have the peer's generation. Only the tallies show the restore.
-    if mine.consistent and theirs.consistent and (mine.is_restored(theirs) or theirs.is_restored(mine)):
-        return "peer" if mine.is_restored(theirs) else "this"
-    return newer(mine.generation if mine.consistent else None, theirs.generation if theirs.consistent else None)
+    if (
+        own_hello.consistent
+        and peer_hello.consistent
+        and (own_hello.is_restored(peer_hello) or peer_hello.is_restored(own_hello))
+    ):
+        return "peer" if own_hello.is_restored(peer_hello) else "this"
+    return newer(
+        own_hello.generation if own_hello.consistent else None, peer_hello.generation if peer_hello.consistent else None
+    )
 
 
 def _may_promote_either(state: MirrorState) -> bool:
+    """Return whether nobody is primary, and both replicas are equal and fit, so that either node may be promoted."""
     mine, theirs = state.hello(), state.peer_hello
     if state.phase is not MirrorPhase.WAITING or theirs is None or state.split_brain or state.is_restored:
         return False
@@ -123,7 +133,7 @@ def _may_promote_either(state: MirrorState) -> bool:
 
 
 def _why(state: MirrorState, promotion: Promote) -> Why:
-    """The advice is what the refusal of `promotion` would say."""
+    """Explain the node's state in a sentence. Its advice matches what a refusal of `promotion` would say."""
     peer, has_module = state.peer_name, state.settings.has_module
     if state.split_brain:
         step = f"choose which to give up, demote it if it is primary, and run {give_up(state)} there"
@@ -171,6 +181,7 @@ def _why(state: MirrorState, promotion: Promote) -> Why:
 
 
 def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
+    """Explain why this replica is half-synced, and what to do given the peer's state."""
     why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
     if theirs is None and state.is_full:  # Each resync that finds no room ends the connection for a moment.
         return Why(f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it")
@@ -194,7 +205,7 @@ def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
 
 
 def _advice_for_blank_replica(state: MirrorState, promotion: Promote) -> Why:
-    """The next step for a blank replica."""
+    """Return the advice for a node whose replica is new or was given up, given the peer's state."""
     peer, theirs = state.peer_name, state.peer_hello
     promote = "promote the node with the right files with --accept"
     if theirs is None:
@@ -213,6 +224,7 @@ def _advice_for_blank_replica(state: MirrorState, promotion: Promote) -> Why:
 
 
 def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
+    """Advise which node to promote while both are connected and neither is primary. `theirs` is the peer's `Hello`."""
     peer = state.peer_name
     if _may_promote_either(state):
         return _plain("promote either node")
@@ -244,6 +256,7 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
 
 
 def _why_primary(state: MirrorState) -> str:
+    """Return the sentence that says whether a primary is in sync with its peer, or why it is not."""
     peer = state.peer_name
     if state.peer_sync is PeerSync.SYNCED:
         return f"in sync with {peer}"

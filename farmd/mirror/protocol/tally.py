@@ -23,14 +23,17 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
 def on_disks_synced(state: MirrorState, number: int) -> None:
-    """The log wants to forget what both disks have: begin to raise the tally, if the peer follows this node."""
+    """Begin to raise the tally after sync `number`, so that the activity log may forget what both disks have.
+
+    Does nothing unless the peer follows this node.
+    """
     if state.peer_sync not in {PeerSync.NONE, PeerSync.ASKED}:
         state.tally_goal, state.sync_number = state.record.tally + RESTORED_GAP, number
         _next_step(state)
 
 
 def on_hello(state: MirrorState, theirs: Hello) -> None:
-    """A target or secondary takes the primary's tally if that is higher. A primary goes on towards `tally_goal`."""
+    """React to the peer's tally: a target or secondary adopts a higher one, and a primary goes on towards its goal."""
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         _next_step(state)
     elif theirs.tally > state.record.tally:
@@ -39,11 +42,11 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 
 def _next_step(state: MirrorState) -> None:
     """Raise this node's tally by one, once the peer has the same tally. At the goal, let the log forget."""
-    mine, theirs = state.record.tally, state.peer_hello
-    if state.tally_goal is None or not state.is_primary or state.session is None or theirs is None:
+    own_tally, peer_hello = state.record.tally, state.peer_hello
+    if state.tally_goal is None or not state.is_primary or state.session is None or peer_hello is None:
         return
-    if theirs.tally == mine < state.tally_goal:
-        state.persist(tally=mine + 1)
-    elif theirs.tally == mine:
+    if peer_hello.tally == own_tally < state.tally_goal:
+        state.persist(tally=own_tally + 1)
+    elif peer_hello.tally == own_tally:
         state.tally_goal = None
         state.out.append(MayForget(state.session, state.sync_number))

@@ -36,14 +36,14 @@ def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
 
 
 def on_done(state: MirrorState, message: Done) -> None:
-    """The primary has sent everything. Flush this replica first: it counts as consistent only when it is durable."""
+    """Flush this replica after the primary's `Done`: it counts as consistent only when it is durable."""
     if state.phase in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         state.done_to_confirm = message
         state.flush()
 
 
 def on_flushed(state: MirrorState) -> None:
-    """The replica is durable: record that it is consistent, and only then clear the activity log."""
+    """Complete a resync after its flush: record the replica as consistent, clear the activity log, and confirm."""
     done = state.done_to_confirm
     if done is None or state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         return
@@ -77,7 +77,7 @@ def on_lost(state: MirrorState) -> None:
 
 
 def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
-    """The primary has resigned. If it hands over, claim the register."""
+    """Stop following the primary that has resigned, and claim the register if it hands over."""
     if state.phase is not MirrorPhase.SECONDARY or message.generation != state.record.generation:
         return
     state.phase, state.peer_due_ns = MirrorPhase.WAITING, FAR_NS
@@ -88,7 +88,7 @@ def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
 
 
 def on_replica_intact(state: MirrorState, event: ReplicaIsIntact) -> None:
-    """This replica is consistent: a resync had not changed it yet, or the agent restored it from its snapshot.
+    """Mark the replica as consistent again, because a resync had not changed it yet or its snapshot was restored.
 
     The peer's replica is a later state of this replica, so `peer_stale` is cleared. The activity log does not describe
     a replica that comes from the snapshot, so the next resync of such a replica compares everything.
@@ -107,7 +107,7 @@ def on_replica_intact(state: MirrorState, event: ReplicaIsIntact) -> None:
 
 
 def on_touched(state: MirrorState, path: str) -> None:
-    """`path` was unguarded, so programs may have changed this replica without the mirror.
+    """React to `path` having been unguarded, so that programs may have changed this replica without the mirror.
 
     If this node is secondary, its replica now counts as half-synced, until a resync has compared it.
 
@@ -132,7 +132,7 @@ def on_touched(state: MirrorState, path: str) -> None:
 
 
 def on_disk_space(state: MirrorState, *, is_full: bool) -> None:
-    """The disk became full, or has room again. The next `Hello` notifies the peer."""
+    """Record whether this replica's disk is full, and publish an event if it is. The next `Hello` tells the peer."""
     state.is_full = is_full
     if is_full:
         state.publish(MirrorEventType.DISK_FULL, "the disk of this replica has no room left")

@@ -28,7 +28,9 @@ class ChecksumPass(ChecksumRun):
     """One end of one pass over a connection to the peer. Call `run` once."""
 
     def __init__(self, options: Options) -> None:
-        """A VERIFY pass, and a pass over the paths in `options.only`, read from the disk, not from the page cache."""
+        """Set up a pass with `options`. A verify, or a pass over `options.only`, reads the disk and
+        not the page cache.
+        """
         only, from_disk = options.only is not None, options.from_disk
         copies_all = options.mode is PassMode.COPY and not only
         super().__init__(
@@ -65,23 +67,24 @@ class ChecksumPass(ChecksumRun):
 
 
 def _first_findings(findings: Iterator[Difference]) -> Iterator[Difference]:
+    """Yield the first `findings`, up to MAX_FINDINGS of them and MAX_FINDING_BYTES of paths."""
     room = MAX_FINDING_BYTES
-    for one in itertools.islice(findings, MAX_FINDINGS):
-        room -= len(one.path)
+    for finding in itertools.islice(findings, MAX_FINDINGS):
+        room -= len(finding.path)
         if room < 0:
             return
-        yield one
+        yield finding
 
 
 def in_parts(items: Iterable[_Item], path_of: Callable[[_Item], bytes]) -> Iterator[list[_Item]]:
     """Split the items into parts that fit a message. `path_of` gives an item's path."""
     part, room = list[_Item](), _PART_BYTES
-    for one in items:
-        size = len(path_of(one)) + _BESIDE_PATH_BYTES
+    for item in items:
+        size = len(path_of(item)) + _BESIDE_PATH_BYTES
         if part and size > room:
             yield part
             part, room = [], _PART_BYTES
-        part.append(one)
+        part.append(item)
         room -= size
     if part:
         yield part

@@ -102,25 +102,27 @@ class FileSender:
                     self._use_answer()
 
     def _use_answer(self) -> None:
+        """Read the target's digests for the oldest open request, and send the blocks and holes that differ."""
         ask = self._asks.popleft()
         with handles.scoped(ask.fd):
-            meta, theirs = self._link.answer()
+            meta, peer_digests = self._link.answer()
             if meta.get("missing"):
                 self._missing_there(ask.path)
                 return
             with FieldsOf("an answer"):
-                size, digests = meta["size"], _by_range(ask.ranges, meta["counts"], theirs)
+                size, digests = meta["size"], _by_range(ask.ranges, meta["counts"], peer_digests)
             if not (ask.ranges or ask.holes) and ask.st.st_size != size and ask.st.st_size:
                 self._missing_there(ask.path)
                 return
             self._begin(ask.path, ask.fd, ask.st, may_make_anew=ask.may_make_anew)
             for offset, length in ask.holes:
                 self._link.send(Op.ZERO, {"o": offset, "l": length})
-            for (offset, length), each in zip(ask.ranges, digests, strict=True):
-                self._send_if_differing(ask.fd, offset, length, each)
+            for (offset, length), range_digests in zip(ask.ranges, digests, strict=True):
+                self._send_if_differing(ask.fd, offset, length, range_digests)
             self._link.send(Op.END)
 
     def _send_if_differing(self, fd: int, offset: int, length: int, theirs: bytes) -> None:
+        """Send those blocks of a range of `fd` whose digests differ from the target's digests, `theirs`."""
         blocks = -(-length // BLOCK_BYTES)
         ours = digest_blocks(fd, offset, blocks, BLOCK_BYTES)
         if ours == theirs:
@@ -141,6 +143,7 @@ class FileSender:
         self._asks.clear()
 
     def _begin(self, path: bytes, fd: int, st: os.stat_result, *, may_make_anew: bool = False) -> None:
+        """Send the FILE frame with the size and attributes of `path`. Frames with its contents follow."""
         meta = {
             "p": path.hex(),
             "n": st.st_nlink,
@@ -152,6 +155,7 @@ class FileSender:
         self.sent.add(path)
 
     def _send_range(self, fd: int, offset: int, length: int) -> None:
+        """Send `length` bytes of `fd` from `offset` in DATA frames, and chunks of zeros as ZERO frames."""
         while length:
             data = os.pread(fd, min(length, CHUNK_BYTES), offset)
             if not data:
@@ -164,20 +168,21 @@ class FileSender:
             offset, length = offset + len(data), length - len(data)
 
     def _count(self, size: int) -> None:
+        """Count `size` bytes of contents as sent, and wait as the rate limit demands."""
         self.content_bytes += size
         self._paced(size)
 
 
 def _for_reading(file: int) -> handles.OpenFd[int]:
-    """Open the file through its O_PATH descriptor. The file's path may lead to something else now, such as a FIFO."""
+    """Reopen the O_PATH descriptor `file` for reading. Its path is not used: it may lead to a FIFO by now."""
     return handles.scoped(os.open(handles.through(file), os.O_RDONLY | os.O_CLOEXEC))
 
 
 def _by_range(ranges: list[Range], counts: list[int], digests: bytes) -> list[bytes]:
-    """The target's digests of each range; `counts` says how many. Raises TypeError, ValueError if that is invalid."""
-    found = []
+    """Split the target's `digests` into those of each range, by `counts`. Raises TypeError or ValueError if invalid."""
+    per_range = []
     for _, count in zip(ranges, counts, strict=True):
         size = DIGEST_BYTES * operator.index(count)
-        found.append(digests[:size])
+        per_range.append(digests[:size])
         digests = digests[size:]
-    return found
+    return per_range

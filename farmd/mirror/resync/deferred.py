@@ -40,7 +40,9 @@ class DeferredChanges:
         self._due_s = math.inf
 
     def make(self, fd: int, change: InodeChange, *, is_kept: bool, size: int = 0) -> None:
-        """Make the change now, or after the next sync. `is_kept`: see `Keeper.keep`. `size`: the memory it holds.
+        """Apply `change` to the inode `fd` now if the undo log durably has its old state (`is_kept`), or else queue it.
+
+        `size` is the memory in bytes that the queued change holds.
 
         The descriptor of a regular file must be writable, because later changes use it, too.
         """
@@ -58,11 +60,11 @@ class DeferredChanges:
             self.flush()
 
     def has(self, fd: int) -> bool:
-        """Whether a change of this inode waits, so that it does not read as it will."""
+        """Return whether a change of the inode `fd` is still queued, so that reading it would give old data."""
         return bool(self._waiting) and _inode(fd) in self._waiting
 
     def flush(self) -> None:
-        """Sync the undo log, and make all changes."""
+        """Sync the undo log, then apply all queued changes."""
         if not self._waiting:
             return
         self._keeper.sync()
@@ -90,5 +92,6 @@ def reserve_descriptors(any_fd: int) -> None:
 
 
 def _inode(fd: int) -> tuple[int, int]:
-    about = os.fstat(fd)
-    return about.st_dev, about.st_ino
+    """Return the device and inode number of the open file `fd`."""
+    status = os.fstat(fd)
+    return status.st_dev, status.st_ino

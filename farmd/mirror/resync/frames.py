@@ -140,7 +140,9 @@ class FrameSocket:
             self.bytes_sent += len(out)
 
     def receive(self) -> tuple[Op, Meta, bytes]:
-        """The next frame. Raises PeerError if the connection ended or the frame is invalid."""
+        """Read the next frame, and return its kind, JSON object and raw bytes. Raises PeerError if
+        invalid or cut off.
+        """
         kind, meta_bytes, data_bytes = _HEAD.unpack(self._exactly(_HEAD.size))
         if meta_bytes > MAX_META or data_bytes > MAX_DATA:
             raise FRAME_TOO_LARGE.error()
@@ -181,6 +183,7 @@ class FrameSocket:
             socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
 
     def _exactly(self, size: int) -> bytes:
+        """Read exactly `size` bytes from the peer. Raises PeerError if the connection ends first."""
         try:
             data = self._in.read(size) if size else b""
         except (OSError, ValueError) as error:
@@ -191,7 +194,7 @@ class FrameSocket:
 
 
 class FieldsOf:
-    """Raises PeerError if a field read in this context is missing or invalid. `what`: what the peer has sent."""
+    """A context manager that turns a missing or invalid field into a PeerError. `what` names what the peer sent."""
 
     __slots__ = ("_what",)
 
@@ -199,7 +202,7 @@ class FieldsOf:
         self._what = what
 
     def __enter__(self) -> None:
-        """Nothing."""
+        """Enter the block. Only `__exit__` does anything."""
 
     def __exit__(self, _: object, error: object, __: object) -> None:
         if isinstance(error, _INVALID):
@@ -220,4 +223,5 @@ def path_from(text: Any, *, root: bool = False) -> bytes:
 
 
 def _lost(why: object) -> FarmError:
+    """Return the error that the resync's connection was lost, with the cause `why`."""
     return RESYNC_CONNECTION_LOST.error(cause=why)

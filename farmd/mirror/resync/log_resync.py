@@ -69,7 +69,7 @@ class LogResync:
         freeze_s: float,
         excluded: tuple[str, ...],
     ) -> None:
-        """`rate_bytes_s`: the present limit while applications write; 0: none."""
+        """Set up a resync over `link`. `rate_bytes_s` returns the limit while applications write; 0 means none."""
         self._log_manager, self._root, self._link = log_manager, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
         self._limiter = RateLimiter(time.monotonic_ns())
@@ -121,11 +121,11 @@ class LogResync:
     # ---- what the order of steps depends on ----
 
     def log_says_everything(self) -> bool:
-        """See `ResyncProgress`."""
+        """Return whether the activity log has stopped tracking extents, so that everything must be compared."""
         return self._log_manager.everything
 
     def has_little(self) -> bool:
-        """See `ResyncProgress`. "Little" is at most `_FEW_EXTENTS` and `_FEW_BYTES`.
+        """Return whether so little is left that the last round can follow: at most `_FEW_EXTENTS` and `_FEW_BYTES`.
 
         The answer is always no while `_work` is not empty, or while the log has an extent that is suspect, WHOLE or
         NAME (see `ActivityLog.has_little`).
@@ -139,20 +139,21 @@ class LogResync:
         return self._work.empty and self._log_manager.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
 
     def was_quick(self) -> bool:
-        """See `ResyncProgress`."""
+        """Return whether the previous round took so little time (`_QUICK_S`) that the last round can follow."""
         return time.monotonic() - self._round_began < _QUICK_S
 
     def sent_much(self) -> bool:
-        """See `ResyncProgress`."""
+        """Return whether the previous round sent so much (`_SYNC_BYTES`) that both disks should be synced."""
         return self._sender.content_bytes > _SYNC_BYTES
 
     def is_complete(self) -> bool:
-        """See `ResyncProgress`."""
+        """Return whether the previous round has left nothing for the next round."""
         return self._work.empty
 
     # ---- the steps ----
 
     def _receive_bitmap(self) -> None:
+        """Read the paths that the target's own activity log names, as work for the first round. Raises FarmError."""
         self._link.flush()
         op, meta, _ = self._link.receive()
         if op is not Op.BITMAP:
@@ -160,10 +161,11 @@ class LogResync:
         if meta.get("everything"):
             raise TARGET_LOG_SAYS_EVERYTHING.error()
         with FieldsOf("an activity log"):
-            files = {path_from(path): [_range(*each) for each in ranges] for path, ranges in meta["files"]}
+            files = {path_from(path): [_range(*pair) for pair in ranges] for path, ranges in meta["files"]}
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
 
     def _find_names(self) -> None:
+        """Search the tree for the unknown names of hard-linked files, and mark the next round's paths in the log."""
         work = self._work
         if work.unknown_names:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
@@ -186,6 +188,7 @@ class LogResync:
                     log.note_coarse(extent)
 
     def _take(self) -> None:
+        """Begin a round: take the differences out of the activity log, and make a sender for them."""
         self._round_began = time.monotonic()
         frozen = self._frozen_at is not None
         self._sender = RoundSender(
@@ -193,9 +196,11 @@ class LogResync:
         )
 
     def _send(self) -> None:
+        """Send the current round's batch, and the work that the previous round has left."""
         self._sender.send(self._work)
 
     def _await_applied(self) -> None:
+        """Wait until the target has applied the round, then keep its leftover work and add up its counters."""
         self._sender.await_applied()
         self._work = self._sender.left
         self.result.rounds += 1
@@ -203,19 +208,23 @@ class LogResync:
         self.result.bytes_moved += self._sender.content_bytes
 
     def _sync_disks(self) -> None:
+        """Sync the disks of both nodes."""
         self._sender.make_durable()
 
     def _forget_sent(self) -> None:
+        """Wait until both nodes have raised their tally, then remove the sent blocks from the activity log."""
         self._log_manager.await_tally(lambda: not self._link.is_aborted)
         with self._log_manager.changing_for("the resync") as log:
             log.forget_sent()
 
     def _freeze(self) -> None:
+        """Make applications' changes wait for the last round, and start its time limit."""
         self._frozen_at = time.monotonic()
         self._link.limit(self._freeze_s)
         self._log_manager.fs.freeze()
 
     def _thaw(self) -> None:
+        """Let applications' changes go on if they are frozen, and record how long they had to wait."""
         if self._frozen_at is not None:
             self._log_manager.fs.thaw()
             self._link.limit(None)
@@ -223,7 +232,7 @@ class LogResync:
             self._frozen_at = None
 
     def _paced(self, size: int) -> None:
-        """`size` bytes were sent: wait as the rate demands, unless changes are frozen."""
+        """Sleep as long as the rate limit demands after `size` bytes were sent, unless changes are frozen."""
         if self._frozen_at is None and (rate := self._rate_bytes_s()):
             wait_ns = self._limiter.take(size, time.monotonic_ns(), rate)
             if wait_ns:
@@ -232,7 +241,7 @@ class LogResync:
 
 
 def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
-    """What the target's own log names, for the primary: as paths, because a file handle is valid on its own node only.
+    """Translate the target's `bitmap` into paths for the primary, because a file handle is valid on one node only.
 
     Files that are gone are left out: the log has the directory that they were in. A file that is marked as a whole is
     listed with all its names, because the primary may have another file under any of them. Raises OSError.
@@ -248,18 +257,18 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
         for extent, mark in sorted(bitmap.marks.items()):
             if (
                 extent.kind not in (ExtentKind.NAME, ExtentKind.NAMES)
-                and (found := places.inode(extent.handle)) is not None
+                and (inode := places.inode(extent.handle)) is not None
             ):
-                os.close(found.fd)
+                os.close(inode.fd)
                 if extent.kind is ExtentKind.WHOLE:
-                    paths.add(found.path)
-                    if found.st.st_nlink > 1 and stat.S_ISREG(found.st.st_mode):
+                    paths.add(inode.path)
+                    if inode.st.st_nlink > 1 and stat.S_ISREG(inode.st.st_mode):
                         linked.add(extent.handle)
-                elif not stat.S_ISREG(found.st.st_mode):
+                elif not stat.S_ISREG(inode.st.st_mode):
                     # This mark covers only attributes. A directory in `paths` would be sent with everything below it.
-                    (folders if stat.S_ISDIR(found.st.st_mode) else paths).add(found.path)
+                    (folders if stat.S_ISDIR(inode.st.st_mode) else paths).add(inode.path)
                 else:
-                    ranges = files.setdefault(found.path, [])
+                    ranges = files.setdefault(inode.path, [])
                     if extent.kind is ExtentKind.DATA:
                         ranges.append(_marked_range(mark))
         paths |= names_of(root, linked, lambda _: False)[0]
@@ -275,17 +284,19 @@ def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
 
 
 def _marked_range(mark: Mark) -> Range:
-    """The bytes of a file from the first to the last block that the mark of a DATA extent names."""
+    """Return offset and length of the bytes from the first to the last block that the DATA `mark` names."""
     mask = mark.extent.full_mask if mark.compare else mark.mask
     first, last = (mask & -mask).bit_length() - 1, mask.bit_length()
     return (mark.extent.number * BLOCKS_PER_EXTENT + first) * BLOCK_BYTES, (last - first) * BLOCK_BYTES
 
 
 def _paths(hexes: list[str]) -> set[bytes]:
+    """Decode hexadecimal paths from the peer. Raises ValueError if one could lead out of the mirror."""
     return {path_from(text, root=True) for text in hexes}
 
 
 def _range(offset: int, length: int) -> Range:
+    """Return a byte range from the peer as (offset, length). Raises ValueError if it is out of bounds."""
     if not (0 <= offset < 1 << 62 and 0 <= length <= EXTENT_BYTES):
         raise ValueError("an extent's offset or length is out of range")
     return int(offset), int(length)

@@ -58,7 +58,7 @@ class LogResyncTarget:
         excluded: tuple[str, ...] = (),
         keeper: Keeper | None = None,
     ) -> None:
-        """The primary must not name a path that the patterns in `excluded` match.
+        """Set up the target below `root`. The primary must not name a path that the patterns in `excluded` match.
 
         The target deletes an excluded path only together with a directory above it.
         The target calls `on_first_change` before it first changes the replica.
@@ -110,6 +110,7 @@ class LogResyncTarget:
                 os.close(self._file[0])
 
     def _apply_all(self) -> None:
+        """Receive and apply the primary's frames until its ANSWER frame ends the resync."""
         while True:
             op, meta, data = self._link.receive()
             if op is Op.ANSWER:  # the resync is over
@@ -129,7 +130,7 @@ class LogResyncTarget:
     # ---- names ----
 
     def _expect_parent_of(self, path: bytes) -> bool:
-        """Whether the directory of `path` is there. If not, it is noted as missing."""
+        """Return whether the directory of `path` exists. If it does not, report it as missing."""
         with beneath.SuppressGone():
             self._parent(path)
             return True
@@ -137,9 +138,11 @@ class LogResyncTarget:
         return False
 
     def _remove_path(self, meta: Meta, _: bytes) -> None:
+        """Apply a REMOVE frame: delete whatever is at its path."""
         self._clear(self._path(meta["p"]))
 
     def _keep_ahead(self, folder: bytes, names: list[str] | None) -> None:
+        """Save the state of `names` in `folder` (None: all of it) in the undo log, ahead of the changes to them."""
         with beneath.opened(self._root, folder, _DIRECTORY, also=(errno.EXDEV, errno.ENAMETOOLONG)) as fd:
             if fd is not None and names is None:
                 self._keeper.keep(UndoLog.keep_folder, fd)
@@ -147,6 +150,9 @@ class LogResyncTarget:
                 self._keeper.keep(UndoLog.keep_only_names, fd, [basename(path_from(name)) for name in names])
 
     def _make_folder(self, meta: Meta, _: bytes) -> None:
+        """Apply a FOLDER frame: create the directory, or report it if it was expected, and delete
+        surplus names in it.
+        """
         for folder, names in meta.get("soon", ()):
             self._keep_ahead(path_from(folder, root=True), names)
         path = self._path(meta["p"], root=True)
@@ -162,6 +168,7 @@ class LogResyncTarget:
             self._keep_only(path, {bytes.fromhex(name) for name in meta["names"]})
 
     def _keep_only(self, path: bytes, names: set[bytes]) -> None:
+        """Delete everything in the directory `path` that is neither in `names` nor excluded."""
         with handles.scoped(beneath.open_below(self._root, path, _DIRECTORY)) as fd:
             others = set(map(os.fsencode, os.listdir(fd))) - names
             if extra := [name for name in others if not excludes(self._excluded, join(path, name))]:
@@ -169,6 +176,9 @@ class LogResyncTarget:
                 self._remove(fd, extra)
 
     def _make_special(self, meta: Meta, _: bytes) -> None:
+        """Apply a SPECIAL frame: create the symlink, FIFO, socket or device unless it is there, and
+        set its attributes.
+        """
         path, mode = self._path(meta["p"]), int(meta["mode"])
         name, st = basename(path), self._stat(path)
         same = st is not None and stat.S_IFMT(st.st_mode) == stat.S_IFMT(mode) and st.st_rdev == meta["rdev"]
@@ -185,7 +195,7 @@ class LogResyncTarget:
         self._set_attributes(meta, b"")
 
     def _unlink_if_other_file(self, meta: Meta, _: bytes) -> None:
-        """If the file here also has names that the primary does not list, it is another file: remove only this name."""
+        """Apply an ALL_LINKS frame: unlink its path if the file here has further names, and so is another file."""
         path = self._path(meta["p"])
         names = {path, *map(self._path, meta["names"])}
         st = self._stat(path)
@@ -195,10 +205,12 @@ class LogResyncTarget:
             self._clear(path)
 
     def _is_at(self, path: bytes, st: os.stat_result) -> bool:
-        there = self._stat(path)
-        return there is not None and os.path.samestat(there, st)
+        """Return whether `path` names the inode that `st` describes."""
+        status = self._stat(path)
+        return status is not None and os.path.samestat(status, st)
 
     def _hard_link(self, meta: Meta, _: bytes) -> None:
+        """Apply a LINK frame: make its path a hard link to the file `to`, or report that file as missing."""
         path, to = self._path(meta["p"]), self._path(meta["to"])
         wanted = self._stat(to)
         if wanted is None or stat.S_ISDIR(wanted.st_mode):
@@ -214,6 +226,7 @@ class LogResyncTarget:
     # ---- files ----
 
     def _write_inline(self, meta: Meta, data: bytes) -> None:
+        """Apply an INLINE frame: give a small file the contents `data` and its attributes, creating it if needed."""
         with handles.scoped(self._open_or_make(self._path(meta["p"]), meta["n"])) as fd:
             if self._deferred.has(fd) or os.fstat(fd).st_size != len(data) or os.pread(fd, len(data) + 1, 0) != data:
                 self._begin_change()
@@ -223,6 +236,9 @@ class LogResyncTarget:
             self._give_attributes(fd, meta)
 
     def _send_digests(self, meta: Meta, _: bytes) -> None:
+        """Answer an ASK frame with the file's size and the digests of the requested blocks, or say
+        that it is missing.
+        """
         wanted = [(offset, -(-length // BLOCK_BYTES)) for offset, length in meta["r"]]
         counts = [count for _, count in wanted]
         if min(counts, default=0) < 0 or sum(counts) > _MOST_DIGESTS:
@@ -234,10 +250,11 @@ class LogResyncTarget:
             if self._deferred.has(fd):
                 self._deferred.flush()
             digests = [digest_blocks(fd, offset, count, BLOCK_BYTES) for offset, count in wanted]
-            counts = [len(each) // DIGEST_BYTES for each in digests]
+            counts = [len(range_digests) // DIGEST_BYTES for range_digests in digests]
             self._answer({"size": os.fstat(fd).st_size, "counts": counts}, b"".join(digests))
 
     def _begin_file(self, meta: Meta, _: bytes) -> None:
+        """Apply a FILE frame: open the file for the DATA and ZERO frames that follow, and set its size."""
         self._end_file({}, b"")
         if (fd := self._open(meta)) is None:
             self._note_missing(meta["p"])
@@ -246,6 +263,7 @@ class LogResyncTarget:
         self._resize(fd, int(meta["size"]))
 
     def _resize(self, fd: int, size: int) -> None:
+        """Set the size of the file `fd`, after saving in the undo log what that cuts off."""
         if size < 0:
             raise ValueError("a file's size is out of range")
         if os.fstat(fd).st_size != size or self._deferred.has(fd):
@@ -254,6 +272,7 @@ class LogResyncTarget:
             self._deferred.make(fd, partial(attributes.give_size, size=size), is_kept=is_kept)
 
     def _write_data(self, meta: Meta, data: bytes) -> None:
+        """Apply a DATA frame: write `data` into the current file, after saving the old bytes in the undo log."""
         if self._file is None:
             return
         fd, offset = self._file[0], int(meta["o"])
@@ -266,6 +285,7 @@ class LogResyncTarget:
             self._deferred.make(fd, write, is_kept=is_kept, size=len(data))
 
     def _make_hole(self, meta: Meta, _: bytes) -> None:
+        """Apply a ZERO frame: punch a hole into the current file, after saving the old bytes in the undo log."""
         if self._file is None:
             return
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
@@ -277,12 +297,14 @@ class LogResyncTarget:
             self._deferred.make(fd, partial(_punch_data, offset=offset, length=length), is_kept=is_kept)
 
     def _end_file(self, _: Meta, __: bytes) -> None:
+        """Apply an END frame: set the attributes of the current file, if there is one, and close it."""
         if self._file is not None:
             (fd, meta), self._file = self._file, None
             with handles.scoped(fd):
                 self._give_attributes(fd, meta)
 
     def _set_attributes(self, meta: Meta, _: bytes) -> None:
+        """Give the path in `meta` the attributes in `meta`, or report the path as missing."""
         with beneath.opened(self._root, self._path(meta["p"], root=True), os.O_PATH) as fd:
             if fd is None:
                 self._note_missing(meta["p"])
@@ -292,12 +314,14 @@ class LogResyncTarget:
                     self._deferred.flush()
 
     def _give_attributes(self, fd: int, meta: Meta) -> None:
+        """Set the attributes in `meta` on the inode `fd`, after saving the old ones in the undo log."""
         if self._has_changed or attributes.read(fd, os.fstat(fd)) != meta["a"]:
             self._begin_change()
             is_kept = self._keeper.keep(UndoLog.keep_attributes, fd)
             self._deferred.make(fd, partial(attributes.apply, wanted=meta["a"]), is_kept=is_kept)
 
     def _confirm(self, meta: Meta, _: bytes) -> None:
+        """Answer a CONFIRM frame: apply all queued changes, sync the disk if asked, and report the missing paths."""
         self._end_file({}, b"")
         self._deferred.flush()
         if meta.get("durable"):
@@ -308,27 +332,32 @@ class LogResyncTarget:
     # ---- inside ----
 
     def _begin_change(self) -> None:
-        """Call this before every change to the replica."""
+        """Run `on_first_change` once, before the replica first changes. Call this method before every change."""
         if not self._has_changed:
             self._on_first_change()
             self._has_changed = True
 
     def _path(self, text: str, *, root: bool = False) -> bytes:
+        """Decode a hexadecimal path from the primary. Raises ValueError if it is excluded or leads
+        out of the mirror.
+        """
         path = path_from(text, root=root)
         if excludes(self._excluded, path):
             raise ValueError(f"{os.fsdecode(path)!r} is not replicated here")
         return path
 
     def _note_missing(self, path: str) -> None:
+        """Remember the hexadecimal `path` as missing, for the answer to the next CONFIRM frame."""
         if len(self._missing) <= _MOST_MISSING and path not in self._missing:
             self._missing.append(path)
 
     def _answer(self, meta: Meta, data: bytes = b"") -> None:
+        """Send the primary an ANSWER frame at once."""
         self._link.send(Op.ANSWER, meta, data)
         self._link.flush()
 
     def _parent(self, path: bytes) -> int:
-        """A descriptor of the directory that contains `path`. It is cached, so the caller must not close it."""
+        """Return a descriptor of the directory that contains `path`. It is cached, so the caller must not close it."""
         folder = os.path.dirname(path)
         if self._cached_parent is None or self._cached_parent[0] != folder:
             fd = beneath.open_below(self._root, folder, _DIRECTORY)
@@ -337,11 +366,13 @@ class LogResyncTarget:
         return self._cached_parent[1]
 
     def _forget_parent(self) -> None:
+        """Close the cached descriptor of the last parent directory."""
         if self._cached_parent is not None:
             os.close(self._cached_parent[1])
             self._cached_parent = None
 
     def _stat(self, path: bytes) -> os.stat_result | None:
+        """Return the `lstat` of `path` in the replica, or None if nothing is there."""
         with beneath.SuppressGone():
             if not path:
                 return os.fstat(self._root)
@@ -355,9 +386,11 @@ class LogResyncTarget:
         self._keeper.keep_now(UndoLog.keep_names, self._parent(path), [basename(path)])
 
     def _note_made(self, path: bytes) -> None:
+        """Record in the undo log that this resync has created `path`."""
         self._keeper.keep(UndoLog.note_made, self._parent(path), basename(path))
 
     def _remove(self, folder: int, names: list[bytes]) -> None:
+        """Delete `names` from the open directory `folder`, after saving them durably in the undo log."""
         self._begin_change()
         self._keeper.keep_now(UndoLog.keep_removed, folder, names)
         for name in names:
@@ -372,7 +405,8 @@ class LogResyncTarget:
                 self._forget_parent()
 
     def _open(self, meta: Meta) -> int | None:
-        """Open the regular file that the frame names; make it if `whole` says so. None: it is not there.
+        """Open the regular file that the frame `meta` names, creating it if `whole` is set. Return None if it is
+        missing.
 
         Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
         """
@@ -406,11 +440,13 @@ class LogResyncTarget:
 
 
 def _has_data(fd: int, offset: int, length: int) -> bool:
+    """Return whether the file `fd` has any data, not just a hole, in the `length` bytes from `offset`."""
     with beneath.SuppressGone(errno.ENXIO):  # The file has no data from `offset` on.
         return os.lseek(fd, offset, os.SEEK_DATA) < offset + length
     return False
 
 
 def _punch_data(fd: int, offset: int, length: int) -> None:
+    """Punch a hole into the given range of `fd`, unless the range has no data."""
     if _has_data(fd, offset, length):  # Otherwise a hole would only free preallocated space.
         punch(fd, offset, length)

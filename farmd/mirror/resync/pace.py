@@ -67,7 +67,7 @@ class Latency:
     now_ns: float | None = None
 
     def sampled(self, ns: float | None, *, learns: bool) -> Latency:
-        """Add a sample: the present average latency; None if there was no such operation since the last sample.
+        """Return this latency updated with the sample `ns`, which is None if no such operation has occurred.
 
         `learns`: the resync is so slow that the present latency counts as the usual latency.
         """
@@ -83,7 +83,7 @@ class Latency:
 
     @property
     def times(self) -> float:
-        """The present latency divided by the usual latency.
+        """The slowdown factor: the present latency divided by the usual latency.
 
         1 if there is no present latency, or it is at most TOLERANCE_NS higher. Infinite if the usual one is unknown.
         """
@@ -110,11 +110,13 @@ class RateController:
 
     @classmethod
     def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> RateController:
-        """A resync begins. `changes_ns` and `syncs_ns` are the latencies before the resync; None: no such operation."""
+        """Return the controller for a new resync, from the latencies before it (None if there was
+        no such operation).
+        """
         return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> RateController:
-        """Add a sample: the present average latencies, in nanoseconds; None if there was no such operation."""
+        """Return the controller with its rate adjusted to the latest mean latencies (None: no such operation)."""
         if self.to_ignore:
             return replace(self, to_ignore=self.to_ignore - 1)
         learns = self.low >= LEARN_AFTER
@@ -139,20 +141,20 @@ class RateController:
         return RateController(self.pace, rate, changes, syncs, low, to_ignore, why)
 
     def limited(self, ceiling_bytes_s: int) -> RateController:
-        """Apply the administrator's present ceiling; 0: none."""
+        """Return the controller with the administrator's limit `ceiling_bytes_s` applied; 0 means no limit."""
         pace = replace(self.pace, ceiling_bytes_s=ceiling_bytes_s)
         return replace(self, pace=pace, rate_bytes_s=_within(pace, self.rate_bytes_s))
 
     @property
     def limit_bytes_s(self) -> int:
-        """The most that may be sent; 0: no limit."""
+        """The rate in bytes a second that the resync may send now; 0 means no limit."""
         is_unlimited = not self.pace.ceiling_bytes_s and self.rate_bytes_s >= UNLIMITED_BYTES_S
         return 0 if is_unlimited else math.ceil(self.rate_bytes_s)
 
 
 @dataclass(slots=True)
 class RateLimiter:
-    """How many bytes a rate allows by now. At most `burst_s` seconds' worth is saved up."""
+    """A token bucket that limits the bytes sent per second. It saves up at most `burst_s` seconds' worth."""
 
     at_ns: int
     allowed_bytes: float = 0.0
@@ -167,8 +169,10 @@ class RateLimiter:
 
 
 def _floor(pace: Pace) -> float:
+    """Return the lowest rate that `pace` allows: its floor, or its ceiling if that is lower."""
     return float(min(pace.floor_bytes_s, pace.ceiling_bytes_s or math.inf))
 
 
 def _within(pace: Pace, rate: float) -> float:
+    """Return `rate` clamped between the floor and the ceiling of `pace`."""
     return max(_floor(pace), min(rate, float(pace.ceiling_bytes_s or UNLIMITED_BYTES_S)))

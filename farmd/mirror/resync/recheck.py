@@ -16,20 +16,20 @@ _MAY_DIFFER_BELOW = frozenset(
 
 
 def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[bytes, ...]:
-    """The paths to compare again, for `Options.only` on both nodes. `root_fd` is the source's directory.
+    """Return the paths to compare again after `findings`, for `Options.only`. `root_fd` is the source's directory.
 
     A path that ends in a slash includes everything below it. A path that ends in `/.` means the attributes of that
     directory.
     """
     paths = set[bytes]()
-    for one in findings:
-        paths.add(one.path)
-        if one.kind is DifferenceKind.MISSING and _type_of(root_fd, one.path) not in (stat.S_IFDIR, None):
+    for finding in findings:
+        paths.add(finding.path)
+        if finding.kind is DifferenceKind.MISSING and _type_of(root_fd, finding.path) not in (stat.S_IFDIR, None):
             continue  # With a slash after a file's name, the engine would compare its directory twice.
-        if one.kind in _MAY_DIFFER_BELOW:
-            paths.add(one.path + b"/")
-        elif one.kind is DifferenceKind.META and one.path and _type_of(root_fd, one.path) == stat.S_IFDIR:
-            paths.add(one.path + b"/.")
+        if finding.kind in _MAY_DIFFER_BELOW:
+            paths.add(finding.path + b"/")
+        elif finding.kind is DifferenceKind.META and finding.path and _type_of(root_fd, finding.path) == stat.S_IFDIR:
+            paths.add(finding.path + b"/.")
     return tuple(sorted(paths))
 
 
@@ -48,6 +48,7 @@ def is_unchanged_since(root_fd: int, path: bytes, since_ns: int) -> bool:
 
 
 def _type_of(root_fd: int, path: bytes) -> int | None:
+    """Return the file type bits of `path` below `root_fd`, or None if it cannot be examined."""
     try:
         return stat.S_IFMT(os.stat(path, dir_fd=root_fd, follow_symlinks=False).st_mode)
     except OSError:

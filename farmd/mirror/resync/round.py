@@ -46,7 +46,7 @@ _HINTS = 200
 
 @dataclass(slots=True)
 class RoundWork:
-    """What a round must send besides its batch: what the target's own log names, or what the round before has left."""
+    """The work of a round besides its batch: what the target's own log names, or what the round before has left."""
 
     paths: set[bytes] = field(default_factory=set)
     """Make these paths equal, with everything below them."""
@@ -61,7 +61,7 @@ class RoundWork:
 
     @property
     def empty(self) -> bool:
-        """There is nothing to send."""
+        """Whether this work holds nothing to send."""
         return not (self.paths or self.folders or self.files or self.unknown_names)
 
 
@@ -101,7 +101,10 @@ class RoundSender:
         """How many symlinks, FIFOs, sockets and devices were sent."""
 
     def send(self, work: RoundWork) -> None:
-        """Send everything. Raises MustCompareAll, PeerError, OSError."""
+        """Send the batch and `work`: names, hard links, contents, then attributes of directories.
+
+        Raises MustCompareAll, PeerError or OSError.
+        """
         try:
             self._send_names(work)
             self._send_linked(work.found_by_search)
@@ -145,7 +148,7 @@ class RoundSender:
             raise PEER_LACKS_FILES.error()
 
     def _missing_there(self, path: bytes) -> None:
-        """The target lacks the file that it should have at `path`."""
+        """Leave `path`, which the target lacks, to the next round. Raises an error if that proves the log wrong."""
         # If this round has skipped a file with unknown names, a skipped path may still be a hard link to `path` on the
         # target. The link counts then differ, so the target reports `path` as missing although the log is right.
         if self._frozen and not self.left.unknown_names:
@@ -158,6 +161,7 @@ class RoundSender:
     # ---- names ----
 
     def _send_names(self, work: RoundWork) -> None:
+        """Send the paths and directories that the batch and `work` name, so that the target has the same names."""
         self._changed, folders = self._paths.paths_and_folders(self._extents())
         self._announce(self._changed | work.paths, folders | work.folders)
         for path in sorted(self._changed | work.paths):
@@ -176,6 +180,7 @@ class RoundSender:
             self._link.send(Op.FOLDER, {"p": "", "expected": True, "soon": soon[at : at + _HINTS]})
 
     def _extents(self) -> Iterable[Extent]:
+        """Return all extents of the batch: those known to differ, and those to compare."""
         return self._batch.fine.keys() | self._batch.suspect.keys()
 
     def _send_path(self, path: bytes) -> None:
@@ -205,6 +210,7 @@ class RoundSender:
                 self._send_special(path, fd, st)
 
     def _send_whole_folder(self, path: bytes) -> None:
+        """Send the list of names in the directory `path`, and then everything below it."""
         names = self._list(path)
         if names is None:
             return
@@ -241,6 +247,7 @@ class RoundSender:
                 self._send_path(child)
 
     def _list(self, path: bytes) -> list[bytes] | None:
+        """Return the sorted names in the directory `path`, without excluded ones; None if the directory is gone."""
         with beneath.opened(self._root, path, os.O_RDONLY | os.O_DIRECTORY) as fd:
             if fd is None:
                 return None
@@ -248,6 +255,7 @@ class RoundSender:
         return [name for name in names if not excludes(self._excluded, join(path, name))]
 
     def _send_special(self, path: bytes, fd: int, st: os.stat_result) -> None:
+        """Send the symlink, FIFO, socket or device at `path`, with its attributes."""
         meta = {"p": path.hex(), "n": st.st_nlink, "mode": st.st_mode, "rdev": st.st_rdev}
         meta["a"] = attributes.read(fd, st)
         if stat.S_ISLNK(st.st_mode):
@@ -256,6 +264,7 @@ class RoundSender:
         self._specials += 1
 
     def _send_folder_attributes(self, path: bytes) -> None:
+        """Send the attributes of the directory `path`, unless it is gone or is the root over several directories."""
         if not path and beneath.has_parts(self._root):
             return  # the common root of several directories is not replicated itself
         with beneath.opened(self._root, path, os.O_PATH) as fd:
@@ -265,6 +274,7 @@ class RoundSender:
     # ---- files with several names ----
 
     def _note_link(self, path: bytes, fd: int, st: os.stat_result) -> None:
+        """Collect `path` as one name of a hard-linked file, which `_send_linked` sends later."""
         handle = beneath.handle_of(fd, beneath.part_of(self._root, path))
         _, paths = self._linked.setdefault(handle, (st.st_nlink, set()))
         paths.add(path)
@@ -309,6 +319,7 @@ class RoundSender:
     # ---- contents ----
 
     def _send_contents(self, work: RoundWork) -> None:
+        """Send the changed contents and attributes of the files in `work` and in the batch."""
         for path, ranges in sorted(work.files.items()):
             if path not in self._done and not excludes(self._excluded, path):
                 self._files.send_differing(path, ranges, may_make_anew=False)
@@ -318,15 +329,16 @@ class RoundSender:
                 by_file.setdefault(extent.handle, []).append(extent)
         for handle in sorted(by_file.keys() - self._linked.keys()):
             try:
-                found = self._paths.inode(handle)
+                inode = self._paths.inode(handle)
             except Unfindable:
                 self.left.unknown_names.add(handle)
                 continue
-            if found is not None:
-                with handles.scoped(found.fd):
-                    self._send_file(found, by_file[handle])
+            if inode is not None:
+                with handles.scoped(inode.fd):
+                    self._send_file(inode, by_file[handle])
 
     def _send_file(self, found: FoundInode, extents: list[Extent]) -> None:
+        """Send what `extents` mark as changed in `inode`, unless it was sent already or is excluded."""
         if found.path in self._done or excludes(self._excluded, found.path):
             return
         # The target must not recreate a file with several names here: its other names would keep the old file.

@@ -74,26 +74,26 @@ STEP_TRANSITIONS: Transitions = {
 
 
 class ResyncProgress(Protocol):
-    """What the order of steps depends on."""
+    """The questions about a resync's progress that decide the order of its steps."""
 
     def log_says_everything(self) -> bool:
-        """The log says only "everything", not what differs."""
+        """Return whether the activity log has stopped tracking extents, so that everything must be compared."""
 
     def has_little(self) -> bool:
-        """So little is left that the last round can follow."""
+        """Return whether so little is left to send that the last round can follow."""
 
     def was_quick(self) -> bool:
-        """The previous round took so little time that the last round can follow."""
+        """Return whether the previous round took so little time that the last round can follow."""
 
     def sent_much(self) -> bool:
-        """The previous round sent so much that another resync should not have to send it again."""
+        """Return whether the previous round sent so much that another resync should not have to send it again."""
 
     def is_complete(self) -> bool:
-        """The previous round has left nothing for the next round."""
+        """Return whether the previous round has left nothing for the next round."""
 
 
 def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
-    """All steps of one resync. Raises MustCompareAll."""
+    """Yield the steps of one resync in order, choosing them by its `progress`. Raises MustCompareAll."""
     yield ResyncStep.RECEIVE_BITMAP
     for _ in range(_ROUNDS):
         if progress.has_little():
@@ -118,6 +118,7 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
+    """Yield the steps of one round: take, send, wait. Raises MustCompareAll if the log says "everything"."""
     yield ResyncStep.TAKE
     if progress.log_says_everything():
         raise LOG_SAYS_EVERYTHING.error()
