@@ -74,20 +74,20 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
     return order
 
 
-def _was_begun_anew(one: Hello, other: Hello) -> bool:
+def _was_begun_anew(candidate: Hello, other: Hello) -> bool:
     """Return whether a person made `candidate` the first content, although the half-synced `other` has an earlier one.
 
     `other` may have the only snapshot of that content. A replica that was given up has no such protection.
     """
     if other.consistent or other.generation == BLANK:
         return False
-    if not (one.consistent and one.history and one.history[0].cause is Cause.FIRST):
+    if not (candidate.consistent and candidate.history and candidate.history[0].cause is Cause.FIRST):
         return False
     if other.history:
-        return not any(knows(other.history, entry.generation) for entry in one.history)
+        return not any(knows(other.history, entry.generation) for entry in candidate.history)
     # A comparison of everything has erased the history. A resync's source adopts its target's tally, so with
     # tally 0 `one` cannot have begun that comparison.
-    return one.tally == 0 and one.is_restored(other)
+    return candidate.tally == 0 and candidate.is_restored(other)
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:

@@ -137,12 +137,12 @@ class Resigned(CoreMessage, name="resigned"):
 MirrorMessage = Hello | BecomeTarget | TargetReady | Done | Consistent | Resigned
 
 
-def decode(said: Any) -> MirrorMessage:
+def decode(data: Any) -> MirrorMessage:
     """Decode a peer's message from its parsed JSON, ignoring unknown fields. Raises ValueError if it is invalid."""
     try:
-        message = CoreMessage.decode(said)
+        message = CoreMessage.decode(data)
     except (KeyError, TypeError) as error:
         raise ValueError(f"not a message: {error!r}") from error
     if not isinstance(message, MirrorMessage):
-        raise ValueError(f"not a message: {said['type']!r}")
+        raise ValueError(f"not a message: {data['type']!r}")
     return message

@@ -337,26 +337,26 @@ class RoundSender:
                 with handles.scoped(inode.fd):
                     self._send_file(inode, by_file[handle])
 
-    def _send_file(self, found: FoundInode, extents: list[Extent]) -> None:
+    def _send_file(self, inode: FoundInode, extents: list[Extent]) -> None:
         """Send what `extents` mark as changed in `inode`, unless it was sent already or is excluded."""
-        if found.path in self._done or excludes(self._excluded, found.path):
+        if inode.path in self._done or excludes(self._excluded, inode.path):
             return
         # The target must not recreate a file with several names here: its other names would keep the old file.
-        has_one_name = found.st.st_nlink == 1
-        if stat.S_ISDIR(found.st.st_mode):
-            self._folders.add(found.path)
-        elif not stat.S_ISREG(found.st.st_mode):
+        has_one_name = inode.st.st_nlink == 1
+        if stat.S_ISDIR(inode.st.st_mode):
+            self._folders.add(inode.path)
+        elif not stat.S_ISREG(inode.st.st_mode):
             if has_one_name:
-                self._send_special(found.path, found.fd, found.st)
+                self._send_special(inode.path, inode.fd, inode.st)
             else:
                 self.left.unknown_names.add(extents[0].handle)
         elif any(extent.kind is ExtentKind.WHOLE for extent in extents):
-            self._folders.add(os.path.dirname(found.path))  # A file that is made anew changes its directory's time.
-            self._files.send_differing(found.path, [(0, found.st.st_size)], may_make_anew=has_one_name)
+            self._folders.add(os.path.dirname(inode.path))  # A file that is made anew changes its directory's time.
+            self._files.send_differing(inode.path, [(0, inode.st.st_size)], may_make_anew=has_one_name)
         else:
-            suspect = ranges_of.of_masks(self._batch.suspect, extents, found.st.st_size)
+            suspect = ranges_of.of_masks(self._batch.suspect, extents, inode.st.st_size)
             self._files.send_ranges(
-                found.path, found.fd, ranges_of.of_masks(self._batch.fine, extents, found.st.st_size)
+                inode.path, inode.fd, ranges_of.of_masks(self._batch.fine, extents, inode.st.st_size)
             )
             if suspect:
-                self._files.send_differing(found.path, suspect, may_make_anew=False)
+                self._files.send_differing(inode.path, suspect, may_make_anew=False)
