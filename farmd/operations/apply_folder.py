@@ -39,7 +39,7 @@ _AGAIN_S = 0.3
 
 @dataclass(frozen=True, slots=True)
 class FolderOrder:
-    """What a person asks for. `accept` is for the first publication."""
+    """The options for applying a cluster folder. `accept` is for the first publication."""
 
     folder: Path
     is_dry_run: bool = False
@@ -50,11 +50,13 @@ class FolderOrder:
 
 
 def apply_folder(cluster: Clients, farm_toml: Path, order: FolderOrder, operator: Operator) -> Steps[None]:
-    """Check the whole folder on all nodes, and then carry it out. `farm_toml` is this node's."""
+    """Check a cluster folder on all nodes, and then apply it. `farm_toml` is the path of this node's file."""
     yield from _FolderRun(cluster.patient(_ANSWER_S), farm_toml, order, operator).run()
 
 
 class _FolderRun:
+    """One run of applying a folder to the cluster."""
+
     def __init__(self, cluster: Clients, farm_toml: Path, order: FolderOrder, operator: Operator) -> None:
         self._cluster = cluster
         self._farm_toml = farm_toml
@@ -65,6 +67,7 @@ class _FolderRun:
         self._in_force = "the folder is in force"
 
     def run(self) -> Steps[None]:
+        """Preview and commit the folder's files, prune modules if asked to, and publish new shared paths."""
         order = self._order
         with self._staged() as (now, staged):
             lacking, has_more = staged.lacking, bool(staged.later)
@@ -90,15 +93,18 @@ class _FolderRun:
 
     @contextmanager
     def _staged(self) -> Iterator[tuple[InForce, StagedFolder]]:
+        """Yield the cluster's current files, and the folder's files staged in a temporary directory."""
         now = self._retry(partial(InForce.read, self._cluster, self._farm_toml))
         self._revision = now.revision
         with tempfile.TemporaryDirectory(prefix="farmctl-") as staging:
             yield now, stage_folder(self._order.folder, now, Path(staging), self._plan, prunes=self._order.prunes)
 
     def _plan(self, node: str | None, template: str, wanted: ReadyOptions) -> PlanData:
+        """Ask `node` (None: this node) to plan a module from `template` with the options `wanted`."""
         return self._with_open_ports(lambda: self._cluster.on(node).client().plan_module(template, wanted).data)
 
     def _with_open_ports(self, call: Callable[[], T]) -> T:
+        """Return the result of `call`. If a mirror's port is closed, offer to open it, and call again."""
         try:
             return self._retry(call)
         except Refused as error:
@@ -110,7 +116,7 @@ class _FolderRun:
     # -- before anything changes ------------------------------------------------------------------------------------
 
     def _preview(self, now: InForce, staged: StagedFolder, *, is_shown: bool = True) -> Steps[None]:
-        """Have all nodes check the files, and show the difference with all that it disturbs."""
+        """Have all nodes check the staged files, and show the difference and what applying it disturbs."""
         parts = []
         if staged.files != now.files:
             compare = partial(change.patient_client(self._cluster).compare_configuration, **_wanted(now, staged))
@@ -123,32 +129,38 @@ class _FolderRun:
             yield self._note(difference)
 
     def _examine_mirror(self, name: str, pair: PairConfig) -> str:
-        """Return what the start of a new mirror does to both nodes. Refused if the wrong data might win."""
+        """Return a note on what starting the new mirror `name` does to both nodes.
+
+        Raises Refused if the wrong node's data might win.
+        """
         first, standby = pair.nodes
         client = self._cluster.on(first).client()
-        found = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
-        if found["loses"]:
-            raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=found["loses"])
-        note = f"{first} becomes the first primary of {name}. {found['note']}"
+        examination = self._with_open_ports(lambda: client.examine_mirror(pair.directories, standby, pair.port).data)
+        if examination["loses"]:
+            raise FIRST_PRIMARY_LOSES_DATA.error(module=name, first=first, cause=examination["loses"])
+        note = f"{first} becomes the first primary of {name}. {examination['note']}"
         if pair.backup:
             note += f". It makes no backup until its data are in place and you run `farmctl recover --restored {name}`"
         return note
 
     def _note(self, difference: str) -> Progress:
+        """Record `difference` for the final result, and return it as a step of progress."""
         self._differences.append(difference)
         return Progress("difference", difference, kind="result")
 
     # -- the changes ------------------------------------------------------------------------------------------------
 
     def _remove(self, now: InForce, names: Sequence[str]) -> Steps[None]:
+        """Remove the modules `names` from the cluster: proxies first, and mirror modules last."""
         modules = [module for module in now.config.modules if module.name in names]
         # A proxy must go before its application, and that before its database.
         for module in sorted(modules, key=lambda module: (not module.proxy, bool(module.pair))):
             is_elsewhere = module.pair is not None and now.config.me.name not in module.pair.nodes
-            there = self._cluster.on(module.pair.nodes[0] if module.pair and is_elsewhere else None)
-            yield from _as_progress(remove_module(there, self._farm_toml, module.name, self._operator))
+            module_node = self._cluster.on(module.pair.nodes[0] if module.pair and is_elsewhere else None)
+            yield from _as_progress(remove_module(module_node, self._farm_toml, module.name, self._operator))
 
     def _commit(self, now: InForce, staged: StagedFolder) -> Steps[None]:
+        """Commit the staged files as the next revision, if they differ, and wait until the changed modules start."""
         if staged.files == now.files:
             return
         changed = [
@@ -171,9 +183,11 @@ class _FolderRun:
                 require_started(data)
 
     def _await_primary(self, name: str, first: str) -> Steps[None]:
+        """Wait until the new mirror module `name` serves on the node `first`. Raises FarmError on a timeout."""
         state = f"{first} does not answer"
 
         def serves() -> bool:
+            """Return whether the module serves on its first primary, and remember its state for messages."""
             nonlocal state
             with suppress(FarmError):  # Its farmd restarts for the change.
                 module = self._cluster.on(first).client().module(name).data
@@ -191,12 +205,13 @@ class _FolderRun:
         if not config.shared:
             return
         node = (config.me if config.me in config.nodes else config.nodes[0]).name
-        there = self._cluster.on(None if node == config.me.name else node)
+        publisher = self._cluster.on(None if node == config.me.name else node)
         wanted = [shared.path for shared in config.shared]
         states: dict[str, Any] = {}
 
         def knows_all() -> bool:
-            states.update({path["path"]: path for path in there.client().sync().data["paths"]})
+            """Fetch the states of the shared paths, and return whether the sync agent knows all that are configured."""
+            states.update({path["path"]: path for path in publisher.client().sync().data["paths"]})
             return states.keys() >= set(wanted)
 
         yield from wait(knows_all, 0 if self._order.is_dry_run else _ANSWER_S)
@@ -204,9 +219,10 @@ class _FolderRun:
         if paths:
             yield self._note(f"{node} publishes the first version of {listed(paths)}")
         if paths and not self._order.is_dry_run:
-            yield from _as_progress(sync(there, "publish", paths, accept=list(self._order.accept)))
+            yield from _as_progress(sync(publisher, "publish", paths, accept=list(self._order.accept)))
 
     def _result(self, kept: Sequence[str]) -> Progress:
+        """Return the final step, which says whether anything changed. `kept` names modules that were not pruned."""
         is_changed = bool(self._differences)
         if self._order.is_dry_run:
             text = "this is what would change" if is_changed else "nothing would change"
@@ -217,24 +233,27 @@ class _FolderRun:
         return Progress("done", text, outcome="done", kind="result", answer=answer)
 
     def _retry(self, call: Callable[[], T]) -> T:
+        """Return the result of `call`, retrying while farmd restarts."""
         return retry(call, _ANSWER_S, is_restarting, _AGAIN_S)
 
 
 def _wanted(now: InForce, staged: StagedFolder) -> dict[str, Any]:
-    """Return the arguments of `Client.change_configuration` for these files."""
+    """Return the arguments of `Client.change_configuration` that put the staged files in force."""
     return {"farm_toml": staged.files.farm_toml, "modules": staged.files.encode()["modules"], "based_on": now.revision}
 
 
 def _new_mirrors(now: InForce, staged: StagedFolder) -> dict[str, PairConfig]:
+    """Return the mirror settings of the staged modules that have no mirror in the cluster yet, by module name."""
     mirrored = {module.name for module in now.config.modules if module.pair}
     return {module.name: module.pair for module in staged.config.modules if module.pair and module.name not in mirrored}
 
 
 def _as_progress(steps: Steps[object]) -> Steps[None]:
-    """Carry out another operation as a part of this one, which has its own result."""
+    """Yield the `steps` of a nested operation as plain progress, so that they do not end the outer operation."""
     for step in steps:
         yield _plain(step)
 
 
 def _plain(step: Progress) -> Progress:
+    """Return `step` as plain progress: without its outcome and answer, and not marked as a result."""
     return replace(step, outcome="", answer=None, kind="progress" if step.kind == "result" else step.kind)

@@ -32,7 +32,9 @@ _APPLE_DOUBLE = b"\x00\x05\x16\x07"
 
 
 def unpack(stream: IO[bytes]) -> tuple[Path, str]:
-    """Return the release's folder, for `remove_unpacked`, and the name that it has in the archive. Raises FarmError.
+    """Unpack a release's archive from `stream` into a temporary folder. Raises FarmError.
+
+    Return the release's folder, for `remove_unpacked`, and the name that this folder has in the archive.
 
     `tar c build` begins with the folder that holds all the rest. That is the release, as with `tar -C build -c .`.
     """
@@ -54,7 +56,7 @@ def unpack(stream: IO[bytes]) -> tuple[Path, str]:
 
 
 def remove_unpacked(release: str) -> None:
-    """Remove what `unpack` has made for this release. Any other folder stays."""
+    """Delete the temporary folder that `unpack` has made for the path `release`. Any other folder stays."""
     for folder in Path(release).parents:
         if folder.name.startswith(_PREFIX):
             shutil.rmtree(folder, ignore_errors=True)
@@ -62,7 +64,7 @@ def remove_unpacked(release: str) -> None:
 
 
 class _Unpacker:
-    """Writes only into folders that it has made itself, so no link in the archive can lead it elsewhere."""
+    """Extracts archive entries only into folders that it has made itself, so no link can lead it elsewhere."""
 
     def __init__(self, top: Path) -> None:
         self._top = top
@@ -70,7 +72,7 @@ class _Unpacker:
         self._files: set[PurePosixPath] = set()
 
     def run(self, entries: Iterable[ArchiveEntry]) -> str:
-        """Write the entries. Return the folder that the archive begins with and that holds all else, or ""."""
+        """Extract `entries`, and return the archive's single top-level folder, or "" if it has none."""
         names: list[PurePosixPath] = []
         size = 0
         for count, entry in enumerate(entries, 1):
@@ -89,6 +91,7 @@ class _Unpacker:
         return "/".join(names[0].parts) if is_wrapped else ""
 
     def _make(self, entry: ArchiveEntry, name: PurePosixPath, piece: bytes) -> None:
+        """Create the folder, link or file for `entry` at the path `name`. `piece` is its first, already read data."""
         for folder in reversed(name.parents):
             self._make_folder(folder, name)
         path = self._top / name
@@ -117,6 +120,7 @@ class _Unpacker:
         self._files.add(name)
 
     def _make_folder(self, folder: PurePosixPath, wanted: PurePosixPath) -> None:
+        """Create `folder`, which the entry `wanted` needs. Raises FarmError if a link or file is in its place."""
         if folder in self._folders:
             return
         if os.path.lexists(self._top / folder):
@@ -126,7 +130,7 @@ class _Unpacker:
 
 
 def _inside(text: str) -> PurePosixPath:
-    """Return an entry's path. Raises FarmError if it leads out of the archive's folder."""
+    """Return an archive entry's name as a relative path. Raises FarmError if it leads out of the archive."""
     name = PurePosixPath(text)
     if name.is_absolute() or ".." in name.parts or "\0" in text:
         raise BAD_ARCHIVE.error(cause=f"{printable(text)} is outside of its folder")
@@ -134,7 +138,10 @@ def _inside(text: str) -> PurePosixPath:
 
 
 def _is_added_by_macos(name: PurePosixPath, first_piece: bytes) -> bool:
-    """Whether macOS has added an entry for its own use. A `.DS_Store` would show visitors the names in its folder."""
+    """Return whether the archive entry `name` is metadata that macOS has added for its own use.
+
+    A `.DS_Store` would show visitors the names in its folder.
+    """
     if "__MACOSX" in name.parts or name.name == ".DS_Store":
         return True
     return name.name.startswith("._") and first_piece.startswith(_APPLE_DOUBLE)

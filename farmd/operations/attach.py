@@ -22,12 +22,12 @@ _AGAIN_S = 0.2
 
 
 def begin(cluster: Clients, order: ReleaseOrder) -> str:
-    """Begin a deployment, and return its name."""
+    """Ask farmd to start the deployment `order` in a unit of its own, and return the deployment's name."""
     return cluster.patient(_BEGIN_S).client().begin_deployment(**asdict(order)).data["deployment"]
 
 
 def in_turn_if_needed(cluster: Clients, order: ReleaseOrder, *, scan: bool = False) -> Steps[None]:
-    """Publish or roll back: node by node if the sync agent asks for that, and else on all nodes together."""
+    """Publish or roll back shared paths: node by node if the sync agent asks for that, else on all nodes at once."""
     wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
     try:
         job = FollowedJob(cluster, order.action, order.paths or (), prefers_turns=True, **wanted)
@@ -42,7 +42,7 @@ def in_turn_if_needed(cluster: Clients, order: ReleaseOrder, *, scan: bool = Fal
 
 
 def attach(cluster: Clients, deployment: str = LATEST) -> Steps[None]:
-    """Yield a deployment's steps from its start to its end, and raise its failure. Ctrl-C undoes it."""
+    """Yield a deployment's steps from its start to its end, and raise its failure. Ctrl-C undoes the deployment."""
     follower = _Follower(cluster, deployment)
     try:
         yield from follower.follow()
@@ -56,6 +56,8 @@ def attach(cluster: Clients, deployment: str = LATEST) -> Steps[None]:
 
 
 class _Follower:
+    """Polls farmd for the steps of one deployment, and remembers how many it has seen."""
+
     def __init__(self, cluster: Clients, deployment: str) -> None:
         self._client = cluster.client()
         self._seen = 0
@@ -63,6 +65,7 @@ class _Follower:
         self.has_ended = False
 
     def follow(self) -> Steps[None]:
+        """Yield the deployment's new steps until it ends. Raises FarmError if its process dies before that."""
         while True:
             ask = partial(self._client.deployment, self.deployment, self._seen)
             answer = retry(ask, _RESTART_S, is_restarting, _AGAIN_S)

@@ -38,47 +38,50 @@ _RELOAD_S = 60.0
 
 
 def apply(cluster: Clients, *, shows_difference: bool = True, **wanted: Any) -> Steps[None]:
-    """Make the next revision, wait until it and its voters are in force, and say so.
+    """Commit the next configuration revision, wait until it and its voters are in force, and report that.
 
     `wanted` are the arguments of `Client.change_configuration`.
     """
     answer = yield from commit(cluster, shows_difference=shows_difference, **wanted)
-    made, difference = answer.data["revision"], answer.data["difference"]
+    revision, difference = answer.data["revision"], answer.data["difference"]
     if confirm_s := wanted.get("confirm_s"):
-        achieved = f"revision {made} is taken back soon unless you run `farmctl cluster confirm`"
+        achieved = f"revision {revision} is taken back soon unless you run `farmctl cluster confirm`"
         yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for the confirmation.
-        text = _fate((yield from wait_in_force(cluster, made)), made)
+        text = _fate((yield from wait_in_force(cluster, revision)), revision)
     else:
-        yield from wait_for_voters(cluster, f"the nodes use revision {made}")
+        yield from wait_for_voters(cluster, f"the nodes use revision {revision}")
         text = "in force" if difference else ""
-    yield Progress("in-force", text, values={"revision": made}, outcome="done", kind="result", answer=answer.raw)
+    yield Progress("in-force", text, values={"revision": revision}, outcome="done", kind="result", answer=answer.raw)
 
 
 def commit(cluster: Clients, *, shows_difference: bool = False, **wanted: Any) -> Steps[Answer[dict[str, Any]]]:
-    """Make the next revision, and wait until it is in force here. Returns farmd's answer."""
+    """Commit the next configuration revision, wait until it is in force on this node, and return farmd's answer."""
     client = patient_client(cluster)
     answer = yield from slow_call(lambda: _submit(client, wanted), "the nodes to agree")
-    made = answer.data["revision"]
+    revision = answer.data["revision"]
     if shows_difference:
         yield from warnings_of("revision", answer.warnings, is_in_answer=True)
         if answer.data["difference"]:
             yield Progress("difference", answer.data["difference"], is_in_answer=True)
-        yield Progress("revision", answer.data["text"], values={"revision": made}, kind="result")
-    yield from wait_in_force(cluster, made)
+        yield Progress("revision", answer.data["text"], values={"revision": revision}, kind="result")
+    yield from wait_in_force(cluster, revision)
     return answer
 
 
 def before_last_change(cluster: Clients) -> int:
-    """Return the revision that undoes a person's last change. A request with that number is safe to repeat."""
-    revision = _before_last_change(now := cluster.client().configuration().data)
-    if not (now.get("is_reloaded") or now["revision"]["confirm_s"]):
+    """Return the number of the revision that undoes an operator's last change.
+
+    A rollback request with that number is safe to retry.
+    """
+    revision = _before_last_change(configuration := cluster.client().configuration().data)
+    if not (configuration.get("is_reloaded") or configuration["revision"]["confirm_s"]):
         _refuse_beside_an_edit(cluster.client(), revision)
     _refuse_if_taken_back(revision, cluster.client().revisions().data["revisions"])
     return revision
 
 
 def preview_rollback(cluster: Clients, target: int, **wanted: Any) -> Steps[None]:
-    """Say what a rollback to revision `target` would change. Raises NotFound if there is no such revision."""
+    """Yield the difference that a rollback to revision `target` would make. Raises NotFound for no such revision."""
     client = patient_client(cluster)
     client.revision(target)
     difference = ""
@@ -100,7 +103,10 @@ def reload(cluster: Clients) -> Steps[None]:
 
 
 def _has_reloaded(client: Client) -> Steps[bool]:
-    """Whether no restart of farmd is left to wait for. The next farmd inherits the socket, unless that has moved."""
+    """Return whether farmd has finished reloading, so that no restart is left to wait for.
+
+    The next farmd inherits the socket. If the socket has moved, this yields a remark and returns True.
+    """
     try:
         return client.reloaded().data["accepted"]
     except DaemonUnreachable:
@@ -112,21 +118,23 @@ def _has_reloaded(client: Client) -> Steps[bool]:
 
 
 def patient_client(cluster: Clients) -> Client:
-    """A client of farmd that waits long enough for all servers to check the files."""
+    """Return a client of farmd whose timeout is long enough for all nodes to check a configuration."""
     return cluster.patient(_CHECK_S * _slack()).client()
 
 
 def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
-    """Wait until revision `made` is in force here; farmd starts again meanwhile. Returns farmd's configuration."""
+    """Wait until revision `made` is in force on this node, and return farmd's configuration. farmd may restart."""
     now: Mapping[str, Any] = {}
 
     def is_settled() -> bool:
+        """Fetch farmd's configuration, and return whether the awaited revision is in force or superseded."""
         nonlocal now
         now = cluster.client().configuration().data
         number = now["revision"]["number"]  # It is lower if only the other servers could write the revision.
         return bool(number > made or (number == made and now["is_in_force"]))
 
     def why() -> str:
+        """Return the hint for the waiting message if this node has no quorum, else ""."""
         no_quorum = ": this node has no majority of the voters; `farmctl status` says what to do"
         return no_quorum if _remedy_for_quorum(cluster) else ""
 
@@ -144,6 +152,7 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
     waiting: ProblemData | None = None
 
     def has_ended() -> bool:
+        """Return whether the change of voters is over, or waits only for something that is no error."""
         nonlocal waiting
         waiting = cluster.client().status().data.get("voter_change")
         return waiting is None or waiting["severity"] != "error"
@@ -156,7 +165,7 @@ def wait_for_voters(cluster: Clients, achieved: str, most_s: float = math.inf) -
 
 
 def _refuse_beside_an_edit(client: Client, target: int) -> None:
-    """Refuse if this server has an edit that is not in force: the person may mean that edit, and not the revision."""
+    """Raise Refused if this node's files have an unapplied edit, which a rollback may be meant to undo instead."""
     difference = ""
     with suppress(FarmError):  # An error in the files must not prevent a rollback.
         difference = client.compare_configuration().data["difference"]
@@ -165,13 +174,16 @@ def _refuse_beside_an_edit(client: Client, target: int) -> None:
 
 
 def _refuse_if_taken_back(target: int, revisions: Sequence[Mapping[str, Any]]) -> None:
-    """Refuse to return to a change that nobody has confirmed. Two people may both react to its outage."""
-    if any(one["number"] == target and one["confirm_s"] for one in revisions):
+    """Raise Refused if revision `target` was never confirmed. Two people may both react to the outage it caused."""
+    if any(revision["number"] == target and revision["confirm_s"] for revision in revisions):
         raise REVISION_TAKEN_BACK.error(number=target)
 
 
 def _before_last_change(now: Mapping[str, Any]) -> int:
-    """The revision from before the last change that a person made. Refused if farmd has undone that change."""
+    """Return the number of the revision before an operator's last change, given farmd's configuration `now`.
+
+    Raises Refused if farmd has undone that change already.
+    """
     newest = now["revision"]
     number = int(newest["number"])
     # After `farmctl node reload` the loaded files differ from the newest revision, so go back to that revision.
@@ -184,7 +196,10 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
 
 
 def _slack() -> int:
-    """The factor for waits that this server's timing asks for. It comes from the file: farmd may be starting again."""
+    """Return the factor by which this node's timing stretches waits; 1 if farm.toml cannot be read.
+
+    The factor comes from the file, because farmd may be restarting.
+    """
     from farmd.config.farm import reader
 
     try:
@@ -194,7 +209,10 @@ def _slack() -> int:
 
 
 def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]:
-    """Ask for the change. If a restart of farmd cuts the answer off, ask the new farmd, unless a repeat is unsafe."""
+    """Send the configuration change `wanted` to farmd, and return its answer.
+
+    If a restart of farmd cuts the answer off, the request is sent to the new farmd, unless a retry is unsafe.
+    """
     try:
         return client.change_configuration(**wanted)
     except AnswerLost:
@@ -206,18 +224,18 @@ def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]
     answer = client.compare_configuration(**files) if wanted.get("confirm_s") or "modules" in files else None
     if answer is None or answer.data["difference"]:
         answer = client.change_configuration(**wanted)
-    made = answer.data["revision"]
+    revision = answer.data["revision"]
     if answer.data["difference"] or wanted.get("confirm"):
         return answer
     changes = ""
     with suppress(FarmError):  # Probably the first request made that revision, and the lost answer had its warnings.
-        changes = client.revision(made).data.get("with_warnings", "")
-    text = f"your configuration is stored as revision {made}{'; it made the changes above' if changes else ''}"
+        changes = client.revision(revision).data.get("with_warnings", "")
+    text = f"your configuration is stored as revision {revision}{'; it made the changes above' if changes else ''}"
     return replace(answer, data=answer.data | {"text": text, "difference": changes})
 
 
 def _fate(now: Mapping[str, Any], made: int) -> str:
-    """Say what has become of revision `made`, and how much time is left to confirm it. `now` is farmd's answer."""
+    """Return a text on the outcome of revision `made`, with the time left to confirm it. `now` is farmd's answer."""
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
@@ -227,34 +245,37 @@ def _fate(now: Mapping[str, Any], made: int) -> str:
 
 
 def _undoing(kept: Sequence[str], left_s: int) -> str:
-    """Say what farmd undoes if nobody confirms. `kept`: the files that it does not restore in full."""
+    """Return a text on what farmd undoes in `left_s` unless confirmed. `kept` are files not restored in full."""
     from farmd.revisions.files import FARM_TOML, KEYS
 
     stay = [name for name in KEYS if name in kept]
     stay += ["node addresses", "node names"] * (FARM_TOML in kept)
-    what = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
-    return f"{what} is taken back in {left_s} s unless you run `farmctl cluster confirm`"
+    subject = f"the new {listed(stay)} will stay in any case; any other change" if stay else "it"
+    return f"{subject} is taken back in {left_s} s unless you run `farmctl cluster confirm`"
 
 
 def _remedy_for_quorum(cluster: Clients) -> str:
-    """What `farmctl status` advises if this server lacks a majority; otherwise ""."""
+    """Return the next step that `farmctl status` advises if this node lacks a quorum; otherwise ""."""
     with suppress(FarmError):
         problems = cluster.client().status().data["problems"]
-        return next((one["next_step"] for one in problems if one.get("order") == "alone"), "")
+        return next((problem["next_step"] for problem in problems if problem.get("order") == "alone"), "")
     return ""
 
 
 def not_in_force(cluster: Clients, number: int, within_s: float, node: str = "") -> FarmError:
-    """The error for a revision that is late here, or on `node`. It names the servers that cannot take it, and why."""
+    """Return the error for revision `number` not being in force in time, on this node or on `node`.
+
+    The error names the nodes that cannot take the revision, and why.
+    """
     subject = f"node {node}" if node else "the configuration"
     late = {"subject": subject, "number": number, "within_s": within_s, "node": node}
     reasons, mute = [], []
     with suppress(FarmError):
         for member in cluster.client().status().data["members"]:
             if member["state"] not in SILENT:
-                there = cluster if member["self"] else cluster.on(member["name"])
+                member_clients = cluster if member["self"] else cluster.on(member["name"])
                 try:
-                    if why := there.client().configuration().data.get("why_behind"):
+                    if why := member_clients.client().configuration().data.get("why_behind"):
                         reasons.append(f"on {member['name']} {why}")
                 except (DaemonUnreachable, PeerError, TimedOut):
                     # That server's engine still sends heartbeats, so the farm waits for its farmd.

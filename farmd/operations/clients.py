@@ -15,7 +15,7 @@ DEFAULT_TIMEOUT_S = 5.0
 
 @dataclass(frozen=True, slots=True)
 class Clients:
-    """Makes clients of one node, and leads to the other nodes."""
+    """A factory of API clients for one node, reached through the local farmd's socket."""
 
     socket: Path
     node: str | None = None
@@ -23,15 +23,15 @@ class Clients:
     timeout_s: float = DEFAULT_TIMEOUT_S
 
     def client(self) -> Client:
-        """A client for this socket and node."""
+        """Return an API client for this socket, node and timeout."""
         from farmd.client import Client
 
         return Client(self.socket, self.timeout_s, self.node)
 
     def on(self, node: str | None) -> Self:
-        """The same for another node; None is the local one."""
+        """Return a copy whose clients address `node`; None is the local node."""
         return replace(self, node=node)
 
     def patient(self, timeout_s: float) -> Self:
-        """The same with a timeout of at least `timeout_s`."""
+        """Return a copy whose clients have a timeout of at least `timeout_s`."""
         return replace(self, timeout_s=max(self.timeout_s, timeout_s))

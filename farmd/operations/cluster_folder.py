@@ -45,7 +45,7 @@ PlanModule = Callable[[str | None, str, ReadyOptions], PlanData]
 
 @dataclass(frozen=True, slots=True)
 class InForce:
-    """The cluster's files now."""
+    """The cluster's configuration files that are in force now, with their revision."""
 
     revision: int
     config: FarmConfig
@@ -53,7 +53,7 @@ class InForce:
 
     @classmethod
     def read(cls, cluster: Clients, farm_toml: Path) -> InForce:
-        """Read this node's files. Refused if they have an edit that nobody has applied."""
+        """Read this node's configuration files. Raises Refused if they have an edit that nobody has applied."""
         now = patient_client(cluster).compare_configuration().data
         if now["files"]:
             raise OTHER_EDITS.error(files=now["files"])
@@ -106,6 +106,7 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
     remarks: list[str] = []
 
     def warn(finding: Finding) -> None:
+        """Add `finding` and its remedy to the remarks."""
         remarks.append(printable(f"{finding.text}. {finding.remedy}."))
 
     text = now.files.farm_toml
@@ -153,10 +154,12 @@ def changed_modules(old: ClusterFiles, new: ClusterFiles) -> list[str]:
 
 
 def _modules_in(modules: Path) -> list[Path]:
+    """Return the sorted paths of the module folders and SafeKit packages in the folder `modules`."""
     return [path for path in sorted(modules.glob("[!.]*")) if path.is_dir() or path.suffix == PACKAGE_SUFFIX]
 
 
 def _sources(modules: Path) -> dict[str, Path]:
+    """Map each module's name to its folder or package in `modules`. Raises FarmError for an invalid name."""
     sources = {}
     for path in _modules_in(modules):
         check_name(name := name_of(path))
@@ -165,6 +168,7 @@ def _sources(modules: Path) -> dict[str, Path]:
 
 
 def _template_in(source: Path) -> TemplateFile:
+    """Load the `template.toml` in the module folder `source`. Raises FarmError if other files lie beside it."""
     if any(path.name != TEMPLATE_FILE for path in source.glob("[!.]*")):
         raise found.FOLDER_MODULE_TWICE.error(folder=source)
     return load_template(source / TEMPLATE_FILE)
@@ -173,7 +177,10 @@ def _template_in(source: Path) -> TemplateFile:
 def _write_planned(
     template: TemplateFile, source: Path, target: Path, existing: ModuleConfig | None, plan: PlanModule
 ) -> list[str]:
-    """Write the module.toml of a template, and return the plan's notes. An existing module gets what it lacks."""
+    """Plan a module from `template`, write its module.toml into `target`, and return the plan's notes.
+
+    An `existing` module only gets the settings that it lacks.
+    """
     if existing is not None and (key := _differing_key(template, existing)):
         raise found.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
     if existing is not None and existing.pair:
@@ -190,6 +197,7 @@ def _write_planned(
 
 
 def _differing_key(template: TemplateFile, module: ModuleConfig) -> str:
+    """Return the key in which `template` contradicts the existing `module`: vip, nodes or directories; else ""."""
     if template.vip not in module.vips:
         return "vip"
     pair = module.pair

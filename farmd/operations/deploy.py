@@ -31,7 +31,10 @@ _NOUNS = {"deploy": "deployment", "publish": "publication", "rollback": "rollbac
 
 
 def find_target(cluster: Clients, source: str, target: str | None) -> str:
-    """Return what `source` replaces. Without a `target` that is the only shared path, if `source` looks like it."""
+    """Return the shared directory that a deployment of `source` replaces. Raises FarmError if that is unclear.
+
+    Without a `target` that is the only shared path, if `source` looks like it.
+    """
     answer = cluster.client().sync()
     shared = [path["directory"] for path in answer.data["paths"] if not path["is_certbots"]]
     if not shared:
@@ -55,7 +58,7 @@ def _resembles(source: str, directory: str) -> bool:
 
 
 def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
-    """Make the files that `order` names the next version."""
+    """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes."""
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
     wanted = {name: getattr(order, name) for name in ("source", "owner", "version", "note", "accept")}
@@ -80,7 +83,7 @@ def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
 
 
 def _set_edit_aside(cluster: Clients, paths: list[str], roll: str) -> Steps[None]:
-    """Move a rejected edit to `kept`. Left in place, it would be loaded by this node's next reload."""
+    """Set aside this node's rejected edit of `paths`. Left in place, it would be loaded at the next reload."""
     try:
         steps = run(sync(cluster, "discard", paths, roll=roll))
     except FarmError as error:
@@ -107,9 +110,10 @@ class _Rollout:
         self._is_proven = False
         """A node that serves the release has passed its checks."""
         self.is_rejected = False
-        """It has failed on a node that had switched to it."""
+        """The release has failed on a node that had switched to it."""
 
     def run(self) -> Steps[None]:
+        """Switch the nodes to the release one at a time and commit it, or revert them all after a failure."""
         nodes = [node for node in self._roll.nodes if node in self._release.nodes]
         if self._order.action == "publish":  # The edit is on its disk already, where any reload would load it.
             nodes.sort(key=lambda node: node == self._leases.me)
@@ -138,6 +142,7 @@ class _Rollout:
             yield from self._release.commit()
 
     def _take_turn(self, node: str) -> Steps[None]:
+        """Drain `node`, switch it to the release, check it, run the canary if one is due, and undrain it."""
         self._draining = node
         yield from self._roll.take_out(
             node, is_proven=self._is_proven, cuts=self._release.is_loaded or not self._is_proven
@@ -157,7 +162,10 @@ class _Rollout:
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
 
     def _check(self, node: str) -> Steps[int]:
-        """A new release must pass all checks. An edit or a rollback must only break none."""
+        """Check `node` after its switch, and return the number of checks that have passed. Raises FarmError.
+
+        A new release must pass all checks. An edit or a rollback must only break none.
+        """
         failed_before = self._release.failing.get(node, set())
         yield from self._roll.start_given_up(node, (module for module, _ in failed_before))
         time.sleep(_RELOAD_S)
@@ -173,17 +181,23 @@ class _Rollout:
         return checks
 
     def _measure(self) -> None:
+        """Have all nodes begin to measure their requests, for the comparison with the canary."""
         for node in self._leases.held:
             with suppress(NodeGone):
                 self._leases.steer(node, "measure")
 
     def _try(self, node: str) -> Steps[None]:
-        """Give the node a small share. Failed requests end the trial at once, and slow ones count at its end."""
+        """Give `node` a small share of the clients for the canary period, and raise FarmError if they fare badly.
+
+        Failed requests end the canary at once, and slow ones count at its end.
+        """
 
         def judge() -> CanaryData:
-            return self._leases.ask(node, lambda it: it.canary(self._leases.ident)).data
+            """Fetch the canary node's verdict on its own requests."""
+            return self._leases.ask(node, lambda client: client.canary(self._leases.ident)).data
 
         def watch() -> Steps[bool]:
+            """Raise FarmError if the canary's requests or checks fail; otherwise return False to keep waiting."""
             if cause := judge()["failure"]:
                 raise found.CANARY_FAILED.error(node=node, cause=cause)
             if not well_served(self._leases.state(node)):
@@ -231,7 +245,10 @@ class _Rollout:
         yield Progress("undone", f"nothing is published: the {self._roll.what} is undone", kind="remark")
 
     def _revert(self, node: str) -> Steps[bool]:
-        """Returns False if the node is gone. A reload may fail because the release has stopped its program."""
+        """Give `node` its old files again, and return False if the node is gone.
+
+        An error is only a warning: a reload may fail because the release has stopped its program.
+        """
         try:
             if not (yield from self._release.revert(node)):
                 return False

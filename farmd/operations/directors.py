@@ -19,17 +19,23 @@ _PERSON_S = 600.0
 
 
 def stop_directors(survey: VipSurvey, command: str) -> Steps[None]:
-    """Return when nobody answers for the VIPs of `survey`. Without a `command`, a person is asked."""
+    """Stop the LVS directors by `command`, and wait until no host answers ARP for the VIPs of `survey`.
+
+    Without a `command`, the operator is asked to stop them.
+    """
     yield from _switch(survey, "stop", command, lambda resolved: not resolved)
 
 
 def start_directors(survey: VipSurvey, command: str) -> Steps[None]:
-    """Return when somebody answers for them again."""
+    """Start the LVS directors by `command`, or ask the operator to, and wait until a host answers for the VIPs."""
     yield from _switch(survey, "start", command, bool)
 
 
 def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[str]], bool]) -> Steps[None]:
+    """Have the directors `verb` ("start" or "stop"), and wait until `is_done` accepts the VIPs that answer ARP."""
+
     def has_happened() -> Steps[bool]:
+        """Ask the nodes which VIPs answer ARP, and return whether that is the awaited state."""
         return is_done({vip for data in (yield from survey.ask()).values() for vip in data["resolved"]})
 
     if command:
@@ -45,6 +51,7 @@ def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[s
 
 
 def _run(command: str) -> str:
+    """Run the shell `command`, and return why it has failed, or ""."""
     try:
         return programs.run(["/bin/sh", "-c", command], _COMMAND_S).failure
     except OSError as error:

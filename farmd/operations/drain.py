@@ -58,13 +58,16 @@ class DrainProgress:
         return self.state == MemberState.DRAINED
 
     def is_news(self, last: DrainProgress | None) -> bool:
-        """Whether to print this after `last`. A count must have fallen by over 10%, because counts fluctuate."""
+        """Return whether this progress is worth printing after `last`.
+
+        A count of connections must have fallen by over 10%, because counts fluctuate.
+        """
         if last is None or last.connections is None or self.connections is None or self.state != last.state:
             return self != last
         return self.connections < 0.9 * last.connections
 
     def as_progress(self) -> Progress:
-        """As a step of a drain or a leave."""
+        """Return this state of a drain or a leave as a `Progress` step."""
         values = {"node": self.node, "state": self.state, "connections": self.connections}
         return Progress(
             "connections", str(self), self.node, values, kind="result", answer=envelope("DrainProgress", values)
@@ -80,13 +83,14 @@ class DrainProgress:
 def drain_node(
     cluster: Clients, node: str, *, force: bool, reason: str | None, waits: bool, timeout_s: float | None
 ) -> Steps[None]:
-    """Give `node` no new clients. `waits`: until it has none left, and other nodes serve what it has served."""
+    """Drain `node`. With `waits`, wait until it has no connections and other nodes serve its groups."""
     client = cluster.client()
     groups = _served(client, by=node) if waits and not force else set()
     answer = client.drain(node, force=force, reason=reason)
     yield from answered("drain", answer)
 
     def has_begun() -> bool:
+        """Return whether farmd reports the node as draining or drained."""
         return (now := _progress(client, node)) is not None and now.state in (MemberState.DRAINING, MemberState.DRAINED)
 
     limit_s = math.inf if timeout_s is None else timeout_s
@@ -110,22 +114,23 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
     has_begun, answers = False, True
 
     def has_ended() -> Steps[bool]:
+        """Poll the drain and yield any news. Return whether the node is drained or has gone away."""
         nonlocal first, shown, current, has_begun, answers
-        now = _progress(client, node)
-        if answers and now is None:
+        polled = _progress(client, node)
+        if answers and polled is None:
             text = "farmd does not answer; it may be restarting. The drain goes on, and so does this waiting"
             yield Progress("waiting", text, kind="remark")
-        current, answers = now or current, now is not None
-        if now is None:
+        current, answers = polled or current, polled is not None
+        if polled is None:
             return False
-        if now.is_news(shown):
-            if shown is None and not now.done:
+        if polled.is_news(shown):
+            if shown is None and not polled.done:
                 yield Progress("waiting", "Ctrl-C ends this waiting, and not the drain", kind="remark")
-            yield now.as_progress()
-            shown = now
-        first, has_begun = first or now, has_begun or now.state == MemberState.DRAINING
-        _check_goes_on(now, has_begun=has_begun)
-        return now.done or now.state in AWAY
+            yield polled.as_progress()
+            shown = polled
+        first, has_begun = first or polled, has_begun or polled.state == MemberState.DRAINING
+        _check_goes_on(polled, has_begun=has_begun)
+        return polled.done or polled.state in AWAY
 
     if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) or first is None or current is None:
         raise _not_drained(node, current, limit_s)
@@ -140,7 +145,7 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
 
 
 def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
-    """Raise FarmError if this server will not see the end of the drain."""
+    """Raise FarmError if the drain was called off, or if this node no longer hears the drained node."""
     node = now.node
     if has_begun and now.state == MemberState.UP:
         raise DRAIN_ENDED.error(node=node)
@@ -149,12 +154,14 @@ def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
 
 
 def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> FarmError:
+    """Return the error for a drain of `node` that has not ended within `limit_s`."""
     left = None if last is None else last.connections
     kind = {None: DRAIN_TIMED_OUT_UNCOUNTED, 1: DRAIN_TIMED_OUT_ONE}.get(left, DRAIN_TIMED_OUT)
     return kind.error(node=node, connections=left, waited=duration(limit_s))
 
 
 def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
+    """Report that a drained node is out of the cluster. Raises FarmError if it was lost during the drain."""
     if first.state not in AWAY:
         raise DRAIN_NODE_LOST.error(node=last.node, state=last.state)
     text = f"{last.node} is not in the cluster ({last.state}); it stays drained when it comes back"
@@ -162,13 +169,15 @@ def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
 
 
 def _cuts(cluster: Clients, node: str, waited_s: float) -> list[str]:
-    """What the events say about connections of `node` that were cut or left open in the last `waited_s` seconds."""
+    """Return the texts of the events about connections that `node` cut or left open in the last `waited_s`."""
     with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
-        there = cluster if cluster.client().status().node == node else cluster.on(node)
-        answer = there.client().events(after=-100)
+        node_clients = cluster if cluster.client().status().node == node else cluster.on(node)
+        answer = node_clients.client().events(after=-100)
         since = datetime.fromisoformat(answer.generated_at) - timedelta(seconds=waited_s)
-        cuts = (one for one in answer.data["events"] if one["type"] in (CONNECTIONS_CUT, EventType.CONNECTIONS_STAY))
-        return [one["text"] for one in cuts if datetime.fromisoformat(one["at"]) >= since]
+        cuts = (
+            event for event in answer.data["events"] if event["type"] in (CONNECTIONS_CUT, EventType.CONNECTIONS_STAY)
+        )
+        return [event["text"] for event in cuts if datetime.fromisoformat(event["at"]) >= since]
     return []
 
 
@@ -186,7 +195,7 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
 
 
 def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf) -> Steps[None]:
-    """Have the node leave, and cut the connections that are open after `within_s`. Wait `wait_s` at most."""
+    """Have the node leave the cluster, cutting connections still open after `within_s`. Wait `wait_s` at most."""
     client = cluster.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
     try:
@@ -211,7 +220,10 @@ def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = 
 
 
 def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
-    """Leave within `within_s`, because the server goes down whatever farmd says."""
+    """Have the node leave the cluster within `within_s` before a shutdown, retrying if the leave is called off.
+
+    The server goes down whatever farmd says.
+    """
     ends_s, force = time.monotonic() + within_s, False
     while True:
         try:
@@ -227,7 +239,7 @@ def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
 
 
 def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
-    """Show the connections until the node has left. `seen`: the last event before the command.
+    """Yield the node's connection counts until it has left. `seen` is the id of the last event before the command.
 
     Raises Refused if the node stays, and TimedOut if farmd does not say that it has left: its engine may still serve.
     """
@@ -235,6 +247,7 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
     has_begun, answered_s = False, time.monotonic()
 
     def has_left() -> Steps[bool]:
+        """Poll farmd's events and status, yield any news, and return whether the node has left the cluster."""
         nonlocal last, has_begun, answered_s, seen
         if (asked_s := time.monotonic()) >= answered_s + _RESTART_S:
             raise LEAVE_UNCONFIRMED.error()
@@ -268,13 +281,13 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
 
 
 def _served(client: Client, by: str = "") -> set[str]:
-    """The groups in which the node `by` owns buckets; without `by`, those in which any node does."""
-    members = (one for one in client.status().data["members"] if by in ("", one["name"]))
-    return {share["group"] for one in members for share in one["groups"] if share["buckets"]}
+    """Return the groups in which the node `by` owns buckets; without `by`, those in which any node does."""
+    members = (member for member in client.status().data["members"] if by in ("", member["name"]))
+    return {share["group"] for member in members for share in member["groups"] if share["buckets"]}
 
 
 def _progress(client: Client, node: str) -> DrainProgress | None:
-    """The progress of the drain. None if farmd does not answer: farmd may restart during a drain."""
+    """Return how far the drain of `node` is, or None if farmd does not answer: it may restart during a drain."""
     try:
         members = client.status().data["members"]
     except (DaemonUnreachable, TimedOut):

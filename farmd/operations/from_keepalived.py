@@ -77,7 +77,9 @@ exit 0
 
 @dataclass(frozen=True, slots=True)
 class TakeOverOptions:
-    """`folder` is what the import has written. The commands stop and start keepalived; `VipSurvey` takes the ports."""
+    """The options of a take-over. `folder` is what the import has written, and `stop` and `start` are the commands for
+    keepalived. `VipSurvey` takes the ports.
+    """
 
     folder: Path
     stop: str = ""
@@ -89,7 +91,9 @@ class TakeOverOptions:
 
 @dataclass(frozen=True, slots=True)
 class _Beginning:
-    """What can be found out only while keepalived runs. It is kept in the import's folder until the take-over ends."""
+    """The facts that can be found out only while keepalived runs. They are kept in the import's folder until the
+    take-over ends.
+    """
 
     has_directors: bool = False
     """keepalived runs outside of the cluster."""
@@ -100,12 +104,12 @@ def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> 
     """Return a survey of the floating VIPs that the cluster has taken over."""
     names = read_import(wanted.folder).modules
     now = reader.load(config)
-    modules = [one for one in now.modules if one.name in names and one.floating and not _is_quiet(one)]
+    modules = [module for module in now.modules if module.name in names and module.floating and not _is_quiet(module)]
     return VipSurvey(cluster, [node.name for node in now.nodes], modules, wanted.added, wanted.ignored)
 
 
 def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[str]:
-    """Put the imported modules in keepalived's place, and return what has come of it. Run again, it goes on."""
+    """Put the imported modules in keepalived's place, and return a summary. A second run resumes the first."""
     record = read_import(wanted.folder)
     modules = [review(wanted.folder / name, lambda _: None) for name in record.modules]
     if record.lost and not wanted.force:
@@ -115,7 +119,9 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
     servers = yield from work.find_keepalived()
     vips = some_of(list(dict.fromkeys(str(vip) for module in modules for vip in module.vips)), 8)
     if not operator.yes:
-        cost = "" if all(one.floating for one in modules) else " Most open connections of virtual servers will end."
+        cost = (
+            "" if all(module.floating for module in modules) else " Most open connections of virtual servers will end."
+        )
         operator.agree(f"Take {vips} over, and stop keepalived on {listed(servers)}?{cost}")
     try:
         owners = yield from work.forward()
@@ -139,14 +145,15 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
 
 
 def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig]) -> None:
+    """Raise FarmError if this cluster cannot take over from keepalived with the imported `modules`."""
     if not is_managed(config):
         remedy = "Run it on a node of a cluster that `farmctl init` has made"
         raise CANNOT_TAKE_OVER.error(cause="this node cannot change the files of other nodes", remedy=remedy)
     refuse_other_edits(cluster, config, _SWITCH)
     now = reader.load(config)
-    known = {module.name: module for module in now.modules}
+    existing = {module.name: module for module in now.modules}
     for module in modules:
-        is_ours = module.name not in known or _is_quiet(known[module.name])
+        is_ours = module.name not in existing or _is_quiet(existing[module.name])
         if not is_ours or not module.vips or module.has_one_owner != module.floating:
             cause = f"module {module.name} {'has no floating or shared VIP' if is_ours else 'exists already'}"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy=f"See `farmctl status --verbose`, and {module.file}")
@@ -156,7 +163,7 @@ def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig
 
 
 class _TakeOver:
-    """The steps, and their way back."""
+    """The steps of a take-over from keepalived, and of giving the VIPs back."""
 
     def __init__(
         self, cluster: Clients, config: Path, wanted: TakeOverOptions, modules: list[ModuleConfig], nodes: list[str]
@@ -165,8 +172,8 @@ class _TakeOver:
         self._config = config
         self._wanted = wanted
         self._modules = modules
-        self._floating = [one for one in modules if one.floating]
-        self._farms = [one for one in modules if not one.floating]
+        self._floating = [module for module in modules if module.floating]
+        self._farms = [module for module in modules if not module.floating]
         self._everyone = [node.name for node in reader.load(config).nodes]
         self._nodes = nodes
         """Where keepalived runs."""
@@ -195,27 +202,30 @@ class _TakeOver:
         return self._nodes or ["the directors"]
 
     def _find_directors(self) -> Steps[_Beginning]:
-        seen = yield from self._farm_survey.ask()
-        for node, data in seen.items():
+        """Find out whether the LVS directors are outside the cluster. Raises FarmError for a layout
+        that cannot work.
+        """
+        surveys = yield from self._farm_survey.ask()
+        for node, data in surveys.items():
             for vip, interface in data["hidden"].items():
                 remedy = f"Add it to lo there, and then take it off {interface}"
                 raise CANNOT_TAKE_OVER.error(cause=f"{node} has {vip} on {interface}", remedy=remedy)
         vips = {str(vip) for module in self._farms for vip in module.vips}
-        outside = vips.difference(*(data["held"] for data in seen.values()))
-        if unseen := outside.difference(*(data["resolved"] for data in seen.values())):
+        outside = vips.difference(*(data["held"] for data in surveys.values()))
+        if unseen := outside.difference(*(data["resolved"] for data in surveys.values())):
             cause = f"no director answers for {min(unseen)} in the nodes' networks"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Start keepalived, or do without it: `farmctl module add`")
-        self._masters = {node for node, data in seen.items() if data["held"]}
+        self._masters = {node for node, data in surveys.items() if data["held"]}
         if outside and (self._masters or self._floating):
             cause = f"a director outside of the cluster has {min(outside)}, and the import has other VIPs for the nodes"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Import that director's file by itself, as DIRECTOR=FILE")
         return _Beginning(has_directors=bool(outside))
 
     def forward(self) -> Steps[dict[str, str]]:
-        """Returns who serves each module."""
+        """Move the VIPs from keepalived to the modules, and return the node or nodes that serve each module."""
         if not self._has_stopped:
             yield Progress("follow", "adding the modules without their VIPs")
-            yield from self._apply([_bare(one) for one in self._modules])
+            yield from self._apply([_bare(module) for module in self._modules])
             yield from self._owners("See that keepalived runs, and that the module's checks pass on its master")
             yield from self._note_answers()
             if self._floating:
@@ -223,7 +233,7 @@ class _TakeOver:
             self._add_switch()
             yield from self._apply(self._beside_keepalived())
         owners = yield from self._owners("See `farmctl status --verbose`")
-        self._masters.update(owners[one.name] for one in self._floating)
+        self._masters.update(owners[module.name] for module in self._floating)
         self._has_stopped = True
         for node in sorted(self._nodes, key=lambda node: node in self._masters):
             yield Progress("stop", f"stopping keepalived on {node}", node)
@@ -232,7 +242,7 @@ class _TakeOver:
             if self.has_directors:
                 yield from stop_directors(self._farm_survey, self._wanted.stop)
             yield Progress("share", "giving the farms their VIPs")
-            yield from self._apply([_quiet(one) for one in self._farms])
+            yield from self._apply([_quiet(module) for module in self._farms])
         yield from self._watch()
         yield Progress("finish", "adding hooks and failback" if self._floating else "finishing the modules")
         yield from self._apply(self._modules, remove=[_SWITCH], as_written=True)
@@ -242,15 +252,21 @@ class _TakeOver:
         return owners
 
     def back(self) -> Steps[None]:
-        """Start keepalived, masters first. Floating VIPs are served until it has them."""
+        """Undo the take-over: start keepalived, masters first, and remove the modules.
+
+        Floating VIPs are served until keepalived has them.
+        """
         if self._has_stopped:
             had_finished = not self._is_there(_SWITCH)
             if had_finished:
                 self._add_switch(is_stopped=True)
             # Linux has no two equal IPv6 routes, so farmd's would keep keepalived's out.
             modules = [
-                replace(one, routes=tuple(it for it in one.routes if it.is_rule or not it.ip.startswith("-6")))
-                for one in self._beside_keepalived()
+                replace(
+                    module,
+                    routes=tuple(route for route in module.routes if route.is_rule or not route.ip.startswith("-6")),
+                )
+                for module in self._beside_keepalived()
             ]
             if had_finished or self._farms_have_vips() or modules != self._beside_keepalived():
                 yield from self._apply(modules)
@@ -263,7 +279,7 @@ class _TakeOver:
             # keepalived may have no master for the reason for which the modules have no owner.
             elif not (yield from wait(self._is_back, _WITHIN_S, what="keepalived to take the VIPs")):
                 raise KEEPALIVED_LACKS_VIPS.error()
-        yield from self._apply([], remove=[_SWITCH, *(one.name for one in self._modules)])
+        yield from self._apply([], remove=[_SWITCH, *(module.name for module in self._modules)])
         self._forget()
         if self._has_stopped and self._beginning.answers:
             with suppress(FarmError):  # keepalived has the VIPs, whatever comes of this.
@@ -272,23 +288,28 @@ class _TakeOver:
                     yield Progress("give-back", text, values={"services": lost}, kind="warning")
 
     def _beside_keepalived(self) -> list[ModuleConfig]:
+        """Return the modules as they may run beside keepalived: floating ones without hooks, farms without VIPs."""
         return [*map(_quiet, self._floating), *map(_bare, self._farms)]
 
     def _farms_have_vips(self) -> bool:
-        names = {one.name for one in self._farms}
-        return any(one.vips for one in reader.load(self._config).modules if one.name in names)
+        """Return whether one of the imported farm modules has its VIPs in this node's configuration already."""
+        names = {module.name for module in self._farms}
+        return any(module.vips for module in reader.load(self._config).modules if module.name in names)
 
     def _note_answers(self) -> Steps[None]:
+        """Survey which ports answer at the VIPs under keepalived, and save the result for the later comparison."""
         with suppress(NotFound):  # A node of release f4aa1ade makes no survey.
             self._beginning = replace(self._beginning, answers=(yield from self._survey.note()))
         with suppress(OSError):  # Only a take-over that is killed needs the file.
             self._notes.write_text(json.dumps(to_json(self._beginning)))
 
     def _forget(self) -> None:
+        """Delete the file with the take-over's saved survey."""
         with suppress(OSError):
             self._notes.unlink()
 
     def _compare(self) -> Steps[None]:
+        """Raise FarmError if a port that answered at the VIPs under keepalived does not answer now."""
         if self._beginning.answers is None:
             yield Progress(
                 "compare", "what answered under keepalived is not known: try the VIPs yourself", kind="warning"
@@ -301,6 +322,10 @@ class _TakeOver:
     def _apply(
         self, modules: Sequence[ModuleConfig], remove: Sequence[str] = (), *, as_written: bool = False
     ) -> Steps[None]:
+        """Add `modules` to the cluster, remove the modules named in `remove`, and wait until all nodes follow.
+
+        With `as_written`, each module keeps the module.toml of the import instead of a rendered one.
+        """
         for module in modules:
             with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
                 copy_folder(module.folder, folder := Path(temporary) / module.name)
@@ -310,25 +335,34 @@ class _TakeOver:
         for name in filter(self._is_there, remove):
             store.remove(self._config, name)
         yield from commit(self._cluster)
-        ours = {_SWITCH, *(one.name for one in self._modules)}
-        stored = [one for one in reader.load(self._config).modules if one.name in ours]
+        ours = {_SWITCH, *(module.name for module in self._modules)}
+        stored = [module for module in reader.load(self._config).modules if module.name in ours]
         made = self._cluster.client().configuration().data["revision"]["number"]
 
         def has_it(node: str) -> bool:
+            """Return whether `node` has the new revision in force, with the expected modules and their VIPs."""
             client = self._cluster.on(node).client()
             now = client.configuration().data
-            wanted = {one.name: len(one.vips) for one in stored if one.is_on(node)}
-            there = {one["name"]: len(one["vips"]) for one in client.modules().data["modules"] if one["name"] in ours}
-            return now["revision"]["number"] >= made and now["is_in_force"] and there == wanted
+            wanted = {module.name: len(module.vips) for module in stored if module.is_on(node)}
+            loaded = {
+                module["name"]: len(module["vips"])
+                for module in client.modules().data["modules"]
+                if module["name"] in ours
+            }
+            return now["revision"]["number"] >= made and now["is_in_force"] and loaded == wanted
 
         if not (yield from wait(lambda: all(map(has_it, self._everyone)), _WITHIN_S, what="all nodes to follow")):
             raise TAKE_OVER_REVISION_LATE.error(number=made)
 
     def _add_switch(self, *, is_stopped: bool = False) -> None:
-        """The module also tells a later run that keepalived may be stopped. `is_stopped`: it is, on all nodes."""
+        """Store the helper module whose start stops keepalived, and whose stop starts keepalived again.
+
+        The module also tells a later run that keepalived may be stopped. `is_stopped` says that keepalived is stopped
+        on all nodes already.
+        """
         stop = "true" if is_stopped or not self._nodes else self._wanted.stop or _STOP
         start = (self._wanted.start or _START) if self._nodes else "true"
-        script = "#!/bin/sh\n{command}\n" if any(one.routes for one in self._modules) else _STOP_KEEPING_ROUTES
+        script = "#!/bin/sh\n{command}\n" if any(module.routes for module in self._modules) else _STOP_KEEPING_ROUTES
         with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
             folder = Path(temporary) / _SWITCH
             (folder / "bin").mkdir(parents=True)
@@ -338,16 +372,19 @@ class _TakeOver:
             store.add(self._config, folder)
 
     def _is_there(self, name: str) -> bool:
+        """Return whether this node's configuration has a folder for the module `name`."""
         return (self._config.absolute().parent / MODULES / name).is_dir()
 
     def _switch(self, node: str, verb: str) -> Steps[None]:
-        """`start` stops keepalived on `node`, and `stop` starts it, if it was stopped."""
+        """Give `verb` to the helper module on `node` and wait: `start` stops keepalived, and `stop` starts it again."""
         client, failure = self._cluster.on(node).client(), ""
 
         def has_accepted() -> bool:
+            """Send the command to the helper module, and return whether farmd has answered."""
             return bool(client.order_module(_SWITCH, verb))
 
         def has_ended() -> bool:
+            """Return whether the helper module has reached the commanded state, or has failed."""
             nonlocal failure
             data = client.module(_SWITCH).data
             if verb == "stop":
@@ -362,72 +399,88 @@ class _TakeOver:
             )
 
     def _poll(self, module: ModuleConfig) -> dict[str, ModuleData]:
+        """Fetch the status of `module` from each node that may serve it, by node name."""
         nodes = (node for node in self._everyone if module.is_on(node) and module.weights.get(node) != 0)
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 
     def _owners(self, step: str) -> Steps[dict[str, str]]:
-        """Wait until each module has an owner whose checks have answered."""
+        """Wait until each module is served, and return its serving nodes by module name.
+
+        A floating module's owner counts only when its checks have answered. `step` is the advice in a timeout's error.
+        """
         owners: dict[str, str] = {}
-        seen: dict[str, ModuleData] = {}
+        statuses: dict[str, ModuleData] = {}
 
         def has_owner(module: ModuleConfig) -> bool:
-            seen.update(self._poll(module))
-            serving = [node for node, data in seen.items() if data["serving"]]
-            owners[module.name] = _owner(seen) if module.floating else listed(serving)
+            """Fetch the statuses of `module`, record who serves it, and return whether any node does."""
+            statuses.update(self._poll(module))
+            serving = [node for node, data in statuses.items() if data["serving"]]
+            owners[module.name] = _owner(statuses) if module.floating else listed(serving)
             return bool(owners[module.name])
 
         for module in self._modules:
-            seen.clear()
+            statuses.clear()
             if not (yield from wait(lambda: has_owner(module), _WITHIN_S, what=f"an owner of {module.name}")):  # noqa: B023
-                raise _unserved(module, seen, step)
+                raise _unserved(module, statuses, step)
         return owners
 
     def _watch(self) -> Steps[None]:
-        """keepalived's last scripts may have stopped a service, and a stop command may have missed keepalived."""
-        slowest_s = max((one.interval_s * one.fall for module in self._floating for one in module.checks), default=0)
+        """Wait for a round of checks, then raise FarmError if a module is unserved or keepalived still has a VIP.
+
+        keepalived's last scripts may have stopped a service, and a stop command may have missed keepalived.
+        """
+        slowest_s = max(
+            (check.interval_s * check.fall for module in self._floating for check in module.checks), default=0
+        )
         until_s = time.monotonic() + min(max(slowest_s + 1, _WATCH_S[0]), _WATCH_S[1])
         yield Progress("watch", "watching the modules' checks")
         yield from wait(lambda: time.monotonic() > until_s, _WATCH_S[1])
         for module in self._modules:
-            seen = self._poll(module)
-            if not _owner(seen):
-                raise _unserved(module, seen, "See whether a notify script stops the service when keepalived ends")
-            if node := _holder(seen):
+            statuses = self._poll(module)
+            if not _owner(statuses):
+                raise _unserved(module, statuses, "See whether a notify script stops the service when keepalived ends")
+            if node := _holder(statuses):
                 raise KEEPALIVED_KEEPS_VIP.error(node=node)
 
     def _is_back(self) -> bool:
-        return all(_holder(seen) or not _owner(seen) for seen in map(self._poll, self._modules))
+        """Return whether keepalived has the VIP of every module that is being served."""
+        return all(_holder(statuses) or not _owner(statuses) for statuses in map(self._poll, self._modules))
 
 
 def _bare(module: ModuleConfig) -> ModuleConfig:
-    """`module` without VIPs. A floating one runs only where keepalived has its VIP."""
+    """Return `module` without VIPs, rules and routes. A floating module then runs only where keepalived has its VIP."""
     quiet = _quiet(module, ModuleAction.WAIT if module.floating else ModuleAction.NONE)
     return replace(quiet, vips=(), rules=(), routes=())
 
 
 def _is_quiet(module: ModuleConfig) -> bool:
+    """Return whether `module` is in the form that it has during a take-over, with the check for keepalived's VIP."""
     return any(check.name == _HOLDS for check in module.checks)
 
 
 def _quiet(module: ModuleConfig, action: ModuleAction = ModuleAction.NONE) -> ModuleConfig:
-    """`module` without hooks and failback, and with a check for whether keepalived has its VIP here."""
+    """Return `module` without hooks and failback, and with a check for whether keepalived has its VIP locally."""
     command = f"ip -o address show to {module.vips[0]} | grep -qv '^1: lo '"
     holds = ModuleCheck(CheckKind.COMMAND, _HOLDS, command, CheckPhase.BEFORE, action, 1.0, 5.0, fall=1)
     return replace(module, hooks=(), failback=False, failback_delay_s=0.0, checks=(*module.checks, holds))
 
 
 def _owner(seen: Mapping[str, ModuleData]) -> str:
+    """Return a node that serves the module and whose checks have all answered, from the statuses `seen`; else ""."""
     serving = (node for node, data in seen.items() if data["serving"])
-    return next((node for node in serving if all(one["state"] != "init" for one in seen[node]["checks"])), "")
+    return next((node for node in serving if all(check["state"] != "init" for check in seen[node]["checks"])), "")
 
 
 def _holder(seen: Mapping[str, ModuleData]) -> str:
-    """The node on which keepalived has the VIP."""
+    """Return the node on which keepalived has the module's VIP, from the statuses `seen`; "" if there is none."""
     checks = ((node, check) for node, data in seen.items() for check in data["checks"])
-    return next((node for node, one in checks if one["resource"].endswith(f".{_HOLDS}") and one["state"] == "up"), "")
+    return next(
+        (node for node, check in checks if check["resource"].endswith(f".{_HOLDS}") and check["state"] == "up"), ""
+    )
 
 
 def _unserved(module: ModuleConfig, seen: Mapping[str, ModuleData], step: str) -> FarmError:
+    """Return the error for a `module` that no node serves, with each node's reason and `step` as the remedy."""
     causes = "; ".join(
         f"on {node}, {data['waits_for'] or data['trouble'] or data['state']}" for node, data in seen.items()
     )

@@ -41,11 +41,11 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
 
     `force`: even if other nodes are away, and do not get the keys. `alone`: even without quorum.
     """
-    known = patient_client(cluster).configuration().data  # farmd may be restarting for an earlier call.
-    is_out = node in known["former"]
+    configuration = patient_client(cluster).configuration().data  # farmd may be restarting for an earlier call.
+    is_out = node in configuration["former"]
     if is_out:
         with _advise_rerun(node):
-            yield from wait_in_force(cluster, known["revision"]["number"])
+            yield from wait_in_force(cluster, configuration["revision"]["number"])
     member, others = _members(cluster, "" if is_out else node)
     if member["self"] and not is_out:
         raise REMOVE_ELSEWHERE.error(node=node)
@@ -103,7 +103,10 @@ def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
 
 
 def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[None]:
-    """Remove `member` from the configuration. If that is refused, end its drain. `member` is from before the drain."""
+    """Remove `member` from the configuration, and undrain it if that is refused.
+
+    `member` is the node's status from before the drain.
+    """
     node, was_drained_for_it = member["name"], member["state"] == MemberState.UP and member["role"] != Role.WITNESS
     try:
         yield from commit(cluster, remove=node, alone=alone)
@@ -119,11 +122,15 @@ def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[Non
 
 
 def _lacks_lease(cluster: Clients) -> bool:
+    """Return whether this node is one that serves clients, and has no valid lease."""
     status = cluster.client().status().data
-    return not status["lease"]["valid"] and any(one["self"] and one["role"] == Role.NODE for one in status["members"])
+    return not status["lease"]["valid"] and any(
+        member["self"] and member["role"] == Role.NODE for member in status["members"]
+    )
 
 
 def _answers(cluster: Clients, node: str) -> bool:
+    """Return whether the farmd on `node` answers a request for its status."""
     with suppress(FarmError):
         return bool(cluster.on(node).client().status())
     return False
@@ -142,30 +149,35 @@ def _advise_rerun(node: str) -> Iterator[None]:
 
 
 def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
-    """The member `node` (the first member if `node` is ""), and all members except `node` and this server."""
+    """Return the status of the member `node`, and of all members except `node` and this one.
+
+    If `node` is "", the first value is the first member. Raises FarmError if `node` is no member.
+    """
     status = cluster.client().status().data
     members = status["members"]
-    found = next((member for member in members if member["name"] == node), members[0])
-    if node and found["name"] != node:
+    named_member = next((member for member in members if member["name"] == node), members[0])
+    if node and named_member["name"] != node:
         if node in status.get("pairs", ()) or any(module["name"] == node for module in status.get("modules", ())):
             raise MODULE_IS_NO_MEMBER.error(name=node)
         raise NOT_A_MEMBER.error(name=node, members=[member["name"] for member in members])
-    return found, [member for member in members if member["name"] != node and not member["self"]]
+    return named_member, [member for member in members if member["name"] != node and not member["self"]]
 
 
 def _check_away(others: Sequence[MemberData], force: bool) -> None:
+    """Raise Refused if one of `others` is silent and would miss the new keys, unless `force` is set."""
     away = [member["name"] for member in others if member["state"] in SILENT]
     if away and not force:
         raise KEYS_WOULD_MISS_NODES.error(nodes=away)
 
 
 def _check_web(cluster: Clients, names: Sequence[str]) -> None:
-    """Raise Refused if farm-web or farmd does not answer on one of these members, which all send heartbeats."""
+    """Raise Refused if farm-web or farmd does not answer on one of the members `names`, which all send heartbeats."""
     from farmd.joining.caller import only_heard
 
     mute = list(names)
 
     def all_answer() -> bool:
+        """Ask each member that has not answered yet, and return whether all have answered now."""
         for name in tuple(mute):
             with suppress(DaemonUnreachable, PeerError, TimedOut):
                 cluster.on(name).client().configuration()
@@ -177,15 +189,17 @@ def _check_web(cluster: Clients, names: Sequence[str]) -> None:
 
 
 def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None]:
-    """Drain `member` for a minute at most, and then have it leave the farm. A witness needs no drain.
+    """Drain `member` for a minute at most, and with `leaves` have it leave the cluster. A witness needs no drain.
 
     If the others need its vote, or if it does not answer, it stays in the farm until the new configuration is in force.
     """
     node = member["name"]
-    there = cluster.on(node).client()
+    node_client = cluster.on(node).client()
     if member["role"] != Role.WITNESS:
         try:
-            there.drain(node, force=False, reason="it is removed")  # That node knows which of its modules can move.
+            node_client.drain(
+                node, force=False, reason="it is removed"
+            )  # That node knows which of its modules can move.
         except (DaemonUnreachable, PeerError, TimedOut):
             cluster.client().drain(node, force=False, reason="it is removed")
         except Refused as error:
@@ -198,7 +212,7 @@ def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None
         _wait_state(cluster, node, (MemberState.DRAINED, *SILENT), _LEAVE_S)
     if leaves:
         try:
-            there.leave(force=False, within_s=0)
+            node_client.leave(force=False, within_s=0)
         except (Refused, DaemonUnreachable, PeerError, TimedOut):
             return
         if not _wait_state(cluster, node, SILENT, _EVERYWHERE_S):
@@ -206,6 +220,7 @@ def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None
 
 
 def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: float) -> bool:
+    """Wait up to `within_s` until the member `node` is in one of `states`. Return whether it is."""
     return wait_until(lambda: _members(cluster, node)[0]["state"] in states, within_s)
 
 
@@ -221,16 +236,18 @@ def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[
     names = _present(others)
     _wait_everywhere(cluster, names, cluster.client().configuration().data["revision"]["number"])
     for number, step in enumerate(_STEPS, start=1):
-        made = (yield from commit(cluster, keys=step, **how)).data["revision"]
-        _wait_everywhere(cluster, names, made)
+        revision = (yield from commit(cluster, keys=step, **how)).data["revision"]
+        _wait_everywhere(cluster, names, revision)
         yield Progress("rekey", f"new keys: step {number} of {len(_STEPS)} is done", values={"keys": step})
 
 
 def _present(members: Sequence[MemberData]) -> list[str]:
+    """Return the names of the `members` that are not silent."""
     return [member["name"] for member in members if member["state"] not in SILENT]
 
 
 def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> None:
+    """Wait until `revision` is in force on each of the nodes `names`. Raises FarmError on a timeout."""
     for name in names:
         if not wait_until(partial(_has, cluster.on(name).client(), revision), _EVERYWHERE_S):
             late = not_in_force(cluster, revision, _EVERYWHERE_S, name)
@@ -238,5 +255,6 @@ def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> N
 
 
 def _has(client: Client, revision: int) -> bool:
-    now = client.configuration().data
-    return bool(now["revision"]["number"] >= revision and now["is_in_force"])
+    """Return whether the node of `client` has `revision`, or a later one, in force."""
+    configuration = client.configuration().data
+    return bool(configuration["revision"]["number"] >= revision and configuration["is_in_force"])

@@ -37,7 +37,7 @@ _CHANGE_S = 600.0
 
 
 def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptions, operator: Operator) -> Steps[None]:
-    """Write the change into the module's files beside `config`, put them in force, and have this node carry it out.
+    """Change the mirror of module `name` as `wanted`: edit its files, put them in force, and have this node follow.
 
     With nothing `wanted`, it carries out what the files say already.
     """
@@ -82,6 +82,7 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
 
 
 def _plan(cluster: Clients, name: str, wanted: MirrorOptions, operator: Operator) -> MirrorChangePlan:
+    """Ask farmd to plan the change of a module's mirror. If the mirror's port is closed, offer to open it first."""
     client = cluster.patient(_PLAN_S).client()
     try:
         return client.plan_mirror_change(name, wanted).data
@@ -93,14 +94,17 @@ def _plan(cluster: Clients, name: str, wanted: MirrorOptions, operator: Operator
 
 
 def _refuse_own_directory(wanted: MirrorOptions) -> None:
-    """The shell that has started this command would keep the mirror from guarding the directory."""
+    """Raise FarmError if the current directory is inside a directory that is to be added to the mirror.
+
+    The shell that has started this command would keep the mirror from guarding the directory.
+    """
     with suppress(FileNotFoundError):
-        for path in (one for one in wanted.add if Path.cwd().is_relative_to(Path(one).resolve())):
+        for path in (directory for directory in wanted.add if Path.cwd().is_relative_to(Path(directory).resolve())):
             raise BAD_MIRROR_CHANGE.error(option=path, cause="your shell is in it", remedy="Run `cd /` first")
 
 
 def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator, *, asks: bool) -> Steps[None]:
-    """Show the plan. Returns only if the operator wants it."""
+    """Show the plan for a mirror's change, and with `asks` have the operator confirm it. Raises if they decline."""
     if (loses := plan["loses"]) and operator.yes:
         raise CHANGE_REPLACES_DATA.error(module=name, cause=loses, standby=standby)
     for remark in plan["notes"]:
@@ -115,26 +119,26 @@ def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator
 
     Else: 1. the primary dies while the change spreads; 2. the standby takes over, and commits; 3. it ends its mirror.
     """
-    there, was_wanted = cluster.on(leaves).client(), False
+    standby_client, was_wanted = cluster.on(leaves).client(), False
     try:
-        was_wanted = bool(leaves) and there.module(name).data["wanted"]
+        was_wanted = bool(leaves) and standby_client.module(name).data["wanted"]
     except FarmError:
         if cluster.client().mirror(name).data["peer"]["connected"]:
             raise STANDBY_MOVE_WITHOUT_FARMD.error(module=name, leaves=leaves) from None
     try:
         if was_wanted:
-            there.order_module(name, "stop")
-            wait_until(lambda: there.module(name).data["state"] == "STOP", _STOP_S)
+            standby_client.order_module(name, "stop")
+            wait_until(lambda: standby_client.module(name).data["state"] == "STOP", _STOP_S)
         yield
     except (FarmError, KeyboardInterrupt):
         with suppress(FarmError):
             if was_wanted:
-                there.order_module(name, "start")
+                standby_client.order_module(name, "start")
         raise
 
 
 def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
-    """Give all servers this module.toml, and wait until farmd here goes by it."""
+    """Commit `text` as the module.toml of module `name` on all nodes, and wait until the local farmd has loaded it."""
     folder = config.absolute().parent / MODULES / name
     with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         copy_folder(folder, draft := Path(temporary, name))
@@ -146,15 +150,17 @@ def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
     assert pair is not None
 
     def is_loaded() -> bool:
-        now = cluster.client().mirror_change(name).data
-        has_peer = not pair.nodes or now["peer"] in pair.nodes
-        has = (tuple(now["directories"]), tuple(now["exclude"]), now["image_bytes"])
-        return has_peer and has == (pair.directories, pair.exclude, pair.image_bytes)
+        """Return whether farmd reports the standby, directories, excludes and image size of the new file."""
+        reported = cluster.client().mirror_change(name).data
+        has_peer = not pair.nodes or reported["peer"] in pair.nodes
+        loaded = (tuple(reported["directories"]), tuple(reported["exclude"]), reported["image_bytes"])
+        return has_peer and loaded == (pair.directories, pair.exclude, pair.image_bytes)
 
     if not (yield from wait(is_loaded, _RELOAD_S, what="farmd to load the change")):
         raise MODULE_FILE_LATE.error(module=name)
 
 
 def _has_started(cluster: Clients, name: str) -> bool:
+    """Return whether the start of module `name` is over: it serves, has failed, or is not meant to run."""
     data = cluster.client().module(name).data
     return bool(data["serving"] or data["trouble"] or data.get("fails") or not data["wanted"])

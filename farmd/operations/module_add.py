@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Adds a module to all servers, from its files or from a ready module.
+"""Adds a module to all nodes, from its files or from a template.
 
-A *ready module* is a template that comes with farmd, such as `nginx`: farmd plans it, the servers check it, and a
-person agrees.
+A template comes with farmd, such as `nginx`: farmd plans the module, the nodes check it, and the operator agrees.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ _PLAN_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class NewModule:
-    """What is to be added. `source` is a folder, a package, or the name of a ready module."""
+    """The module to add. `source` is a folder, a package, or the name of a template."""
 
     source: Path
     name: str = ""
@@ -60,15 +59,15 @@ class NewModule:
     wanted: ReadyOptions = field(default_factory=ReadyOptions)
     macros: Mapping[str, str] = field(default_factory=dict)
     access_logs: tuple[str, ...] = ()
-    """For a ready module, beside those that it names."""
+    """More access logs for a module from a template, beside those that the template names."""
     affinity: Affinity | None = None
-    """For all rules of a ready module, also those that it has already."""
+    """The affinity for all rules of a module from a template, also those that it has already."""
 
 
 def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operator) -> Steps[None]:
-    """Write the module beside `config`, put it in force, and wait for its start.
+    """Write the module `new` beside `config`, put it in force, and wait for its start.
 
-    Files replace a module of the same name. A ready module only adds to it.
+    Files replace a module of the same name. A template only adds to that module.
     """
     source, wanted, name = new.source, new.wanted, new.name or name_of(new.source)
     refuse_other_edits(cluster, config, name)
@@ -80,11 +79,13 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
         if not is_source(source):
             yield from _add_ready(cluster, config, new, name, operator)
         elif wanted == ReadyOptions() and not new.access_logs and not new.affinity:
-            found: list[Finding] = []
+            findings: list[Finding] = []
             try:
-                store.add(config, source.absolute(), new.macros, name, found.append)
+                store.add(config, source.absolute(), new.macros, name, findings.append)
             finally:  # A warning may explain the error.
-                yield from warnings_of("files", (printable(f"{one.text}. {one.remedy}.") for one in found))
+                yield from warnings_of(
+                    "files", (printable(f"{finding.text}. {finding.remedy}.") for finding in findings)
+                )
             if not had_mirror and has_mirror(folder):
                 operator.check_containers(load_any(folder))
         else:
@@ -104,6 +105,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
 
 
 def _backup_remark(folder: Path) -> str:
+    """Return advice on how to back up the mirrored directories of the module in `folder`."""
     pair = load_any(folder).pair
     paths = shlex.join(pair.directories if pair else ())
     return (
@@ -115,7 +117,10 @@ def _backup_remark(folder: Path) -> str:
 
 
 def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
-    """Write the ready module `new` beside `config` as `name`. The person sees only a plan that passed the checks."""
+    """Plan the module `new` from its template, have the operator confirm it, and store it beside `config` as `name`.
+
+    The operator sees only a plan that has passed the checks.
+    """
     source = new.source
     wanted = new.wanted
     try:
@@ -154,7 +159,10 @@ def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operat
 
 
 def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: Operator) -> Affinity | None:
-    """Return the affinity for the rules of `plan`; None for the template's. A choice is asked for only once."""
+    """Return the affinity for the rules of `plan`, or None to keep the template's.
+
+    The operator is asked only if neither the command, the existing module nor farm.toml decides.
+    """
     if tables(plan).get("mode", ModuleMode.FARM) != ModuleMode.FARM:
         if new.affinity:
             raise AFFINITY_NEEDS_FARM.error(module=current.name)
@@ -193,36 +201,41 @@ def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
 
 
 def _difference(current: Path, draft: Path) -> str:
-    """Return what changes in module.toml, as `diff -u` shows it; "" if nothing does."""
+    """Return the unified diff between the module.toml in `current` and that in `draft`; "" if they are equal."""
     old, new = (read_text(folder / MODULE_FILE).splitlines() for folder in (current, draft))
     return "\n".join(difflib.unified_diff(old, new, f"{MODULE_FILE} (old)", f"{MODULE_FILE} (new)", lineterm=""))
 
 
 def refuse_lost_vips(modules: Sequence[ModuleData], name: str, vip: str) -> None:
     """Raise Refused if a module `name` exists and has only other VIPs than `vip`."""
-    lost = [other for one in modules if one["name"] == name for other in one["vips"]]
+    lost = [module_vip for module in modules if module["name"] == name for module_vip in module["vips"]]
     if lost and vip not in lost:
         raise MODULE_HAS_OTHER_VIPS.error(module=name, lost=lost, vip=vip)
 
 
 def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> PlanData:
-    """What farmd would write on this server for the ready module `name`, which is to be called `module`."""
+    """Ask the local farmd to plan a module called `module` from the template `name`, and return the plan.
+
+    Without a VIP in `wanted`, the module's or the cluster's only VIP is taken.
+    """
     client = cluster.patient(_PLAN_S).client()
     modules = client.modules().data["modules"]
     if not wanted.vip:
-        own = [vip for known in modules if known["name"] == module for vip in known["vips"]]
-        vips = own or client.status().data["vips"]
+        module_vips = [vip for existing in modules if existing["name"] == module for vip in existing["vips"]]
+        vips = module_vips or client.status().data["vips"]
         if len(vips) != 1:
             raise (VIP_AMBIGUOUS if vips else VIP_MISSING).error(name=name)
         wanted = replace(wanted, vip=vips[0])
     refuse_lost_vips(modules, module, wanted.vip)
-    if any(one["name"] == module and one["mode"] == "mirror" for one in modules):  # A plan assumes a new mirror.
+    if any(
+        existing["name"] == module and existing["mode"] == "mirror" for existing in modules
+    ):  # A plan assumes a new mirror.
         raise MODULE_EXISTS.error(module=module)
     return client.plan_module(name, wanted).data
 
 
 def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
-    """Show the plan. Returns only if the operator wants it."""
+    """Show the plan for a module, and ask the operator the question `ask`. Raises if they decline."""
     loses = plan.get("loses", "")
     if loses and operator.yes:
         raise PLAN_LOSES_FILES.error(peer=wanted.other, cause=loses)

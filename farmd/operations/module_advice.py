@@ -19,7 +19,7 @@ def advice_after_removal(
     was: str = "",
     me: str = "this node",
 ) -> str:
-    """The end of the message of `remove`: how to run the application without farmd, and where its data are.
+    """Return the advice that ends `module remove`: how to run the application without farmd, and where its data are.
 
     `replica` is the status of its mirror on `me`, and `was` is that replica's role just before the stop. Raises Refused
     if the other replica may be newer, and is not connected: after the removal nothing would know which replica counts.
@@ -37,21 +37,22 @@ def advice_after_removal(
     peer = module.get("peer", "the other node")
     if has_data and "primary" not in (replica["role"], was) and not replica["peer"]["connected"]:
         raise PEER_MAY_BE_NEWER.error(module=name, peer=peer)
-    then = _out_of_image(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
+    advice = _out_of_image(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
     if has_data and not replica["peer"].get("connected"):
-        then += f".\nIts mirror has no connection to {peer}"
-        then += ".\nYou cannot add the module again while that node is off, or a firewall blocks the mirror's port"
+        advice += f".\nIts mirror has no connection to {peer}"
+        advice += ".\nYou cannot add the module again while that node is off, or a firewall blocks the mirror's port"
     where = server_with_data(module, replica, was, me)
     if not module["services"]:
-        return f"{then}{stopped}.\nUse the data on {where}"
-    then += ".\nfarmd no longer overrides the settings of the application's systemd units"
-    then += ".\nClients reach the application at its node's address, not at the VIP"
+        return f"{advice}{stopped}.\nUse the data on {where}"
+    advice += ".\nfarmd no longer overrides the settings of the application's systemd units"
+    advice += ".\nClients reach the application at its node's address, not at the VIP"
     if any(unit.startswith("postgresql") for unit in module["services"]):
-        then += ".\nFor that, postgresql.conf needs listen_addresses = '*', which farmd no longer sets"
-    return f"{then}.\nNeither node runs it any more. To go on without farmd, run this on {where}: {start}"
+        advice += ".\nFor that, postgresql.conf needs listen_addresses = '*', which farmd no longer sets"
+    return f"{advice}.\nNeither node runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
 def _out_of_image(replica: Mapping[str, Any]) -> str:
+    """Return the advice on how the files of a removed mirror get out of its image."""
     place = replica["directory"]
     return (
         f".\nEach node copies the files out of the image. It has finished when `farmctl status --verbose` no longer "
@@ -61,22 +62,26 @@ def _out_of_image(replica: Mapping[str, Any]) -> str:
 
 
 def _is_new(replica: Mapping[str, Any]) -> bool:
+    """Return whether a mirror has never had a primary: neither `replica` nor its peer has a generation."""
     return replica.get("generation") == "0" and replica["peer"].get("generation") in ("0", None)
 
 
 def server_with_data(module: ModuleData, replica: Mapping[str, Any], was: str, me: str) -> str:
-    """Which of a mirror's two servers has all data, and why: the one with the newer replica, or else the last
-    primary."""
-    peer, theirs = module.get("peer", "the other node"), replica.get("peer", {})
-    if _is_new(replica) and (module.get("first_on") or theirs["connected"]):
+    """Return a phrase that names the mirror's node with all data, and says why.
+
+    That is the node with the newer replica, or else the last primary. `replica` is the mirror's status on the node
+    `me`, and `was` is that replica's role before the stop.
+    """
+    peer, peer_replica = module.get("peer", "the other node"), replica.get("peer", {})
+    if _is_new(replica) and (module.get("first_on") or peer_replica["connected"]):
         return f"{module.get('first_on') or 'the node that ran it before'}, as the other node never got a copy"
     # A replica without a generation may hold anything: its application may have run without farmd.
-    newer = None if "0" in (replica.get("generation"), theirs.get("generation")) else replica.get("newer")
+    newer = None if "0" in (replica.get("generation"), peer_replica.get("generation")) else replica.get("newer")
     if newer in ("this", "peer"):
         good, stale = (me, peer) if newer == "this" else (peer, me)
         return f"{good}, as the replica on {stale} lacks data"
     for role in () if replica.get("split") else (replica.get("role"), was):
-        if role == "primary" and not theirs.get("connected"):
+        if role == "primary" and not peer_replica.get("connected"):
             return f"{me}, as the replica on {peer} lacks all data written since their connection broke"
         if role in ("primary", "secondary"):
             return f"{me if role == 'primary' else peer}, which ran it last"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each change of a module does: it checks for other edits, and puts this server's files in force."""
+"""The steps that all changes of a module share: refusing other edits, and putting this node's files in force."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ def put_in_force(
     data_here: bool = False,
     is_edit: bool = False,
 ) -> Steps[None]:
-    """Put this server's files in force, wait for the module `name` here, and say `text`.
+    """Put this node's configuration files in force, wait for the module `name` locally, and report `text`.
 
     In a managed cluster all servers get the files. `is_removed`: wait until the module is gone.
     `data_here`: if the module's mirror is new, this server's data become its first content.
     `is_edit`: also show the difference, with its warnings.
     """
-    others = [] if is_managed(config) else [one["name"] for one in nodes_of(cluster) if not one["self"]]
+    others = [] if is_managed(config) else [member["name"] for member in nodes_of(cluster) if not member["self"]]
     try:
         if is_managed(config):
             first = {"data_of": name, "data_on": cluster.client().configuration().node} if data_here else {}
@@ -71,13 +71,13 @@ def put_in_force(
 
 
 def require_started(module: ModuleData) -> None:
-    """Raises FarmError if the module's application does not start."""
+    """Raise FarmError if the module's application has failed to start."""
     if cause := start_failure(module):
         raise MODULE_DID_NOT_START.error(module=module["name"], cause=cause)
 
 
 def module_done(text: str, module: ModuleData | None = None) -> Progress:
-    """The last step of a change of a module."""
+    """Return the final `Progress` step of a module's change, with `module` as its JSON answer."""
     answer = envelope("ModuleList", {"modules": [module] if module else []})
     return Progress("done", text, outcome="done", kind="result", answer=answer)
 
@@ -91,10 +91,11 @@ def wait_for_module(cluster: Clients, name: str, *, is_removed: bool, patient: b
     data: ModuleData | None = None
 
     def is_settled() -> bool:
+        """Fetch the module's status, and return whether it has reached the awaited state."""
         nonlocal data
-        data = next((one for one in client.modules().data["modules"] if one["name"] == name), None)
+        data = next((module for module in client.modules().data["modules"] if module["name"] == name), None)
         if is_removed:  # Wait for the mirror's removal, too: only then are its directories ordinary ones again.
-            return data is None and all(one["name"] != name for one in client.mirrors().data["mirrors"])
+            return data is None and all(mirror["name"] != name for mirror in client.mirrors().data["mirrors"])
         if data is None:
             return False
         waits = data["waits_for"] and data["mode"] != "light"  # In mode light the nodes soon choose who runs it.
@@ -106,7 +107,7 @@ def wait_for_module(cluster: Clients, name: str, *, is_removed: bool, patient: b
 
 
 def has_mirror(folder: Path) -> bool:
-    """Whether `folder` has a valid module of mode `mirror`."""
+    """Return whether `folder` holds a valid module of mode `mirror`."""
     from farmd.config.module.folder import load_any
 
     try:
@@ -116,7 +117,7 @@ def has_mirror(folder: Path) -> bool:
 
 
 def is_primary(client: Client, module: str) -> bool:
-    """Whether the node of `client` says that it runs the module."""
+    """Return whether the node of `client` says that it is the primary of `module`; False if it does not answer."""
     try:
         return client.module(module).data["state"] in ("PRIM", "ALONE")
     except FarmError:
@@ -141,21 +142,21 @@ def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
 
 
 def _is_elsewhere(file: Path, config: Path, module: str) -> bool:
-    """Whether `file` is farm.toml, or belongs to another module."""
+    """Return whether `file` is farm.toml, or belongs to another module than `module`."""
     names = [name for folder, name in pairwise(file.parts) if folder == "modules"]
     return file.name == config.name or bool(names and module not in names)
 
 
 def is_managed(config: Path) -> bool:
-    """Whether the servers of this cluster take commands from each other. They do if `farmctl init` made the cluster."""
+    """Return whether the cluster's nodes take commands from each other, as they do after `farmctl init`."""
     from farmd.revisions.files import AUTHORITY
 
     return (config.parent / AUTHORITY).exists()
 
 
 def nodes_of(cluster: Clients) -> list[MemberData]:
-    """All members except witnesses, whether they are up or not; none if farmd cannot say."""
+    """Return all members except witnesses, whether they are up or not; [] if farmd cannot say."""
     try:
-        return [one for one in cluster.client().status().data["members"] if one["role"] == Role.NODE]
+        return [member for member in cluster.client().status().data["members"] if member["role"] == Role.NODE]
     except FarmError:
         return []

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a module does, and what is wrong with it, in words."""
+"""Describes a module's state and faults in words, for operators."""
 
 from __future__ import annotations
 
@@ -13,14 +13,17 @@ if TYPE_CHECKING:
 
 
 def fault_of(module: ModuleData) -> str:
-    """What is wrong with a module, or nothing."""
+    """Return the text of a module's fault: its failure, what it waits for, or a failing check; "" if none."""
     bad = next((check["text"] for check in module["checks"] if check["state"] == "down"), "")
     waits_for = ". ".join(filter(None, (module["waits_for"], module.get("way_out", ""))))
     return printable(module["trouble"] or waits_for or bad)
 
 
 def condition(module: ModuleData) -> str:
-    """A sentence such as `web is UP (Ready)`, with what is wrong. If the module has `trouble`, only that is said."""
+    """Return a sentence such as `web is UP (Ready)` for `module`, with its fault if it has one.
+
+    If the module has `trouble`, only that is said.
+    """
     if module["trouble"]:
         return f"{module['name']} {fault_of(module)}"
     more = fault_of(module)
@@ -31,5 +34,5 @@ def condition(module: ModuleData) -> str:
 
 
 def start_failure(module: ModuleData) -> str:
-    """Why the module's application does not start; "" if it has not failed."""
+    """Return why the module's application does not start, or "" if it has not failed."""
     return printable(module["trouble"] or (module["waits_for"] if module.get("fails") else ""))

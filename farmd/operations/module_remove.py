@@ -34,7 +34,7 @@ _STOP_S = 60.0
 
 
 def remove_module(cluster: Clients, config: Path, module: str, operator: Operator) -> Steps[None]:
-    """Stop and remove `module`, whose files lie beside `config`. They are kept."""
+    """Stop `module` and remove it from the cluster. Its files, which lie beside `config`, are set aside."""
     refuse_other_edits(cluster, config, module)
     client, is_cluster = cluster.client(), is_managed(config)
     preview = client.compare_configuration(module=module).data
@@ -79,13 +79,14 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
 
 
 def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Steps[None]:
-    """Take the module out of this server's files, and put them in force."""
+    """Remove `module` from this node's files, and put them in force. `then` is advice that ends the message."""
     with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had:
         store.remove(config, module)
         yield from put_in_force(cluster, config, _removed(config, module, then, had), module, is_removed=True)
 
 
 def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
+    """Return the message that `module` is removed and where its files are kept, followed by the advice `then`."""
     if had_rule:
         then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
     return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
@@ -93,23 +94,24 @@ def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
     """Raise Refused if too many voters are away: `remove` would stop the module, and then fail to remove it."""
-    voters = {one["name"] for one in members if one["voter"]}
-    away = [one["name"] for one in members if one["voter"] and one["state"] in SILENT]
+    voters = {member["name"] for member in members if member["voter"]}
+    away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     if away and not has_majority(voters, voters.difference(away)):
         raise REMOVAL_LACKS_QUORUM.error(module=module, away=away)
 
 
 def _my_replica(client: Client, module: str) -> Mapping[str, Any]:
-    return next((one for one in client.mirrors().data["mirrors"] if one["name"] == module), {})
+    """Return the status of the mirror of `module` on the node of `client`, or {} if it has none."""
+    return next((mirror for mirror in client.mirrors().data["mirrors"] if mirror["name"] == module), {})
 
 
 def _stop(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
-    """Have all servers stop the module, and wait until it has stopped here. Raises FarmError."""
+    """Have all nodes stop `module`, and wait until it has stopped on this node. Raises FarmError."""
     servers = [client]
     if is_managed(config):
-        servers += [cluster.on(one["name"]).client() for one in nodes_of(cluster) if not one["self"]]
+        servers += [cluster.on(member["name"]).client() for member in nodes_of(cluster) if not member["self"]]
     # The primary last: else another server would take the module over.
-    for server in sorted(servers, key=lambda one: is_primary(one, module)):
+    for server in sorted(servers, key=lambda node_client: is_primary(node_client, module)):
         try:
             server.order_module(module, "stop")
         except FarmError:

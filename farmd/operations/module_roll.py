@@ -22,18 +22,19 @@ from farmd.operations.rolling import Roll, RollPace
 
 
 def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:
-    """Give `restart` or `stopstart` to each node. Each node's answer is a result.
+    """Give `restart` or `stopstart` to `module` on one node after the other, and yield each node's result.
 
     A node that is away, or where the module is stopped, fails the command once the others have had their turn.
     """
     with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
         before = _where(roll, module)
-        started = [node for node, one in before.items() if one["wanted"]]
+        started = [node for node, status in before.items() if status["wanted"]]
         if not started:
             raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
         stopped = [node for node in before if node not in started]
 
         def take_turn(node: str) -> Steps[None]:
+            """Restart the module on `node`, with the node drained meanwhile."""
             restart = _restart(roll, node, module, verb, pace.check_s)
             # An older farmd gives its new clients away by itself, but does not wait for its requests.
             yield from restart if node in roll.leases.older else roll.around(node, restart)
@@ -49,7 +50,7 @@ def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "
 def run_in_turn(
     cluster: Clients, module: str, script: str, arguments: Sequence[str], pace: RollPace, *, restarts: bool
 ) -> Steps[None]:
-    """Run a script of the module on each node. `restarts`: then restart the module where it is started."""
+    """Run a `script` of `module` on one node after the other. With `restarts`, restart the module after each run."""
     wanted = {"module": module, "script": script, "arguments": list(arguments)}
     with Roll(cluster, f"run of {module}'s {script}", pace, module=module) as roll:
         roll.refuse_older()
@@ -59,6 +60,7 @@ def run_in_turn(
                 roll.leases.steer(node, "script", dry_run=True, **wanted)
 
         def run(node: str) -> Steps[None]:
+            """Run the script on `node` and wait for its end, then restart the module there if asked to."""
             yield Progress("script", f"{node}: runs {script}", node)
             roll.leases.steer(node, "script", **wanted)
             # farmd ends a script that takes too long.
@@ -74,36 +76,40 @@ def run_in_turn(
 
 
 def _where(roll: Roll, module: str) -> dict[str, ModuleData]:
-    """Return the module on each node that has it. Raises NotFound if none has."""
-    found = {}
+    """Return the status of `module` on each node that has it. Raises NotFound if no node has it."""
+    statuses = {}
     missing = None
     for node in (*roll.nodes, *roll.leases.older):
         try:
-            found[node] = roll.leases.ask(node, lambda it: it.module(module)).data
+            statuses[node] = roll.leases.ask(node, lambda client: client.module(module)).data
         except NodeGone:
             roll.leases.away.append(node)
         except NotFound as error:
             missing = error
-    if missing is not None and not found:
+    if missing is not None and not statuses:
         raise missing
-    return found
+    return statuses
 
 
 def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
-    def read() -> ModuleData:
-        return roll.leases.ask(node, lambda it: it.module(module)).data
+    """Give `verb` to `module` on `node`, and wait until it is ready. Raises FarmError if not within `within_s`."""
 
-    answer = roll.leases.ask(node, lambda it: it.order_module(module, verb))
+    def read() -> ModuleData:
+        """Fetch the module's status from the node."""
+        return roll.leases.ask(node, lambda client: client.module(module)).data
+
+    answer = roll.leases.ask(node, lambda client: client.order_module(module, verb))
     data = read()
 
     def is_settled() -> bool:
+        """Fetch the module's status, and return whether it is ready or has failed to start."""
         nonlocal data
         data = read()
         return data["readiness"] == "Ready" or bool(start_failure(data))
 
     place = f"module {module} on {node}"
     if not (yield from wait(is_settled, within_s, what=place, ignores=())):
-        cause = data["waits_for"] or next((one["text"] for one in data["checks"] if one["state"] != "up"), "")
+        cause = data["waits_for"] or next((check["text"] for check in data["checks"] if check["state"] != "up"), "")
         late = MODULE_TIMED_OUT.error(
             module=module,
             state=state_word(data["state"]),

@@ -25,7 +25,7 @@ _AGAIN_S = 0.5
 
 
 def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
-    """End this node's part in the operation `ident`, and `revert` while it has no clients. Raises FarmError."""
+    """End this node's part in the dead operation `ident`, and call `revert` while drained. Raises FarmError."""
     with suppress(NodeGone):
         with Roll(cluster, _WHAT, _PACE, paths=paths, inherits=ident) as roll:
             if revert is None:
@@ -35,6 +35,7 @@ def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Ca
                 return
 
         def when_free() -> None:
+            """Begin a rolling operation for this node alone, and revert the node. Raises while another one runs."""
             with Roll(cluster, _WHAT, _PACE, paths=paths) as roll:
                 _take_turn(roll, revert)
 
@@ -42,6 +43,7 @@ def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Ca
 
 
 def _take_turn(roll: Roll, revert: Callable[[], None]) -> None:
+    """Drain this node, call `revert`, wait for its applications to recover, and undrain it."""
     me = roll.leases.me
     run(roll.take_out(me))
     revert()
