@@ -24,7 +24,7 @@ from farmd.trace import tracer
 
 
 def main(argv: Sequence[str]) -> int:
-    """Trace as `argv` says; 0 if the trace ran to one of its bounds."""
+    """Run the trace that `argv` describes. Return 0 when it reaches its time or line limit, or 1 after an error."""
     options = vars(_parse(argv))
     path = options.pop("config")
     verdicts = frozenset(options.pop("verdict") or Verdict)
@@ -37,6 +37,7 @@ def main(argv: Sequence[str]) -> int:
 
 
 def _parse(argv: Sequence[str]) -> argparse.Namespace:
+    """Parse the command line `argv` of the trace process."""
     parser = argparse.ArgumentParser(prog="farmd.trace", description="The process behind `farmctl debug trace`.")
     parser.add_argument("--config", type=Path, required=True)
     parser.add_argument("--client", type=lambda text: ip_network(text, strict=False))
@@ -50,6 +51,7 @@ def _parse(argv: Sequence[str]) -> argparse.Namespace:
 
 
 def _emit(event: dict[str, Any]) -> None:
+    """Print `event` as one line of JSON, with its time `at_ns` converted to UTC text."""
     at_ns = event.pop("at_ns", None)
     if at_ns is not None:
         event = {"at": utc_of_s(at_ns / 1e9, "microseconds"), **event}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the running kernel keeps a field, from the types that it publishes in /sys/kernel/btf/vmlinux.
+"""Finds the offsets of the running kernel's fields, from the types that it publishes in /sys/kernel/btf/vmlinux.
 
 bcc compiles against header files, and those need not be the running kernel's; offsets from BTF always are. Pure: works
 on bytes. The format is in the kernel's Documentation/bpf/btf.rst.
@@ -47,32 +47,38 @@ class Types:
             raise KERNEL_TYPES_UNREADABLE.error(path=VMLINUX, cause=error) from error
 
     def _scan(self, at: int, end: int) -> None:
+        """Index the type records between the offsets `at` and `end` of the blob, by their type number."""
         while at < end:
             self._places.append(at)
             _name, info, _size = _TYPE.unpack_from(self._blob, at)
-            fixed, each = _EXTRA.get(info >> 24 & 0x1F, (0, 0))
-            at += _TYPE.size + fixed + each * (info & 0xFFFF)
+            fixed, per_member = _EXTRA.get(info >> 24 & 0x1F, (0, 0))
+            at += _TYPE.size + fixed + per_member * (info & 0xFFFF)
 
     def offset(self, structure: str, path: str) -> int:
-        """Bytes from the start of `struct structure` to the field `path` ("nd_net.net" steps into a struct)."""
+        """Return the offset in bytes of the field `path` in `struct structure`. "nd_net.net" steps into a nested
+        struct.
+        """
         at = self._find(structure, _STRUCT)
         total = 0
         for name in path.split("."):
-            found = self._member(at, name)
-            if found is None:
+            member = self._member(at, name)
+            if member is None:
                 raise KERNEL_FIELD_MISSING.error(path=VMLINUX, name=structure, field=path)
-            bits, at = found
+            bits, at = member
             total += bits
         return total // 8
 
     def enumerators(self, name: str) -> dict[int, str]:
-        """Value -> name of `enum name`."""
+        """Return the names of the constants of `enum name`, by value."""
         at = self._find(name, _ENUM)
         count = _TYPE.unpack_from(self._blob, at)[1] & 0xFFFF
         pairs = (_ENUMERATOR.unpack_from(self._blob, at + _TYPE.size + 8 * index) for index in range(count))
         return {value: self._text(where) for where, value in pairs}
 
     def _find(self, name: str, kind: int) -> int:
+        """Return the blob offset of the non-empty type called `name` of the BTF `kind`. Raises
+        KernelError if missing.
+        """
         wanted = self._blob.find(b"\0" + name.encode() + b"\0", self._strings) + 1 - self._strings
         for at in self._places[1:]:
             where, info, _size = _TYPE.unpack_from(self._blob, at)
@@ -82,7 +88,10 @@ class Types:
         raise KERNEL_TYPE_MISSING.error(path=VMLINUX, name=name)
 
     def _member(self, at: int, name: str) -> tuple[int, int] | None:
-        """Offset in bits and place of the type of a member, also inside members without a name."""
+        """Return the bit offset and the type's place of the member `name` in the struct at `at`, or None if missing.
+
+        Anonymous structs and unions are searched, too.
+        """
         at = self._solid(at)
         _name, info, _size = _TYPE.unpack_from(self._blob, at)
         if info >> 24 & 0x1F not in (_STRUCT, _UNION):
@@ -98,6 +107,7 @@ class Types:
         return None
 
     def _solid(self, at: int) -> int:
+        """Follow typedefs and qualifiers from the type at `at`, and return the place of the underlying type."""
         while True:
             _name, info, target = _TYPE.unpack_from(self._blob, at)
             if info >> 24 & 0x1F not in _TRANSPARENT:
@@ -105,12 +115,13 @@ class Types:
             at = self._places[target]
 
     def _text(self, where: int) -> str:
+        """Return the string at the offset `where` of the BTF string table."""
         begin = self._strings + where
         return self._blob[begin : self._blob.index(b"\0", begin)].decode(errors="replace")
 
 
 def running_kernel() -> Types:
-    """The running kernel's types. KernelError if it publishes none."""
+    """Read and return the running kernel's BTF types. Raises KernelError if the kernel publishes none."""
     try:
         with open(VMLINUX, "rb") as file:
             return Types(file.read())

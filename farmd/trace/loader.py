@@ -30,7 +30,7 @@ _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 
 
 def load_bcc(places: Sequence[Path] = ()) -> Any:
-    """The distribution's `bcc` module. FarmError, with the package to install, if it is not there."""
+    """Import and return the distribution's `bcc` module. Raises FarmError, naming the package, if it is missing."""
     module = sys.modules.get("bcc") or _import_ours(places or _system_places())
     if module is None:
         raise BCC_MISSING.error(advice=install_advice("bcc"))
@@ -40,12 +40,15 @@ def load_bcc(places: Sequence[Path] = ()) -> Any:
 
 
 def _system_places() -> list[Path]:
-    """Debian has one folder for all versions of Python. The RHEL family has bcc in that of its first Python."""
+    """Return the folders in which a distribution may have installed bcc's Python module.
+
+    Debian has one folder for all versions of Python. The RHEL family has bcc in that of its first Python.
+    """
     return [DISTRIBUTION, *sorted(Path("/usr/lib").glob("python3.*/site-packages"))]
 
 
 def _import_ours(places: Sequence[Path]) -> Any:
-    """bcc from the first of `places` that has it; else whatever this interpreter finds by that name; else None."""
+    """Import bcc from the first of `places` that has it, or else by the normal search. Return None if both fail."""
     for place in places:
         if not (place / "bcc" / "__init__.py").is_file():
             continue
@@ -71,7 +74,7 @@ def _import_ours(places: Sequence[Path]) -> Any:
 def kernel_headers(
     release: str = "", *, modules: Path = MODULES, sources: Path = SOURCES, kheaders: Path = KHEADERS
 ) -> Iterator[str]:
-    """Make bcc find kernel headers while it compiles; yields which ones, in words.
+    """Make bcc find kernel headers inside the block, and yield a description of the headers that it will use.
 
     The running kernel's own if installed; else, from /usr/src, Debian's pair of header packages merged into one
     temporary tree of symbolic links. FarmError, with the package to install, if there are none.
@@ -96,7 +99,7 @@ def kernel_headers(
 
 
 def _newest_pair(sources: Path) -> tuple[Path, Path] | None:
-    """(common, flavour): Debian splits a kernel's headers into what all flavours share and what one adds."""
+    """Return the common and flavour folders of the newest Debian kernel headers in `sources`, or None."""
     for common in sorted(sources.glob("linux-headers-*-common"), key=_version, reverse=True):
         for flavour in sorted(sources.glob(common.name.removesuffix("common") + "*")):
             if flavour != common and (flavour / "include" / "generated").is_dir():
@@ -105,11 +108,12 @@ def _newest_pair(sources: Path) -> tuple[Path, Path] | None:
 
 
 def _version(path: Path) -> list[int]:
+    """Return the numbers in the name of a kernel header folder, for sorting by version."""
     return [int(part) for part in path.name.replace("-", ".").split(".") if part.isdigit()]
 
 
 def merge(target: Path, trees: Sequence[Path]) -> None:
-    """Let `target` show the union of `trees` by links; a file that several have is the last one's."""
+    """Fill `target` with symbolic links to the union of `trees`. If several have a file, the last tree wins."""
     names: dict[str, list[Path]] = {}
     for tree in trees:
         for entry in tree.iterdir():

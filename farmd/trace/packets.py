@@ -34,12 +34,12 @@ class Packet:
     flags: str
 
     def turned(self) -> Packet:
-        """The same as the other side would send it."""
+        """Return this packet with source and target swapped, as the other side would send it."""
         return Packet(self.target, self.target_port, self.source, self.source_port, self.protocol, self.flags)
 
 
 def read_frame(frame: bytes) -> Packet | None:
-    """The packet in an Ethernet frame with up to two tags; None if it is none that concerns a VIP."""
+    """Parse an Ethernet `frame` with up to two VLAN tags. Return None unless it holds IP or ARP."""
     at = 12
     for _ in range(_MAX_TAGS):
         if int.from_bytes(frame[at : at + 2], "big") in _TAGS:
@@ -51,7 +51,7 @@ def read_frame(frame: bytes) -> Packet | None:
 
 
 def read_ip(packet: bytes) -> Packet | None:
-    """The packet that begins with an IP header; None if not even that is whole."""
+    """Parse a `packet` that begins with an IPv4 or IPv6 header. Return None if that header is incomplete."""
     version = packet[0] >> 4 if packet else 0
     if version == 4 and len(packet) >= 20:
         source, target = IPv4Address(packet[12:16]), IPv4Address(packet[16:20])
@@ -64,6 +64,7 @@ def read_ip(packet: bytes) -> Packet | None:
 
 
 def _read_arp(body: bytes) -> Packet | None:
+    """Parse the `body` of an ARP frame. Return None if it is too short."""
     if len(body) < 28:
         return None
     flags = {1: "request", 2: "reply"}.get(int.from_bytes(body[6:8], "big"), "")
@@ -71,7 +72,9 @@ def _read_arp(body: bytes) -> Packet | None:
 
 
 def _skip_extensions(packet: bytes) -> tuple[int, int, bool]:
-    """Protocol number, where it begins, and whether this is a later fragment."""
+    """Skip an IPv6 packet's extension headers. Return the protocol number, its offset, and whether it is a later
+    fragment.
+    """
     number, at = packet[6], 40
     for _ in range(_MAX_EXTENSIONS):
         if len(packet) < at + 8:
@@ -88,6 +91,7 @@ def _skip_extensions(packet: bytes) -> tuple[int, int, bool]:
 
 
 def _transport(source: Address, target: Address, number: int, body: bytes, later_fragment: bool) -> Packet:
+    """Build the `Packet` for the IP protocol `number`, taking its ports and flags from the payload `body`."""
     ports: tuple[int | None, int | None] = (None, None)
     if later_fragment:
         return Packet(source, None, target, None, {_TCP: "tcp", _UDP: "udp"}.get(number, str(number)), "fragment")
@@ -110,6 +114,7 @@ def _transport(source: Address, target: Address, number: int, body: bytes, later
 
 
 def _tcp_flags(body: bytes) -> str:
+    """Return the flags in the TCP header `body` as text, such as "SYN,ACK"; "" if the header is cut off."""
     if len(body) < 14:
         return ""
     return ",".join(name for bit, name in enumerate(_FLAGS) if body[13] >> bit & 1)

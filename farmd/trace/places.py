@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the client of a sampled frame belongs: bucket, group and owner."""
+"""Looks up the bucket, group and owning node of the client in a sampled frame."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _REMEMBERED_NS = 1_000_000_000
 
 @dataclass(frozen=True, slots=True)
 class ClientPlace:
-    """Where a client belongs: bucket, group, and the owner's name; None = not known."""
+    """A client's bucket, its group, and the name of the bucket's owner. None means unknown."""
 
     bucket: int | None = None
     group: str | None = None
@@ -37,7 +37,7 @@ class ClientPlaces:
         self._known: dict[tuple[object, ...], tuple[int, ClientPlace]] = {}
 
     def of(self, packet: Packet, rule: Rule | None) -> ClientPlace:
-        """Where the sender of a packet to a VIP belongs; an empty place if the daemon does not answer."""
+        """Return bucket, group and owner for the sender of `packet`; an empty place if they cannot be determined."""
         if rule is None and packet.protocol in _BY_ADDRESS:
             rule = self._steers_by_address(packet)
         if rule is None or rule.affinity is Affinity.PACKET_ID:  # a `Packet` does not have its identification
@@ -50,6 +50,7 @@ class ClientPlaces:
         return self._known[key][1]
 
     def _ask(self, packet: Packet, port: int | None, rule: Rule) -> ClientPlace:
+        """Ask farmd for the bucket, group and owner of the sender of `packet`; an empty place if that fails."""
         try:
             answer = self._client.explain(str(packet.source), port, str(rule.vip), rule.port, rule.protocol).data
         except FarmError:
@@ -57,7 +58,7 @@ class ClientPlaces:
         return ClientPlace(answer["bucket"], answer["group"], answer["owner"])
 
     def _steers_by_address(self, packet: Packet) -> Rule | None:
-        """A rule that steers as the filter steers what has no rule: by client-ip, in group 0; if there is one."""
+        """Return a rule that places clients as the filter does without a rule (by client-ip, in group 0), or None."""
         for rule in self._config.rules:
             if rule.vip.version == packet.source.version and rule.group == 0 and rule.affinity is Affinity.CLIENT_IP:
                 return rule

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `probes.c` leaves open, as definitions in front of it: offsets, namespace, clients, bounds. Pure but for the
-text of that file."""
+"""Builds the source of the trace's probes: `probes.c`, with definitions of offsets, namespace, clients and limits."""
 
 from __future__ import annotations
 
@@ -58,7 +57,7 @@ class RecordKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """What to look at: the number of the network namespace, clients (None: all), and how many a second."""
+    """The scope of a trace: the network namespace's number, the clients (None: all), and the most events a second."""
 
     namespace: int
     client: IPv4Network | IPv6Network | None
@@ -68,7 +67,10 @@ class Scope:
 
 
 def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
-    """The whole program. `symbols` are lines of /proc/kallsyms. KernelError if this kernel lacks what it needs."""
+    """Return the probes' C source for this kernel and `scope`. `symbols` are the lines of /proc/kallsyms.
+
+    Raises KernelError if the kernel lacks a symbol or field that the probes need.
+    """
     filters = code_of(_FILTERS, symbols)
     if not filters:
         raise KERNEL_SYMBOLS_HIDDEN.error(function=_FILTERS[0])
@@ -93,17 +95,18 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
 
 
 def _tc_reason(types: Types) -> int:
+    """Return this kernel's number for the drop reason SKB_DROP_REASON_TC_INGRESS."""
     numbers = {name: number for number, name in types.enumerators("skb_drop_reason").items()}
     return numbers["SKB_DROP_REASON_TC_INGRESS"]
 
 
 def a_window(a_second: int) -> int:
-    """How many of so many a second may come in one window of the probes' bound."""
+    """Convert a limit of events per second into the limit for one of the probes' 100 ms windows, 20 at least."""
     return max(_LEAST_BURST, a_second // _WINDOWS_PER_S)
 
 
 def code_of(functions: Sequence[str], symbols: Sequence[str]) -> list[tuple[int, int]]:
-    """Where the code of kernel functions lies: [begin, end] of each part, from lines "address type name".
+    """Return the address ranges of the code of the kernel `functions`, from the /proc/kallsyms lines `symbols`.
 
     The compiler may put a function's unlikely part elsewhere, under the name with a suffix.
     """
@@ -117,12 +120,17 @@ def code_of(functions: Sequence[str], symbols: Sequence[str]) -> list[tuple[int,
 
 
 def _within(ranges: Sequence[tuple[int, int]]) -> str:
-    """A condition in C; an address that follows a call may be the end of its function."""
+    """Return a C condition that is true if the return address `where` lies in one of `ranges`.
+
+    The end is included, because an address that follows a call may be the end of its function.
+    """
     return " || ".join(f"(where > {begin:#x}ULL && where <= {end:#x}ULL)" for begin, end in ranges) or "0"
 
 
 def client_words(network: IPv4Network | IPv6Network | None) -> tuple[tuple[int, int], tuple[int, int]]:
-    """Mask and value of the two words of an address in IPv6 form that a client must have."""
+    """Return the mask and value, two 64-bit words each, that match addresses of `network` in IPv6 form. None matches
+    all.
+    """
     if network is None:
         return (0, 0), (0, 0)
     bits = network.prefixlen + (96 if network.version == 4 else 0)
@@ -131,5 +139,6 @@ def client_words(network: IPv4Network | IPv6Network | None) -> tuple[tuple[int, 
 
 
 def _words(packed: bytes) -> tuple[int, int]:
+    """Split the 16 bytes `packed` into two 64-bit words in the machine's byte order."""
     first, second = struct.unpack("=QQ", packed)
     return first, second

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the probes hand over, as values. Pure. Mirrors `struct record` of `probes.c`."""
+"""Decodes the records that the trace's probes deliver. Pure. Mirrors `struct record` of `probes.c`."""
 
 from __future__ import annotations
 
@@ -35,13 +35,13 @@ class TraceRecord:
 
 
 def decode(raw: bytes) -> TraceRecord:
-    """The record in `raw`."""
+    """Decode the bytes of one `struct record` from the probes' ring buffer."""
     at_ns, kind, reason, captured, form, head = _RECORD.unpack_from(raw)
     captured = min(captured, HEAD_BYTES)
     return TraceRecord(RecordKind(kind), at_ns, reason, Form(form), head[:captured])
 
 
 def connection(head: bytes) -> Packet:
-    """The TCP connection in a record of form TUPLE, as a packet of this node's: from its own side to the other."""
+    """Decode the `head` of a record of form TUPLE into a TCP packet from this node to the other side."""
     source, target, source_port, target_port = _TUPLE.unpack_from(head)
     return Packet(unmapped(source), source_port, unmapped(target), target_port, "tcp", "")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Joins records to what a person reads: one event a sampled frame or kernel event. Does no I/O."""
+"""Turns sampled frames and kernel events into the lines of a trace. Does no I/O."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class TraceLine:
 
 
 class Sampler:
-    """Holds what came for a moment, and gives events in the order of their times."""
+    """Buffers samples and kernel events for a moment, and yields their lines in the order of their times."""
 
     def __init__(self, config: FarmConfig, places: ClientPlaces, drop_reasons: Mapping[int, str]) -> None:
         self._config = config
@@ -49,11 +49,11 @@ class Sampler:
         self._waiting: list[TraceRecord | Sample] = []
 
     def receive(self, record: TraceRecord | Sample) -> None:
-        """Take a verdict or a kernel event in."""
+        """Buffer a filter's verdict or a kernel event until `settle` can put it in order."""
         self._waiting.append(record)
 
     def settle(self, now_ns: int) -> Iterator[TraceLine]:
-        """Events of everything that is old enough for its place in the order to be certain."""
+        """Yield, oldest first, the lines of all buffered records so old that no earlier record can still arrive."""
         self._waiting.sort(key=lambda waiting: waiting.at_ns)
         while self._waiting and now_ns - self._waiting[0].at_ns >= SETTLED_NS:
             waiting = self._waiting.pop(0)
@@ -63,6 +63,7 @@ class Sampler:
                 yield from self._kernel_event(waiting)
 
     def _verdict(self, sample: Sample) -> Iterator[TraceLine]:
+        """Yield the trace line for the filter's verdict in `sample`, unless its frame cannot be parsed."""
         packet = read_frame(sample.head)
         if packet is None:
             return
@@ -79,6 +80,7 @@ class Sampler:
         yield TraceLine(sample.at_ns, data | asdict(place), sample.head, sample.length)
 
     def _kernel_event(self, record: TraceRecord) -> Iterator[TraceLine]:
+        """Yield the trace line for a drop, reset or retransmission, unless it is unreadable or unremarkable."""
         packet = connection(record.head) if record.form is Form.TUPLE else read_ip(record.head)
         if packet is None:
             return
@@ -96,6 +98,7 @@ class Sampler:
         yield TraceLine(record.at_ns, data | asdict(self._places.of(packet, rule)))
 
     def _rule(self, vip: Address, packet: Packet) -> Rule | None:
+        """Return the rule that covers the protocol and target port of `packet` at `vip`, or None."""
         for rule in self._config.rules:
             if (rule.vip, rule.protocol.value) == (vip, packet.protocol) and packet.target_port in rule.ports:
                 return rule
@@ -103,7 +106,9 @@ class Sampler:
 
 
 def _who(kind: str, packet: Packet) -> dict[str, Any]:
-    """The parts that every line has. The sender is the client: packets are turned so before."""
+    """Return the fields that every trace line has: its type `kind`, the client (the sender), the
+    VIP and the protocol.
+    """
     return {
         "type": kind,
         "client": str(packet.source),

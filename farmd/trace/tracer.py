@@ -44,7 +44,7 @@ TraceOutput = Callable[[dict[str, Any]], None]
 
 @dataclass(frozen=True, slots=True)
 class TraceRequest:
-    """What to trace, and for how long at most. `limit` None: until the time is over."""
+    """The traffic to trace, and the limits of the trace. A `limit` of None means until the time is over."""
 
     client: IPv4Network | IPv6Network | None = None
     vip: Address | None = None
@@ -56,7 +56,7 @@ class TraceRequest:
 
 
 def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
-    """Trace, and `emit` every event; first one of type "start", last one "summary".
+    """Trace as `options` say, and pass each event to `emit`. The first has the type "start", the last "summary".
 
     Errors: FarmError with the package to install without bcc or headers; KernelError without root, BTF, or a filter
     (start farmd first); NotFound for a VIP that is none.
@@ -85,7 +85,7 @@ def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
 
 
 def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...], *, at_tc: bool) -> tuple[Any, str]:
-    """bcc's object with the probes attached, and which headers it took."""
+    """Compile and attach the kernel probes for `vips`. Return bcc's object, and a description of the headers used."""
     bcc = loader.load_bcc()
     scope = program.Scope(
         namespace=os.stat("/proc/thread-self/ns/net").st_ino,
@@ -110,6 +110,7 @@ def _compile(types: btf.Types, options: TraceRequest, vips: tuple[Address, ...],
 
 
 def _wanted_packets(options: TraceRequest) -> WantedPackets:
+    """Translate the trace's `options` into the selection of packets that the filter should sample."""
     mask, client = (struct.pack("=QQ", *words) for words in program.client_words(options.client))
     vip = bytes(16) if options.vip is None else mapped(options.vip)
     return WantedPackets(options.verdicts, mask, client, vip, options.rate)
@@ -118,7 +119,7 @@ def _wanted_packets(options: TraceRequest) -> WantedPackets:
 def _watch(
     probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: TraceOutput, pcap: PcapFile | None
 ) -> LineLimit:
-    """Poll until a bound is met; says how many events were emitted."""
+    """Emit events until the time or line limit is reached. Return the limiter, which has counted them."""
     raw: list[bytes] = []
     probes["records"].open_ring_buffer(lambda _context, data, size: raw.append(ctypes.string_at(data, size)))
     epoch_ns = time.time_ns() - time.monotonic_ns()
@@ -156,7 +157,7 @@ class LineLimit:
         self.withheld = 0
 
     def allows(self, now_ns: int) -> bool:
-        """Whether one more may be emitted now."""
+        """Return whether the rate allows another event at `now_ns`, and count it as emitted or withheld."""
         if now_ns // 1_000_000_000 != self._second:
             self._second, self._used = now_ns // 1_000_000_000, 0
         if self._used >= self._rate:
@@ -168,22 +169,24 @@ class LineLimit:
 
 
 def _modes(config: FarmConfig) -> dict[str, AttachMode]:
+    """Return the mode in which the filter is attached to each interface that serves clients, by name."""
     served = interfaces.facts(interfaces.for_clients(config))
     return {facts.name: mode_of(config.pin_dir, facts.ifindex) or AttachMode.GENERIC for facts in served}
 
 
 def _start(config: ClusterConfig, modes: dict[str, AttachMode], headers: str) -> dict[str, Any]:
-    found = [{"interface": name, "mode": mode.value} for name, mode in modes.items()]
-    return {"type": "start", "node": config.me.name, "interfaces": found, "headers": headers}
+    """Return the trace's first line, which names the node, its interfaces with their modes, and the kernel headers."""
+    attached = [{"interface": name, "mode": mode.value} for name, mode in modes.items()]
+    return {"type": "start", "node": config.me.name, "interfaces": attached, "headers": headers}
 
 
 def _counters(daemon: Client) -> dict[tuple[str | None, str], int]:
-    """What the filter has counted so far; nothing if the daemon does not answer."""
+    """Return the filter's packet counts by rule and reason; empty if the daemon does not answer."""
     try:
-        found = daemon.counters().data["counters"]
+        rows = daemon.counters().data["counters"]
     except FarmError:
         return {}
-    return {(each["rule"], each["reason"]): each["packets"] for each in found}
+    return {(row["rule"], row["reason"]): row["packets"] for row in rows}
 
 
 def _summary(
@@ -193,7 +196,7 @@ def _summary(
     before: Mapping[tuple[str | None, str], int],
     after: Mapping[tuple[str | None, str], int],
 ) -> dict[str, Any]:
-    """The last line: what was emitted, what the bounds held back, and what the filter itself counted meanwhile."""
+    """Return the trace's last line: the events emitted and suppressed, and what the filter counted meanwhile."""
     held_back = sum(int(value.value) for value in probes["suppressed"].values())
     counted = [
         {"rule": rule, "reason": reason, "packets": packets - before.get((rule, reason), 0)}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Traffic over time: what a node records, and what a viewer remembers of all nodes. Pure."""
+"""Traffic over time: each node's recorded history, and a viewer's copy of the histories of all nodes. Pure."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def sum_of_points(points: Iterable[TrafficPoint]) -> TrafficPoint:
 
 def sum_of_series(series: Iterable[TrafficSeries]) -> TrafficSeries:
     """Add the series of several nodes up."""
-    moments = zip_longest(*(one[::-1] for one in series))
+    moments = zip_longest(*(node_series[::-1] for node_series in series))
     return [sum_of_points(filter(None, points)) if any(points) else None for points in moments][::-1]
 
 
@@ -49,10 +49,13 @@ class TrafficRecorder:
     """One node's last `POINTS` steps. An idle service takes no memory."""
 
     def __init__(self, step_s: int, packed: Sequence[Any] = ()) -> None:
-        """Continue what `packed` has returned. Raises ValueError, TypeError or AttributeError for anything else."""
+        """Record in steps of `step_s`, continuing from an earlier result of the method `packed`.
+
+        Raises ValueError, TypeError or AttributeError if `packed` is anything else.
+        """
         self.step_s = step_s
         self._steps = {
-            int(number): (float(seconds), {name: TrafficPoint(*map(float, one)) for name, one in points.items()})
+            int(number): (float(seconds), {name: TrafficPoint(*map(float, point)) for name, point in points.items()})
             for number, seconds, points in packed
         }
 
@@ -70,7 +73,9 @@ class TrafficRecorder:
     def count(self, service: str, now_s: float, seconds: int) -> TrafficPoint:
         """Return a service's counts in the steps that cover the last `seconds`."""
         numbers = range(int((now_s - seconds) // self.step_s), int(now_s // self.step_s) + 1)
-        return sum_of_points(self._steps[one][1].get(service, TrafficPoint()) for one in numbers if one in self._steps)
+        return sum_of_points(
+            self._steps[number][1].get(service, TrafficPoint()) for number in numbers if number in self._steps
+        )
 
     def rates(self, service: str) -> Iterator[TrafficPoint]:
         """Yield a service's rates in each step in which it had traffic."""
@@ -86,6 +91,7 @@ class TrafficRecorder:
         names = {ALL_SERVICES}.union(*(step[1] for step in steps if step)) if service is None else {service}
 
         def rates(name: str, measured_s: float, points: Mapping[str, TrafficPoint]) -> list[float]:
+            """Return the rates per second of the service `name` in one step, rounded to four digits."""
             return [float(f"{count / measured_s:.4g}") for count in points.get(name, TrafficPoint())]
 
         series = {name: [rates(name, *step) if step else None for step in steps] for name in sorted(names)}
@@ -103,18 +109,18 @@ class ClusterHistory:
         self._given: dict[str, tuple[float, TrafficHistoryData]] = {}
 
     def note(self, node: str, history: TrafficHistoryData, now_s: float) -> None:
-        """Take a node's answer."""
+        """Store the `history` that `node` has sent at `now_s`, replacing its previous one."""
         self._given[node] = (now_s, history)
 
     def of(self, service: str) -> dict[str, TrafficSeries]:
         """Return a service's series by node."""
         given = dict(self._given)
         newest_s = max((at_s for at_s, _ in given.values()), default=0.0)
-        found: dict[str, TrafficSeries] = {}
+        by_node: dict[str, TrafficSeries] = {}
         for node, (at_s, history) in given.items():
             services = history["services"]
-            points = services.get(service) or [one and [0.0] for one in services.get(ALL_SERVICES, ())]
-            known = [TrafficPoint(*one[: len(TrafficPoint._fields)]) if one else None for one in points]
+            points = services.get(service) or [point and [0.0] for point in services.get(ALL_SERVICES, ())]
+            known = [TrafficPoint(*point[: len(TrafficPoint._fields)]) if point else None for point in points]
             missed = min(POINTS, int((newest_s - at_s) // history["step_seconds"]))
-            found[node] = [*known, *[None] * missed][-POINTS:]
-        return found
+            by_node[node] = [*known, *[None] * missed][-POINTS:]
+        return by_node

@@ -26,7 +26,9 @@ class TrafficLedger:
     def __init__(
         self, services: Mapping[int, str], recorders: Sequence[TrafficRecorder], logged_rules: Collection[int] = ()
     ) -> None:
-        """`services` has the service of each rule, by the rule's index. `logged_rules` are for HTTPS with a log."""
+        """Set up the ledger. `services` names each rule's service by index. `logged_rules` are
+        HTTPS rules with a log.
+        """
         self._services = services
         self._recorders = recorders
         self._rules: Mapping[int, RuleTraffic] = {}
@@ -47,7 +49,7 @@ class TrafficLedger:
         logged_errors: Mapping[str, int],
         logged_requests: Mapping[str, int],
     ) -> dict[str, StatusCounts]:
-        """Take the counters of all rules, and what access logs have shown since the last reading.
+        """Record a reading of all rules' counters, and of what the access logs have shown since the last reading.
 
         Returns the counts of statuses since then, by service.
         """
@@ -99,7 +101,7 @@ class TrafficLedger:
         ]
 
     def recent(self) -> list[ServiceTrafficData]:
-        """Return the last seconds of each service that has recent clients."""
+        """Return the traffic of the last ten seconds, for each service that has had clients lately."""
         if len(self._readings) < 2:
             return []
         first_s, first = self._readings[0]
@@ -113,7 +115,10 @@ class TrafficLedger:
         ]
 
     def _errors(self, service: str, now_s: float, counted: int, logged: int) -> int:
-        """Return the new errors. One in plain HTTP is counted by the kernel, and stands in the log a little later."""
+        """Return the new errors of `service`, counting once those that both the kernel and an access log report.
+
+        An error in plain HTTP is `counted` by the kernel first, and is `logged` a little later.
+        """
         at_s, unlogged = self._unlogged.get(service, (now_s, 0))
         unlogged = counted + (unlogged if now_s - at_s <= _LOG_DELAY_S else 0)
         self._unlogged[service] = (now_s if counted else at_s, max(0, unlogged - logged))

@@ -27,7 +27,9 @@ class LogWatch:
         self._grown_s = -inf
 
     def add(self, now_s: float, secure: RuleTraffic, new: StatusCounts) -> None:
-        """Take what is new since the last call: the traffic of the HTTPS ports, and the counts of all ports."""
+        """Add the traffic since the last call: `secure` of the HTTPS ports, and the status counts
+        `new` of all ports.
+        """
         kept = exp((self._added_s - now_s) / _MEMORY_S)
         self._added_s = now_s
         old = self._recent
@@ -39,5 +41,5 @@ class LogWatch:
 
     @property
     def is_silent(self) -> bool:
-        """Whether many clients have come, and have left no lines."""
+        """Whether many HTTPS clients have connected lately, while the access logs have got no lines for them."""
         return self._recent.answers >= _LEAST_CONNECTIONS and self._added_s - self._grown_s > _FLUSH_S

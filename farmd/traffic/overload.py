@@ -31,7 +31,7 @@ _NAMED_S = 30.0
 
 @dataclass(slots=True)
 class OverloadWatch:
-    """Follows one service on one node."""
+    """Detects an overload of one service on one node, and a client that causes it."""
 
     exempt: Set[PackedNetwork]
     counts_addresses: bool
@@ -46,13 +46,13 @@ class OverloadWatch:
 
     @property
     def slowdown(self) -> SlowdownData | None:
-        """What the node reports."""
+        """The slowdown to report, with the client that causes it if one is known; None if requests do not queue up."""
         if self._times and self._greedy:
             return {**self._times, "client": self._greedy[0], "client_percent": self._greedy[1]}
         return self._times if self._is_queue else None
 
     def observe(self, recent: ServiceTrafficData, history: Iterable[TrafficPoint], now_s: float) -> bool:
-        """Take the last seconds, and the rates before them. Returns whether `search` is due."""
+        """Compare the `recent` response times with `history` to detect a slowdown. Return whether `search` is due."""
         answers = sum(recent["answers_by_time"])
         late = sum(recent["answers_by_time"][WAITS_MS.index(_LATE_MS) + 1 :])
         under_way = max(recent["response_seconds"] / recent["seconds"], recent["waiting"])
@@ -72,7 +72,10 @@ class OverloadWatch:
         return (self._is_slow or self._greedy is not None) and now_s - self._searched_s >= _SEARCH_S
 
     def search(self, clients: Iterable[BusyClientData], recent_clients: int, now_s: float) -> None:
-        """Look for one that has far more waiting requests than any other; in a queue, also far more packets."""
+        """Look among `clients` for one that causes the overload, and remember it for `slowdown`.
+
+        Such a client has far more waiting requests than any other or, while requests queue up, far more packets.
+        """
         self._searched_s = now_s
         waiting = Counter[PackedNetwork]()
         packets = Counter[PackedNetwork]()
@@ -83,23 +86,24 @@ class OverloadWatch:
             packets[network] += round(client["packets_per_second"])
             if not self.exempt.isdisjoint(networks_around(pack_network(client["address"]))):
                 trusted.add(network)
-        found = _leader(waiting, _QUEUE) or (_leader(packets, _LEAST_PACKETS) if self._is_queue else None)
+        leader = _leader(waiting, _QUEUE) or (_leader(packets, _LEAST_PACKETS) if self._is_queue else None)
         # The only client is a proxy, and there is nobody else to protect.
         has_others = len(packets) > 1 or (self.counts_addresses and recent_clients > 1) or self._greedy
-        if found and has_others and found[0] not in trusted:
-            self._greedy = network_text(found[0]), found[1]
+        if leader and has_others and leader[0] not in trusted:
+            self._greedy = network_text(leader[0]), leader[1]
         elif not self._is_queue:  # Until then one thin sample must not change the verdict.
             self._greedy = None
 
 
 def _usual_s(history: Iterable[TrafficPoint]) -> float | None:
+    """Return the usual response time: the median over the calm steps of `history`. None if it has no requests."""
     used = [point for point in history if point.requests]
     calm = [point for point in used if point.waited_s < _QUEUE]  # So a long overload does not become usual.
     return median_low(point.waited_s / point.requests for point in calm or used) if used else None
 
 
 def _leader(load: Counter[PackedNetwork], least: int) -> tuple[PackedNetwork, int] | None:
-    """Return the client that is far ahead of all others, with its percentage."""
+    """Return the client whose `load` is at least `least` and far above all others, with its percentage; else None."""
     (client, most), (_, second), *_ = [*load.most_common(2), (b"", 0), (b"", 0)]
     if most < max(least, _GREEDY_LEAD * second, _GREEDY_PART * load.total()):
         return None

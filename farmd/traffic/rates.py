@@ -33,12 +33,12 @@ class TrafficRates:
 
     @property
     def bytes_per_second(self) -> float:
-        """In both directions."""
+        """The bytes per second in both directions together."""
         return self.bytes_in_per_second + self.bytes_out_per_second
 
     @property
     def error_ratio(self) -> float | None:
-        """Errors by answers; None if errors would not have shown.
+        """The part of the answers that were errors; None if errors would not have shown.
 
         A log has each stream of HTTP/2, so it may show more errors than the meter has answers.
         """
@@ -46,28 +46,32 @@ class TrafficRates:
         return self.errors_per_second / whole if whole and (self.has_statuses or self.errors_per_second) else None
 
     def share_of(self, whole: TrafficRates) -> float | None:
-        """Return its part of the requests of `whole`. Without any, as with UDP, that of the bytes from clients."""
+        """Return this traffic's part of the requests in `whole`, or of the bytes from clients if there are none, as
+        with UDP.
+
+        None means that `whole` has neither.
+        """
         if whole.requests_per_second:
             return self.requests_per_second / whole.requests_per_second
         return self.bytes_in_per_second / whole.bytes_in_per_second if whole.bytes_in_per_second else None
 
 
 def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
-    """Add up what nodes have measured."""
-    by_node = ([count / one["seconds"] for count in one["answers_by_time"]] for one in parts)
+    """Add up the measurements of several nodes, `parts`, into rates per second and response times."""
+    by_node = ([count / part["seconds"] for count in part["answers_by_time"]] for part in parts)
     answers = [sum(rates) for rates in zip(*by_node, strict=False)]
     requests = sum(answers)
-    waited_s = sum(one["response_seconds"] / one["seconds"] for one in parts)
+    waited_s = sum(part["response_seconds"] / part["seconds"] for part in parts)
     plain = sum(part.get("statuses", 0) / part["seconds"] for part in parts)  # release 8c51dd8b counts neither
     logged = sum(part.get("logged_requests", 0) / part["seconds"] for part in parts)
     return TrafficRates(
-        connections_per_second=sum(one["connections"] / one["seconds"] for one in parts),
+        connections_per_second=sum(part["connections"] / part["seconds"] for part in parts),
         requests_per_second=requests,
-        bytes_in_per_second=sum(one["bytes_in"] / one["seconds"] for one in parts),
-        bytes_out_per_second=sum(one["bytes_out"] / one["seconds"] for one in parts),
-        errors_per_second=sum(one["errors"] / one["seconds"] for one in parts),
-        resets_per_second=sum(one["resets"] / one["seconds"] for one in parts),
-        waiting=sum(one["waiting"] for one in parts),
+        bytes_in_per_second=sum(part["bytes_in"] / part["seconds"] for part in parts),
+        bytes_out_per_second=sum(part["bytes_out"] / part["seconds"] for part in parts),
+        errors_per_second=sum(part["errors"] / part["seconds"] for part in parts),
+        resets_per_second=sum(part["resets"] / part["seconds"] for part in parts),
+        waiting=sum(part["waiting"] for part in parts),
         response_mean_seconds=waited_s / requests if requests else None,
         response_p95_seconds=_quantile_s(answers, 0.95) if requests else None,
         has_statuses=StatusCounts(requests, plain, logged).are_seen,
@@ -75,7 +79,7 @@ def rates_of(parts: Sequence[ServiceTrafficData]) -> TrafficRates:
 
 
 def _quantile_s(answers: Sequence[float], quantile: float) -> float:
-    """Interpolate within the histogram's bucket, as Prometheus's `histogram_quantile` does."""
+    """Return the response time at `quantile` of the histogram `answers`, interpolated as Prometheus does."""
     left = quantile * sum(answers)
     for low_ms, high_ms, count in zip((0, *WAITS_MS), WAITS_MS, answers, strict=False):
         if count >= left:

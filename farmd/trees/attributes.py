@@ -23,11 +23,13 @@ _XFS_ACL = "trusted.SGI_ACL_"
 
 
 def read(fd: int, st: os.stat_result) -> Attributes:
-    """The attributes, ready for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x` extended. Raises OSError."""
-    found: Attributes = {"m": st.st_mode & 0o7777, "u": st.st_uid, "g": st.st_gid, "t": st.st_mtime_ns}
+    """Return the attributes of `fd` for JSON: `m` mode, `u` owner, `g` group, `t` mtime, `x`
+    extended. Raises OSError.
+    """
+    result: Attributes = {"m": st.st_mode & 0o7777, "u": st.st_uid, "g": st.st_gid, "t": st.st_mtime_ns}
     if more := extended(fd):
-        found["x"] = more
-    return found
+        result["x"] = more
+    return result
 
 
 def apply(fd: int, wanted: Attributes) -> None:
@@ -56,7 +58,10 @@ def give_size(fd: int, size: int) -> None:
 
 
 def extended(fd: int, *, is_open: bool = False) -> dict[str, str]:
-    """The extended attributes, in hexadecimal. `is_open`: `fd` is not O_PATH, which is quicker. Raises OSError."""
+    """Return the extended attributes of `fd`, with names and values in hexadecimal. Raises OSError.
+
+    `is_open` says that `fd` is not O_PATH, which is quicker.
+    """
     path = fd if is_open else handles.through(fd)
     try:
         names = os.listxattr(path)
@@ -64,15 +69,16 @@ def extended(fd: int, *, is_open: bool = False) -> dict[str, str]:
         if error.errno in (errno.EOPNOTSUPP, errno.EPERM):
             return {}
         raise
-    found = {}
+    by_name = {}
     for name in names:
         if not name.startswith(_XFS_ACL):
             with SuppressGone(errno.ENODATA):  # A program has just removed it.
-                found[os.fsencode(name).hex()] = os.getxattr(path, name).hex()
-    return found
+                by_name[os.fsencode(name).hex()] = os.getxattr(path, name).hex()
+    return by_name
 
 
 def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
+    """Make the extended attributes of `fd` equal to `wanted`, removing all others. Raises OSError."""
     have, c = extended(fd), library()[1]
     for name in have.keys() - wanted.keys():
         checked(c.mirror_remove_attribute(fd, bytes.fromhex(name)))
@@ -90,6 +96,7 @@ def _apply_extended(fd: int, wanted: dict[str, str]) -> None:
 
 
 def _give_extended(fd: int, wanted: dict[str, str]) -> None:
+    """Set each extended attribute in `wanted` (hexadecimal names and values) on `fd`. Raises OSError."""
     for name, value in wanted.items():
         data = bytes.fromhex(value)
         checked(library()[1].mirror_give_attribute(fd, bytes.fromhex(name), data, len(data)))

@@ -22,7 +22,10 @@ _uncleared = ffi.new_allocator(should_clear_after_alloc=False)
 
 
 def read_plain(folder: int, names: Sequence[str], most_bytes: int) -> Iterator[PlainFile]:
-    """Yield those of these regular files that are plain, can be read, and did not change meanwhile."""
+    """Yield the contents and attributes of those files `names` in `folder` that are plain and at most `most_bytes`.
+
+    Files that cannot be read, or that changed meanwhile, are left out.
+    """
     for first in range(0, len(names), _PER_BATCH):
         batch = names[first : first + _PER_BATCH]
         files = ffi.new("struct checksum_file[]", len(batch))
@@ -45,7 +48,7 @@ def make_plain(folder: int, files: Iterable[PlainFile]) -> None:
             _FILE.pack(mode, uid, gid, len(data), *divmod(mtime_ns, _SECOND_NS))
             for _, mode, uid, gid, mtime_ns, data in batch
         )
-        names = os.fsencode("\0".join([one[0] for one in batch]))
-        contents = b"".join([one[-1] for one in batch])
+        names = os.fsencode("\0".join([file[0] for file in batch]))
+        contents = b"".join([file[-1] for file in batch])
         described = ffi.from_buffer("struct checksum_file[]", rows)
         checked(lib.checksum_make_files(folder, names, described, len(batch), contents))

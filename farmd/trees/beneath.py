@@ -48,15 +48,17 @@ class SuppressGone:
         self._also = also
 
     def __enter__(self) -> None:
-        """Nothing."""
+        """Enter the block. Only `__exit__` does anything."""
 
     def __exit__(self, _: object, error: object, __: object) -> bool:
-        """Whether to suppress the error."""
+        """Suppress `error` if it is an OSError with one of the expected numbers."""
         return isinstance(error, OSError) and error.errno in (*GONE, *self._also)
 
 
 def opened(root: int, path: bytes, flags: int, *, also: tuple[int, ...] = ()) -> OpenFd[int | None]:
-    """`open_below` for a `with` statement. Gives None if opening fails with an error number in GONE or in `also`."""
+    """Open `path` safely below `root`, for a `with` statement. It gives None if the path is gone, or for an errno in
+    `also`.
+    """
     with SuppressGone(*also):
         return OpenFd(open_below(root, path, flags))
     return OpenFd(None)
@@ -68,17 +70,17 @@ def pack(kind: int, raw: bytes) -> bytes:
 
 
 def has_parts(root: int) -> bool:
-    """Whether this is a root over several directories."""
+    """Return whether `root` is the common root over several mirrored directories."""
     return bool(library()[1].mirror_has_parts(root))
 
 
 def parts(root: int) -> list[bytes]:
-    """The names of the parts below `root`, beginning with part 1. Empty for a single directory. Raises OSError."""
+    """Return the sorted names of the mirrored directories below `root`; empty for a single one. Raises OSError."""
     return sorted(map(os.fsencode, os.listdir(root))) if has_parts(root) else []
 
 
 def part_of(root: int, path: bytes) -> int:
-    """The number of the part that `path` is in. Raises OSError."""
+    """Return the number of the mirrored directory that `path` is in, from 1; 0 in a mirror of one. Raises OSError."""
     name, names = path.partition(b"/")[0], parts(root)
     return names.index(name) + 1 if name in names else 0
 
@@ -90,7 +92,7 @@ def open_part(root: int, name: bytes) -> int:
 
 @contextmanager
 def file_systems(root: int) -> Iterator[list[int]]:
-    """A descriptor on the file system of `root`, or on that of each part. Raises OSError.
+    """Yield a descriptor on the file system of `root`, or on that of each directory below it. Raises OSError.
 
     syncfs(2) on such a descriptor reports each write that fails from now on. On a descriptor that is opened later,
     syncfs does not report a failure that any program's syncfs has reported already.
@@ -100,7 +102,7 @@ def file_systems(root: int) -> Iterator[list[int]]:
 
 
 def sync_each(opened: list[int]) -> None:
-    """syncfs(2) on these descriptors: what was written to their file systems is durable. Raises OSError."""
+    """Sync the file system of each descriptor in `opened` to its disk, by syncfs(2). Raises OSError."""
     for fd in opened:
         libc.call("syncfs", fd)
 
@@ -112,17 +114,20 @@ def sync_file_system(fd: int) -> None:
 
 
 def handle_of(fd: int, part: int = 0) -> bytes:
-    """The handle of an open file or O_PATH descriptor in `part`. Raises OSError."""
+    """Return the file handle of `fd`, which may be O_PATH, tagged with its directory's number
+    `part`. Raises OSError.
+    """
     kind, raw, _ = _name_to_handle(fd)
     return pack(kind | part << _PART_SHIFT, raw)
 
 
 def mount_of(fd: int) -> int:
-    """The id of the mount through which `fd` was opened. Raises OSError."""
+    """Return the id of the mount through which `fd` was opened. Raises OSError."""
     return _name_to_handle(fd)[2]
 
 
 def _name_to_handle(fd: int) -> tuple[int, bytes, int]:
+    """Call name_to_handle_at(2) on `fd`, and return the handle's type, its bytes and the mount's id."""
     buffer, mount = libc.buffer(_HEAD.pack(_MAX_HANDLE_BYTES, 0) + bytes(_MAX_HANDLE_BYTES)), libc.buffer(4)
     libc.call("name_to_handle_at", fd, b"", buffer, mount, _AT_EMPTY_PATH)
     size, kind = _HEAD.unpack_from(buffer.raw)
@@ -135,7 +140,7 @@ def link_inode(fd: int, folder: int, name: bytes) -> None:
 
 
 def open_folder_by_handle(root: int, handle: bytes) -> int:
-    """`open_by_handle` for a directory, in the one way that a confined process may use. Raises OSError."""
+    """Open the directory with the file `handle`, in the only way that a confined process may. Raises OSError."""
     ffi, c = library()
     raw = handle[_TYPE.size :]
     wanted = ffi.new("struct mirror_handle *", [_TYPE.unpack_from(handle)[0], len(raw), list(raw)])
@@ -156,6 +161,7 @@ def open_by_handle(root: int, handle: bytes, flags: int) -> int:
 
 
 def _open_by(root: int, kind: int, raw: bytes, flags: int) -> int:
+    """Call open_by_handle_at(2) with the handle's type `kind` and bytes `raw`, retrying on ENOMEM. Raises OSError."""
     wanted = _HEAD.pack(len(raw), kind) + raw
     for attempt in range(_TRIES):
         try:
@@ -183,13 +189,15 @@ def open_regular(folder: int, name: bytes, flags: int) -> int:
 
 
 def regular_file(path: Path, flags: int) -> OpenFd[int]:
-    """`open_regular` for a path, and for a `with` statement."""
+    """Open `path` for a `with` statement, if it is a regular file. Raises OSError: EINVAL for a
+    link or anything else.
+    """
     with scoped(os.open(path.parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
         return scoped(open_regular(folder, os.fsencode(path.name), flags))
 
 
 def remove_tree(path: Path) -> None:
-    """`remove_at` for a path. Raises OSError, but not if nothing is there."""
+    """Remove `path` and all below it, following no symlink. Raises OSError, but not if nothing is there."""
     with SuppressGone(), scoped(os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)) as folder:
         remove_at(folder, os.fsencode(path.name))
 
@@ -234,7 +242,7 @@ def remove_at(folder: int, name: bytes) -> None:
 
 
 def each_below(folder: int, names: Iterable[bytes]) -> Generator[int]:
-    """Open with O_PATH each name that `remove_at` would remove, a folder before its contents. Raises OSError."""
+    """Yield an O_PATH descriptor for each of `names` in `folder` and all below them, parents first. Raises OSError."""
     fd = os.dup(folder)
     left = list(names)
     above: list[tuple[os.stat_result, list[bytes]]] = []
@@ -244,19 +252,20 @@ def each_below(folder: int, names: Iterable[bytes]) -> Generator[int]:
                 parent, left = above.pop()
                 fd = _replace_fd(fd, _open_parent(fd, parent))
                 continue
-            with opened(fd, left.pop(), os.O_PATH) as found:
-                if found is None:
+            with opened(fd, left.pop(), os.O_PATH) as entry_fd:
+                if entry_fd is None:
                     continue
-                yield found
-                if stat.S_ISDIR(os.fstat(found).st_mode):
+                yield entry_fd
+                if stat.S_ISDIR(os.fstat(entry_fd).st_mode):
                     above.append((os.fstat(fd), left))
-                    fd = _replace_fd(fd, open_below(found, b"", os.O_RDONLY | os.O_DIRECTORY))
+                    fd = _replace_fd(fd, open_below(entry_fd, b"", os.O_RDONLY | os.O_DIRECTORY))
                     left = list(map(os.fsencode, os.listdir(fd)))
     finally:
         os.close(fd)
 
 
 def _open_parent(folder: int, expected: os.stat_result) -> int:
+    """Open the parent of `folder`. Raises OSError if it is not the `expected` directory, because one was moved."""
     with scoped(os.open("..", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC, dir_fd=folder)) as fd:
         if not os.path.samestat(os.fstat(fd), expected):
             raise OSError(errno.EBUSY, "a folder was moved while it was being removed")
@@ -270,7 +279,7 @@ def _replace_fd(old: int, new: int) -> int:
 
 
 def _unlinked(folder: int, name: bytes) -> bool:
-    """Remove the name, unless it is a folder. Returns whether it is gone."""
+    """Unlink `name` in `folder`, unless it is a directory. Return whether the name is gone."""
     try:
         os.unlink(name, dir_fd=folder)
     except IsADirectoryError:

@@ -162,7 +162,7 @@ class PassProgress:
 
     @property
     def share(self) -> float:
-        """The target's progress in the phase "contents", 0 to 1, estimated from the directories listed so far."""
+        """The target's progress in comparing contents, from 0 to 1, estimated from the directories listed so far."""
         if self.phase < _PHASE_CONTENTS or not self.dirs_listed:
             return 0.0
         if not self.bytes_to_compare:
@@ -206,15 +206,18 @@ class ChecksumRun:
         """The findings. They are kept in memory, because a run must also work while the disk under /tmp is full."""
 
     def source(self, in_fd: int, out_fd: int) -> PassProgress:
-        """Serve the target until it is done. Raises FarmError."""
+        """Run the source's end of the pass over `in_fd` and `out_fd`, and return its counters. Raises FarmError."""
         return self._run(lib.checksum_run_source, in_fd, out_fd)
 
     def target(self, in_fd: int, out_fd: int) -> PassProgress:
-        """Compare with the source, or become equal to it. After a FarmError the copy may be a mixture; run it again."""
+        """Run the target's end of the pass: compare with the source, or become equal to it. Return the counters.
+
+        After a FarmError the copy may be a mixture; run the pass again.
+        """
         return self._run(lib.checksum_run_target, in_fd, out_fd)
 
     def progress(self) -> PassProgress:
-        """The counters now."""
+        """Return the current counters of this end of the pass."""
         return PassProgress(**{field.name: int(getattr(self._progress, field.name)) for field in fields(PassProgress)})
 
     def stop(self) -> None:
@@ -226,7 +229,7 @@ class ChecksumRun:
         self._progress.rate_bytes_s, self._progress.read_bytes_s = rate_bytes_s, read_bytes_s
 
     def findings(self) -> Iterator[Difference]:
-        """The differences found so far, in no order, also those that a copying pass has repaired."""
+        """Yield the differences found so far, in no order, including those that a copying pass has repaired."""
         fd = self._report.fileno()
         offset = 0
         while len(head := os.pread(fd, _HEAD.size, offset)) == _HEAD.size:
@@ -239,6 +242,7 @@ class ChecksumRun:
         self._report.close()
 
     def _run(self, function: Any, in_fd: int, out_fd: int) -> PassProgress:
+        """Run the engine's C `function` with this end's options, and return the final counters. Raises FarmError."""
         options = self._options
         try:
             root = os.open(options.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -287,13 +291,15 @@ def hasher(seed: bytes) -> Callable[[bytes], str]:
     digest = lib.checksum_digest
 
     def digest_of(data: bytes) -> str:
-        found = digest(secret, data, len(data))
-        return _DIGEST.pack(found.high, found.low).hex()
+        """Return the keyed hash of `data` as 32 hexadecimal digits."""
+        result = digest(secret, data, len(data))
+        return _DIGEST.pack(result.high, result.low).hex()
 
     return digest_of
 
 
 def _error(subject: str, failure: Any) -> FarmError:
+    """Convert the engine's C struct `failure` into a FarmError about the tree `subject`, with a next step."""
     code, text = int(failure.code), os.fsdecode(ffi.string(failure.text))
     step = _NEXT_STEPS.get(code, "Fix that, then run it again: what was copied is kept")
     if failure.is_peers:

@@ -20,14 +20,14 @@ DIGEST_BYTES = 16
 
 @cache
 def library() -> tuple[Any, Any]:
-    """`ffi` and `lib` of cffi for `cext/mirror`. The library is loaded at the first call."""
+    """Return cffi's `ffi` and `lib` for `cext/mirror`, loading the library at the first call."""
     from farmd._mirrorfs import ffi, lib
 
     return ffi, lib
 
 
 def checked(result: int) -> int:
-    """The result of a C function that returns -errno if it fails. Raises OSError."""
+    """Return the `result` of a C function, or raise OSError if it is a negative errno."""
     if result < 0:
         raise OSError(-result, os.strerror(-result))
     return result
@@ -42,12 +42,12 @@ def excludes(patterns: tuple[str, ...], path: bytes) -> bool:
 
 @lru_cache(maxsize=4)
 def pattern_lines(patterns: tuple[str, ...]) -> Any:
-    """The patterns as a C string, one a line. Cached, because a resync asks for every name."""
+    """Return the exclusion `patterns` as a C string, one a line. Cached, because a resync asks for every name."""
     return library()[0].new("char[]", b"\n".join(map(os.fsencode, patterns)))
 
 
 def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
-    """XXH3-128 of each of `count` blocks from byte `offset` on, or up to the file's end. Raises OSError."""
+    """Return the XXH3-128 digests of up to `count` blocks of `fd` from the byte `offset`, joined. Raises OSError."""
     ffi, lib = library()
     buffer = ffi.new("uint8_t[]", DIGEST_BYTES * count)
     done = checked(lib.mirror_digest_blocks(fd, offset, block_bytes, count, buffer))
@@ -80,7 +80,7 @@ def pause_received(ms: int) -> None:
 
 
 def written_pieces() -> list[int]:
-    """The pieces of any file that streams have written in this process since the last call.
+    """Return the numbers of the 64 KiB pieces of files that this process's streams have written since the last call.
 
     Returns at most `MOST_PIECES` pieces. The next call returns the rest.
     """

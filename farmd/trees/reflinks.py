@@ -12,14 +12,14 @@ FICLONE = 0x40049409
 def mkdir_and_test_sharing(place: Path) -> bool:
     """Make the folder `place`, and return whether files in it can share blocks. It must lie in a `private_folder`."""
     place.mkdir(mode=0o700)
-    one, two = place / "1", place / "2"
-    one.write_bytes(bytes(4096))
+    original, clone = place / "1", place / "2"
+    original.write_bytes(bytes(4096))
     try:
-        with one.open("rb") as source, two.open("wb") as target:
+        with original.open("rb") as source, clone.open("wb") as target:
             fcntl.ioctl(target, FICLONE, source.fileno())
         return True
     except OSError:
         return False
     finally:
-        one.unlink()
-        two.unlink(missing_ok=True)
+        original.unlink()
+        clone.unlink(missing_ok=True)

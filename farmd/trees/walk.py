@@ -10,13 +10,15 @@ from pathlib import Path
 
 
 def walk(root: Path) -> Iterator[tuple[str, os.stat_result]]:
-    """Every name below `root`, always in the same order, a folder before what is in it. Raises OSError."""
+    """Yield the relative path and `lstat` of every name below `root`, in a fixed order, parents
+    first. Raises OSError.
+    """
     folders = [""]
     while folders:
         folder = folders.pop()
         for name in sorted(os.listdir(root / folder)):
             path = os.path.join(folder, name)
-            about = os.lstat(os.path.join(root, path))
-            yield path, about
-            if stat.S_ISDIR(about.st_mode):
+            status = os.lstat(os.path.join(root, path))
+            yield path, status
+            if stat.S_ISDIR(status.st_mode):
                 folders.append(path)

@@ -34,9 +34,12 @@ _METHODS = ["GET", "POST", "PUT", "DELETE"]
 
 
 def build(folder: Path, farmd: Farmd) -> Starlette:
-    """The application; `folder` has the authority's certificate."""
+    """Return farm-web's ASGI application: the API's routes and the console. `folder` has the
+    authority's certificate.
+    """
 
     async def authority(_: Request) -> Response:
+        """Answer with the cluster authority's certificate, and the current time in the header `Date`."""
         # A joining server compares `Date` with its clock: passes and certificates depend on the time.
         return PlainTextResponse((folder / AUTHORITY).read_text(), headers={"Date": formatdate(usegmt=True)})
 
@@ -51,6 +54,7 @@ def _console(farmd: Farmd) -> ASGIApp:
     installed = installed_code.stamp()
 
     def load() -> ASGIApp:
+        """Import and return the console, or a 503 page if farmd was upgraded since this process started."""
         if installed_code.stamp() != installed:  # The new files may not fit the code that is loaded.
             text = "farmd is being upgraded here. If this page stays, run `systemctl restart farm-web`\n"
             return PlainTextResponse(text, 503, {"Refresh": "2"})
@@ -61,12 +65,14 @@ def _console(farmd: Farmd) -> ASGIApp:
     loaded = SharedAnswer(lambda: asyncio.to_thread(load), math.inf)  # Other nodes' calls must not wait for it.
 
     async def answer(scope: Scope, receive: Receive, send: Send) -> None:
+        """Pass the request to the console, loading it first if needed."""
         await (await loaded.get())(scope, receive, send)
 
     return answer
 
 
 async def _serve(folder: Path, api_socket: Path) -> None:
+    """Serve HTTPS on the API port with the certificates in `folder`, until SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -86,7 +92,7 @@ async def _serve(folder: Path, api_socket: Path) -> None:
 
 
 def main() -> None:
-    """Until SIGTERM."""
+    """Parse the command line, and run farm-web until SIGTERM."""
     parser = argparse.ArgumentParser(prog="farm-web")
     parser.add_argument(
         "--folder", type=Path, default=DEFAULT_CONFIG.parent, help="the folder with this node's certificate"

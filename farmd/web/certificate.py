@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which certificate farm-web shows.
+"""Chooses the TLS certificate that farm-web presents.
 
 The cluster signs a certificate for each server's address. Nodes check it, but browsers do not know who signed it. So an
 administrator may put another one into the folder, for a name and signed by an authority that browsers know:
@@ -17,7 +17,7 @@ from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
 
 def _stamp(file: Path) -> int:
-    """When it was written; 0 if it is not there."""
+    """Return the modification time of `file` in nanoseconds, or 0 if it is missing."""
     with contextlib.suppress(OSError):
         return file.stat().st_mtime_ns
     return 0
@@ -36,13 +36,15 @@ class ShownCertificates:
         self._loaded: dict[str, tuple[int, ssl.SSLContext | None]] = {}
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _: ssl.SSLContext) -> None:
+        """Give the TLS `connection` the console's certificate if the caller names a host, or else the node's own."""
         named = self._current(NAMED, NAMED_KEY) if name else None
         connection.context = named or self._current(CERTIFICATE, KEY) or self.tls
 
     def _current(self, certificate: str, key: str) -> ssl.SSLContext | None:
-        loaded_stamp, context = self._loaded.get(certificate, (0, None))
-        if (stamp := _stamp(self._folder / certificate)) != loaded_stamp:
+        """Return the TLS context for the files `certificate` and `key`, reloaded if changed; None if there is none."""
+        loaded_mtime_ns, context = self._loaded.get(certificate, (0, None))
+        if (mtime_ns := _stamp(self._folder / certificate)) != loaded_mtime_ns:
             with contextlib.suppress(OSError):  # Only one of certificate and key is written yet.
-                context = for_browsers(self._folder / certificate, self._folder / key) if stamp else None
-                self._loaded[certificate] = (stamp, context)
+                context = for_browsers(self._folder / certificate, self._folder / key) if mtime_ns else None
+                self._loaded[certificate] = (mtime_ns, context)
         return context

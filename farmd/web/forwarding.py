@@ -29,6 +29,7 @@ _HEADERS = ("authorization", "content-type", "farmd-within")
 
 
 def _silent(status: int, kind: FindingKind, **values: object) -> HttpAnswer:
+    """Return an HTTP answer with `status` and an error of `kind`, for when farmd does not answer."""
     node = os.uname().nodename
     data = error_data(kind.error(me=node, **values))
     return HttpAnswer(status, json.dumps(envelope("Error", data, node=node)).encode())
@@ -41,7 +42,7 @@ class Farmd:
         self._socket = socket
 
     async def ask(self, method: str, target: str, headers: Mapping[str, str], body: bytes = b"") -> HttpAnswer:
-        """Send one request. If farmd does not answer, the answer is an error that says so."""
+        """Send one HTTP request to farmd, and return its answer; a 503 or 504 error if farmd does not answer."""
         try:
             async with asyncio.timeout(_ANSWER_S):
                 return await exchange(await self._connect(), method, target, headers, body)
@@ -62,7 +63,7 @@ class Farmd:
             await asyncio.sleep(_TRY_S)
 
     async def pass_on(self, request: Request) -> Response:
-        """An endpoint for everything below /v1/."""
+        """Forward a `request` below /v1/ to farmd with the client's address, and return farmd's answer."""
         try:
             async with asyncio.timeout(_BODY_S):
                 if (body := await read_bytes(request, _MOST_BYTES)) is None:

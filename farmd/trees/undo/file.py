@@ -40,7 +40,7 @@ _digest = hasher(_MAGIC)
 
 
 class Kept(IntEnum):
-    """What an entry says about an inode's old state."""
+    """The kinds of entries in an undo log, each of which keeps a part of an inode's old state."""
 
     INODE = 1
     """JSON: its `type`, `size` and `attributes`, and `rdev` or `target`. Precedes all other kinds but NEW."""
@@ -70,12 +70,12 @@ class UndoEntry(NamedTuple):
 
 
 def damaged(what: str) -> OSError:
-    """The error for a log that cannot bring the old state back."""
+    """Return the OSError (EUCLEAN) with the text `what`, for an undo log that cannot restore the old state."""
     return OSError(errno.EUCLEAN, what)
 
 
 def room_bytes(fd: int) -> int:
-    """How much more a log on the file system of `fd` may take. Raises OSError."""
+    """Return how many more bytes an undo log may take on the file system of `fd`. Raises OSError."""
     disk = os.fstatvfs(fd)
     return max(0, disk.f_bavail * disk.f_frsize - min(_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // 20))
 
@@ -84,6 +84,7 @@ class UndoFile:
     """An open log file. The descriptor stays the caller's. Every method may raise OSError."""
 
     def __init__(self, fd: int) -> None:
+        """Read and check the header of the undo log `fd`. Raises OSError (EUCLEAN) if it is damaged."""
         self.fd = fd
         header = os.pread(fd, _HEADER.size, 0).ljust(_HEADER.size, b"\0")
         magic, synced, at_s, self._tree, tag = _HEADER.unpack(header)
@@ -100,7 +101,10 @@ class UndoFile:
 
     @classmethod
     def create(cls, fd: int, root: int, at_s: int) -> UndoFile:
-        """Begin the log of the tree `root` in an empty file. `at_s`: from when the tree's state is."""
+        """Write the header of a new undo log for the tree `root` into the empty file `fd`, and return the log.
+
+        `at_s` is the Unix time of the state that the log preserves.
+        """
         header = _HEADER.pack(_MAGIC, _FIRST_ENTRY, at_s, _identity(root), secrets.token_hex(8).encode())
         write_all(fd, header.ljust(_FIRST_ENTRY, b"\0"), 0)
         return cls(fd)
@@ -110,7 +114,9 @@ class UndoFile:
         return bool(self._tree == _identity(root))
 
     def entries(self) -> Iterator[UndoEntry]:
-        """All entries, oldest first. Afterwards `end` is the end of the last one."""
+        """Yield all entries, oldest first, and set `end` behind the last. Raises OSError if a
+        synced entry is damaged.
+        """
         position = _FIRST_ENTRY
         while entry := self._entry_at(position):
             yield entry
@@ -120,6 +126,7 @@ class UndoFile:
         self.end = position
 
     def _entry_at(self, position: int) -> UndoEntry | None:
+        """Return the entry at the byte `position`, or None if it is incomplete or fails its checksum."""
         head = os.pread(self.fd, _HEAD_BYTES, position)
         if len(head) < _HEAD_BYTES or head != _with_crc(head[: _HEAD.size]):
             return None
@@ -130,17 +137,20 @@ class UndoFile:
         return entry
 
     def _read(self, entry: UndoEntry) -> bytes | None:
+        """Return the payload of `entry`, or None if it does not match its digest."""
         data = os.pread(self.fd, entry.size, entry.position)
         return data if _digest(data).encode() == entry.digest else None
 
     def payload(self, entry: UndoEntry) -> bytes:
-        """Read and check what the entry holds."""
+        """Return the payload of `entry`. Raises OSError (EUCLEAN) if it does not match its digest."""
         if (data := self._read(entry)) is None:
             raise damaged(f"the undo log is damaged at byte {entry.position}")
         return data
 
     def settle(self) -> None:
-        """After `entries`: cut off what a crash has torn, and sync what a killed process has left in memory."""
+        """Cut off an entry that a crash has torn, and sync what a killed process left in memory.
+        Call after `entries`.
+        """
         if os.fstat(self.fd).st_size > self.synced:
             os.ftruncate(self.fd, self.end)
             self._sync()
@@ -166,6 +176,7 @@ class UndoFile:
             self._sync()
 
     def _sync(self) -> None:
+        """Sync the file, then note its durable length in the header."""
         os.fdatasync(self.fd)
         self.synced = self.end
         write_all(self.fd, _SYNCED.pack(self.end), len(_MAGIC))
@@ -178,8 +189,10 @@ def start_writeback(fd: int) -> None:
 
 
 def _with_crc(head: bytes) -> bytes:
+    """Return `head` followed by its CRC-32."""
     return head + zlib.crc32(head).to_bytes(4, "little")
 
 
 def _identity(root: int) -> bytes:
+    """Return the digest of the file handle of `root`, which ties an undo log to that directory."""
     return _digest(handle_of(root)).encode()

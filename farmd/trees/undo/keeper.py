@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gives all who change a replica its undo logs, one for each directory. C reaches them through `cext/keeper.h`."""
+"""Gives everything that changes a replica access to its undo logs, one for each directory. C uses `cext/keeper.h`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _P = ParamSpec("_P")
 
 
 class Keeper:
-    """Any thread may use it. Without a log it keeps nothing, and lets every change pass.
+    """Thread-safe access to a replica's undo logs. Without a log it saves nothing, and lets every change pass.
 
     After a failure it lets no change pass: only the owner of the logs may decide to go on without them.
     """
@@ -50,7 +50,7 @@ class Keeper:
             self._for_c.is_active = 1
 
     def close(self) -> None:
-        """Keep nothing more: the old state is given up."""
+        """Close all undo logs, so that the old state is no longer saved."""
         with self._lock:
             self._for_c.is_active = 0
             self._has_failed = False
@@ -60,7 +60,10 @@ class Keeper:
     def keep(
         self, method: Callable[Concatenate[UndoLog, int, _P], bool], fd: int, *values: _P.args, **named: _P.kwargs
     ) -> bool:
-        """Call a method of the log that `fd` belongs to. False: the change must wait for `sync`. Raises OSError."""
+        """Save the old state of `fd` by calling `method` of its undo log. Raises OSError.
+
+        Return True if the change may be made at once, or False if it must wait for `sync`.
+        """
         with self._lock:
             if not self._logs:
                 return True
@@ -80,12 +83,14 @@ class Keeper:
     def keep_now(
         self, method: Callable[Concatenate[UndoLog, int, _P], bool], fd: int, *values: _P.args, **named: _P.kwargs
     ) -> None:
-        """As `keep`, but the change may be made on return."""
+        """Save the old state of `fd` by `method` of its undo log, and sync if needed, so that the change may follow at
+        once.
+        """
         if not self.keep(method, fd, *values, **named):
             self.sync()
 
     def sync(self) -> None:
-        """Make all that was kept durable. Raises OSError."""
+        """Sync all undo logs to disk. Raises OSError."""
         with self._lock:
             if self._has_failed:
                 raise _refusal()
@@ -96,21 +101,29 @@ class Keeper:
                 raise self._fail(error) from error
 
     def _fail(self, error: Exception) -> OSError:
+        """Mark the undo logs as failed, report `error` to `on_failure`, and return the error for
+        the caller to raise.
+        """
         self._has_failed = True
         self._on_failure(reason(error) if isinstance(error, OSError) else repr(error))
         return _refusal()
 
 
 def _refusal() -> OSError:
-    """Not the log's own error, which would be taken for one of the replica's disk."""
+    """Return the ECANCELED error that says the undo log has failed.
+
+    The log's own error would be taken for one of the replica's disk.
+    """
     return OSError(errno.ECANCELED, f"{os.strerror(errno.ECANCELED)}: the undo log has failed")
 
 
 @cache
 def _callback() -> Any:
+    """Register and return the C function pointer through which C code asks a `Keeper` to save old state."""
     ffi, c = library()
 
     def keeper_callback(context: Any, kind: int, fd: int, name: Any, offset: int, length: int) -> int:
+        """Save the old state of the `kind` that C asks for. Return whether the change may be made at once."""
         keeper: Keeper = ffi.from_handle(context)
         match kind:
             case c.KEEP_ATTRIBUTES:

@@ -39,7 +39,7 @@ _to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 @dataclass(slots=True)
 class _KeptInode:
-    """What the log has of one inode."""
+    """The index of what the undo log has saved of one inode."""
 
     number: int
     size: int = 0
@@ -72,6 +72,7 @@ class UndoLog:
         file.settle()
 
     def _load(self) -> None:
+        """Rebuild from the log's entries the index of what is already saved of each inode."""
         for entry in self._file.entries():
             inode = self._inodes.setdefault(entry.inode, _KeptInode(entry.inode))
             match entry.kind:
@@ -88,22 +89,31 @@ class UndoLog:
                     inode.is_foreign = entry.kind is not Kept.ALL_NAMES
 
     def sync(self) -> None:
-        """Make all that was kept durable."""
+        """Sync all saved old state to disk."""
         self._file.sync()
 
     def keep_attributes(self, fd: int) -> bool:
-        """Before owner, mode, time or extended attributes change, or the file grows. All other methods include it."""
+        """Save the owner, mode, time, size and extended attributes of `fd`. Return whether that is durable already.
+
+        Call this method before they change. All other `keep_` methods include it.
+        """
         return self._is_durable(self._inode(fd))
 
     def keep_overwritten(self, fd: int, offset: int, length: int, new: bytes | None = None) -> bool:
-        """Before a write. With the `new` contents, only the pages that differ are kept."""
+        """Save the pages of `fd` that a write at `offset` will overwrite. Return whether they are durable already.
+
+        Given the `new` contents, only the pages that differ are saved.
+        """
         inode = self._inode(fd)
         if not inode.is_complete:
             self._keep_pages(inode, fd, offset, min(offset + length, inode.size), None if offset % _PAGE_BYTES else new)
         return self._is_durable(inode)
 
     def keep_discarded(self, fd: int, offset: int, length: int = TO_THE_END) -> bool:
-        """Before a range is cut off or becomes zeros. Its holes cost nothing."""
+        """Save the data of `fd` in a range that will be cut off or zeroed. Return whether it is durable already.
+
+        Holes cost nothing.
+        """
         inode = self._inode(fd)
         if not inode.is_complete:
             for start, end in _data_ranges(fd, offset, min(offset + length, inode.size)):
@@ -111,7 +121,11 @@ class UndoLog:
         return self._is_durable(inode)
 
     def keep_names(self, folder: int, names: Collection[bytes]) -> bool:
-        """Before these names are made or moved. No inode may lose a name for good: see `keep_removed`."""
+        """Save which inodes `names` in `folder` lead to, before they are made or moved. Return whether that is durable.
+
+        After enough such calls it saves all of the directory's names. No inode may lose a name for good: see
+        `keep_removed`.
+        """
         inode = self._inode(folder)
         if not inode.is_complete and not inode.names.issuperset(names):
             inode.surprises += 1
@@ -120,7 +134,7 @@ class UndoLog:
         return self.keep_only_names(folder, names)
 
     def keep_only_names(self, folder: int, names: Collection[bytes]) -> bool:
-        """As `keep_names`, for a caller who knows that the directory's other names will stay."""
+        """Save which inodes exactly these `names` in `folder` lead to. Return whether that is durable already."""
         inode = self._inode(folder)
         if not inode.is_complete and (missing := set(names) - inode.names):
             self._append(inode, Kept.NAMES, _to_json({name.hex(): _number(folder, name) for name in missing}).encode())
@@ -128,51 +142,58 @@ class UndoLog:
         return self._is_durable(inode)
 
     def keep_folder(self, folder: int) -> bool:
-        """`keep_names` for every name that the directory has or may get."""
+        """Save the list of all names in `folder`, so that any may change. Return whether that is durable already."""
         inode = self._inode(folder)
         if not inode.is_complete:
-            found = {name.hex(): number for name, number, _ in listing(folder) if name not in inode.names}
-            self._append(inode, Kept.ALL_NAMES, _to_json(found).encode())
+            numbers = {name.hex(): number for name, number, _ in listing(folder) if name not in inode.names}
+            self._append(inode, Kept.ALL_NAMES, _to_json(numbers).encode())
             inode.is_complete = True
         return self._is_durable(inode)
 
     def keep_removed(self, folder: int, names: Collection[bytes]) -> bool:
-        """Just before these names are removed or replaced, with all below them. Not ahead of time: it adds links."""
+        """Save `names` in `folder` and all below them, before their removal. Return whether that is durable already.
+
+        Call this method just before the removal, not ahead of time: it adds hard links in the attic.
+        """
         is_durable = self.keep_names(folder, names)
         lost_names = Counter[int]()
-        with closing(each_below(folder, names)) as found:
-            for fd in found:
-                about = os.fstat(fd)
-                lost_names[about.st_ino] += 1
-                is_folder = stat.S_ISDIR(about.st_mode)
-                is_in_attic = not is_folder and self._link_into_attic(fd, about.st_ino)
-                if is_folder or (not is_in_attic and lost_names[about.st_ino] == about.st_nlink):
-                    is_durable &= self._keep_whole(fd, about)
+        with closing(each_below(folder, names)) as descriptors:
+            for fd in descriptors:
+                status = os.fstat(fd)
+                lost_names[status.st_ino] += 1
+                is_folder = stat.S_ISDIR(status.st_mode)
+                is_in_attic = not is_folder and self._link_into_attic(fd, status.st_ino)
+                if is_folder or (not is_in_attic and lost_names[status.st_ino] == status.st_nlink):
+                    is_durable &= self._keep_whole(fd, status)
         if self._attic is not None and btrfs.has(self._attic):
             os.fsync(self._attic)  # The journals of ext4 and XFS keep a file's link and unlink in order by themselves.
         return is_durable
 
     def note_made(self, fd: int, name: bytes = b"") -> bool:
-        """After an inode was made: `fd` itself, or `name` in it. Its changes then cost nothing."""
+        """Record that the inode `fd`, or `name` in it, is new, so that its changes need not be saved. Always returns
+        True.
+        """
         number = _number(fd, name) if name else os.fstat(fd).st_ino
         self._file.append(Kept.NEW, number)
         self._inodes[number] = _KeptInode(number, is_complete=True, is_foreign=True)
         return True
 
     def _inode(self, fd: int) -> _KeptInode:
-        about = os.fstat(fd)
-        if (inode := self._inodes.get(about.st_ino)) is None:
-            inode = _KeptInode(about.st_ino, about.st_size if stat.S_ISREG(about.st_mode) else 0)
-            old = {"type": stat.S_IFMT(about.st_mode), "size": inode.size, "attributes": attributes.read(fd, about)}
-            if stat.S_ISLNK(about.st_mode):
+        """Return the index entry of the inode `fd`. At its first use, append the inode's type, size and attributes."""
+        status = os.fstat(fd)
+        if (inode := self._inodes.get(status.st_ino)) is None:
+            inode = _KeptInode(status.st_ino, status.st_size if stat.S_ISREG(status.st_mode) else 0)
+            old = {"type": stat.S_IFMT(status.st_mode), "size": inode.size, "attributes": attributes.read(fd, status)}
+            if stat.S_ISLNK(status.st_mode):
                 old["target"] = os.readlink(b"", dir_fd=fd).hex()
-            elif about.st_rdev:
-                old["rdev"] = about.st_rdev
+            elif status.st_rdev:
+                old["rdev"] = status.st_rdev
             self._append(inode, Kept.INODE, _to_json(old).encode())
             self._inodes[inode.number] = inode
         return inode
 
     def _link_into_attic(self, fd: int, number: int) -> bool:
+        """Hard-link the inode `fd` into the attic under its `number`, to preserve it. Return whether that was done."""
         if self._attic is None or (number in self._inodes and self._inodes[number].is_foreign):
             return False
         try:
@@ -182,6 +203,9 @@ class UndoLog:
         return True
 
     def _keep_whole(self, fd: int, about: os.stat_result) -> bool:
+        """Save all of the inode `fd` before it is deleted, and mark it as gone. Return whether that
+        is durable already.
+        """
         inode = self._inode(fd)
         if not inode.is_foreign:
             if stat.S_ISDIR(about.st_mode):
@@ -195,6 +219,9 @@ class UndoLog:
         return self._is_durable(inode)
 
     def _keep_pages(self, inode: _KeptInode, fd: int, offset: int, end: int, new: bytes | None) -> None:
+        """Append the pages of `fd` from `offset` to `end` that are not saved yet; with `new`, only those that it
+        changes.
+        """
         for start, stop in _unkept(inode, offset, end):
             old = _read(fd, start, min(stop, inode.size) - start)
             parts = [(0, len(old))] if new is None else _differing(old, new[start - offset : stop - offset])
@@ -207,10 +234,12 @@ class UndoLog:
                 _mark(inode, start + first, len(data))
 
     def _append(self, inode: _KeptInode, kind: Kept, payload: bytes = b"", offset: int = 0) -> None:
+        """Append an entry of `kind` for `inode`, and remember up to where the log must be synced for it."""
         self._file.append(kind, inode.number, payload, offset)
         inode.end = self._file.end
 
     def _is_durable(self, inode: _KeptInode) -> bool:
+        """Return whether all entries for `inode` have been synced to disk."""
         return inode.end <= self._file.synced
 
 
@@ -222,19 +251,23 @@ def begin(fd: int, root: int, at_s: int) -> None:
 
 
 def listing(folder: int) -> list[tuple[bytes, int, bool]]:
-    """Each name in a directory, its inode's number, and whether that is a directory. Raises OSError."""
-    with os.scandir(os.fsencode(through(folder))) as found:
-        return [(each.name, each.inode(), each.is_dir(follow_symlinks=False)) for each in found]
+    """Return each name in `folder` with its inode number, and whether it is a directory. Raises OSError."""
+    with os.scandir(os.fsencode(through(folder))) as entries:
+        return [(entry.name, entry.inode(), entry.is_dir(follow_symlinks=False)) for entry in entries]
 
 
 def _number(folder: int, name: bytes) -> int:
+    """Return the inode number of `name` in `folder`, or 0 if there is no such name."""
     with SuppressGone(errno.ENAMETOOLONG):
         return os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino
     return 0
 
 
 def _read(fd: int, offset: int, length: int) -> bytes:
-    """What is missing at the end was a hole: if it had been data, it would have been kept when it was cut off."""
+    """Read `length` bytes of `fd` from `offset`, padded with zeros beyond the end of the file.
+
+    That part was a hole: if it had been data, it would have been saved when it was cut off.
+    """
     data = os.pread(fd, length, offset)
     while len(data) < length and (more := os.pread(fd, length - len(data), offset + len(data))):
         data += more  # A read ends early before a bad block. Only the next read reports the error.
@@ -242,6 +275,7 @@ def _read(fd: int, offset: int, length: int) -> bytes:
 
 
 def _data_ranges(fd: int, offset: int, end: int) -> Iterator[tuple[int, int]]:
+    """Yield start and end of each range of `fd` between `offset` and `end` that has data, not a hole."""
     with SuppressGone(errno.ENXIO):  # Only a hole follows.
         while offset < end and (start := os.lseek(fd, offset, os.SEEK_DATA)) < end:
             offset = min(os.lseek(fd, start, os.SEEK_HOLE), end)
@@ -249,13 +283,16 @@ def _data_ranges(fd: int, offset: int, end: int) -> Iterator[tuple[int, int]]:
 
 
 def _mark(inode: _KeptInode, offset: int, length: int) -> None:
+    """Mark the pages in the given byte range of `inode` as saved. The range must lie within one chunk."""
     chunk, first = divmod(offset // _PAGE_BYTES, _CHUNK_PAGES)
     count = -(-length // _PAGE_BYTES)
     inode.pages[chunk] = inode.pages.get(chunk, 0) | ((1 << count) - 1) << first
 
 
 def _unkept(inode: _KeptInode, offset: int, end: int) -> Iterator[tuple[int, int]]:
-    """Start and end of each run of pages in this range that are not kept yet. No run leaves its chunk."""
+    """Yield start and end of each run of pages from `offset` to `end` that is not saved yet. No run
+    leaves its chunk.
+    """
     page = offset // _PAGE_BYTES
     end_page = -(-end // _PAGE_BYTES) if offset < end else page
     while page < end_page:
@@ -269,7 +306,7 @@ def _unkept(inode: _KeptInode, offset: int, end: int) -> Iterator[tuple[int, int
 
 
 def _differing(old: bytes, new: bytes) -> list[tuple[int, int]]:
-    """Start and end of each run of pages in `old` that `new` would change."""
+    """Return start and end of each run of pages in `old` that `new` would change."""
     runs: list[tuple[int, int]] = []
     view = memoryview(old)
     for start in range(0, len(old), _PAGE_BYTES):

@@ -31,7 +31,7 @@ _DIRECTORY = os.O_RDONLY | os.O_DIRECTORY
 
 @dataclass(slots=True)
 class _OldInode:
-    """What the log says of one inode."""
+    """The old state of one inode, as the undo log has it."""
 
     facts: dict[str, Any]
     """See `Kept.INODE`."""
@@ -40,7 +40,9 @@ class _OldInode:
     has_all_names: bool = False
 
     def inode_at(self, name: bytes, present: int) -> int:
-        """The inode that `name` led to, which now leads to `present`. 0: none."""
+        """Return the inode that `name` led to in the old state, or 0 if none. `present` is the inode that it leads to
+        now.
+        """
         return self.names.get(name, 0 if self.has_all_names else present)
 
 
@@ -94,6 +96,7 @@ class Rollback:
     # ---- what there was, and what there is ----
 
     def _read_log(self) -> None:
+        """Load the old state of each inode from the undo log, checking every payload."""
         for entry in self._file.entries():
             payload = self._file.payload(entry)
             match entry.kind:
@@ -109,6 +112,9 @@ class Rollback:
                     self._gone.add(entry.inode)
 
     def _find_inodes(self) -> None:
+        """Walk the tree and the attic, to find the handles of all directories and of the files that
+        the log mentions.
+        """
         mentioned = set(self._old).union(*(old.names.values() for old in self._old.values()))
         self._handles[self._top] = beneath.handle_of(self._root)
         left = [self._top]
@@ -129,10 +135,14 @@ class Rollback:
             self._handles.pop(number, None)
 
     def _in_attic(self) -> list[tuple[bytes, int]]:
+        """Return the name and inode number of each file that is preserved in the attic."""
         return [(name, number) for name, number, _ in listing(self._attic) if name == b"%d" % number]
 
     def _old_tree(self) -> Iterator[int]:
-        """The old state's directories, and its files that the log mentions. Each follows a directory that holds it."""
+        """Yield the inode numbers of the old state's directories and of its files that the log mentions, parents first.
+
+        Raises OSError if one of them was deleted and cannot be made again.
+        """
         seen = {0, self._top}
         left = [self._top]
         while left:
@@ -147,9 +157,13 @@ class Rollback:
             seen.update(names.values())
 
     def _open(self, number: int, flags: int) -> OpenFd[int]:
+        """Open with `flags` the inode that had `number` in the old state, for a `with` statement."""
         return scoped(beneath.open_by_handle(self._root, self._handles[number], flags))
 
     def _open_file(self, number: int) -> OpenFd[int]:
+        """Open for writing the regular file that had `number` in the old state. Raises OSError if it is of another
+        type.
+        """
         with self._open(number, os.O_PATH) as fd:
             if not stat.S_ISREG(os.fstat(fd).st_mode):
                 raise damaged(f"a file that it needs was replaced (inode {number})")
@@ -158,7 +172,9 @@ class Rollback:
     # ---- changes ----
 
     def _wrong_names(self, number: int, old: _OldInode) -> Iterator[tuple[int, bytes, int, bool]]:
-        """The open directory, with each line of its `listing` that the old state lacks."""
+        """Yield each entry of the directory `number` that the `old` state lacks: (open directory, name, inode, is a
+        directory).
+        """
         if number in self._gone:
             return
         with self._open(number, _DIRECTORY) as folder:
@@ -167,6 +183,7 @@ class Rollback:
                     yield folder, name, present, is_folder
 
     def _free_room(self, number: int, old: _OldInode) -> None:
+        """Free disk space before the rollback: delete a directory's surplus files, or give a file its old size."""
         if stat.S_ISDIR(old.facts["type"]):
             for folder, name, present, is_folder in self._wrong_names(number, old):
                 if not is_folder and (present in self._gone or present not in self._needed):
@@ -176,7 +193,7 @@ class Rollback:
                 attributes.give_size(fd, old.facts["size"])
 
     def _park_wrong_names(self, number: int, old: _OldInode) -> None:
-        """Move them into a spare directory: they may be, or hold, what belongs elsewhere."""
+        """Move the entries that the `old` directory lacked into a spare directory: they may belong elsewhere."""
         for folder, name, present, _ in self._wrong_names(number, old):
             with suppress(FileExistsError):
                 make_directory(self._root, self._file.spare_name)
@@ -187,6 +204,7 @@ class Rollback:
                     self._places[present] = (beneath.handle_of(spare), parked)
 
     def _give_names(self, number: int, old: _OldInode) -> None:
+        """Restore the missing names of the directory `number`, by creating, moving or linking their inodes."""
         with self._open(number, _DIRECTORY) as folder:
             present = {name for name, _, _ in listing(folder)}
             for name, child in old.names.items():
@@ -204,6 +222,7 @@ class Rollback:
                         beneath.link_inode(fd, folder, name)
 
     def _fill(self, number: int, old: _OldInode) -> None:
+        """Restore the `old` size, contents and attributes of the inode `number`."""
         if stat.S_ISREG(old.facts["type"]):
             with self._open_file(number) as fd:
                 attributes.give_size(fd, old.facts["size"])
@@ -217,6 +236,7 @@ class Rollback:
 
 
 def _name(text: str) -> bytes:
+    """Decode a hexadecimal file name from the log. Raises ValueError if it is not a single valid name."""
     name = bytes.fromhex(text)
     if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
         raise ValueError(f"{name!r} is no name in a directory")
@@ -224,6 +244,7 @@ def _name(text: str) -> bytes:
 
 
 def _handle(folder: int, name: bytes) -> bytes:
+    """Return the file handle of `name` in `folder`. Raises OSError if it is on another subvolume."""
     with scoped(beneath.open_below(folder, name, os.O_PATH)) as fd:
         if os.fstat(fd).st_dev != os.fstat(folder).st_dev:  # A subvolume numbers its inodes by itself.
             raise OSError(errno.EXDEV, "move this subvolume out of the replica", os.fsdecode(name))
@@ -231,6 +252,7 @@ def _handle(folder: int, name: bytes) -> bytes:
 
 
 def _make(folder: int, name: bytes, facts: dict[str, Any]) -> None:
+    """Create `name` in `folder` as the directory, symlink, empty file or special file that `facts` describe."""
     if stat.S_ISDIR(facts["type"]):
         make_directory(folder, name)
     elif stat.S_ISLNK(facts["type"]):
