@@ -367,7 +367,10 @@ class MirrorCore:
         state = self._state
         if split and not state.split_brain and state.peer_hello is not None:
             own_history, peer_history = listed(state.record.history), listed(state.peer_hello.history)
-            text = f"split brain: this node has {own_history}; {state.peer_name} has {peer_history}. Choose which to give up"
+            text = (
+                f"split brain: this node has {own_history}; {state.peer_name} has {peer_history}. "
+                "Choose which to give up"
+            )
             state.publish(MirrorEventType.SPLIT_BRAIN, text, mine=own_history, theirs=peer_history)
         if state.peer_hello is not None:
             state.split_brain = split

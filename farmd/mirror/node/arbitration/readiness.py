@@ -119,14 +119,21 @@ class FailoverCheck:
         own_generation, registered = record.generation, register.generation
         is_lacking = record.consistent and registered != own_generation and registered.epoch <= own_generation.epoch
         lacks = (
-            f"does not find generation {own_generation} at its arbiter {self._agent.config.arbiter}. If it persists, the nodes "
-            "do not share one arbiter: both mirror.toml must name the same one. A `file:` must be on shared storage"
+            f"does not find generation {own_generation} at its arbiter {self._agent.config.arbiter}. "
+            "If it persists, the nodes do not share one arbiter: both mirror.toml must name the same one. "
+            "A `file:` must be on shared storage"
         )
         hello = self._agent.peer.hello
         if registered == BLANK and self._agent.core.phase is MirrorPhase.WAITING and not (hello and hello.primary):
-            lacks = f"does not find generation {own_generation} at its arbiter. A new arbiter gets one at the next promotion"
+            lacks = (
+                f"does not find generation {own_generation} at its arbiter. "
+                "A new arbiter gets one at the next promotion"
+            )
         if is_lacking and self._is_of_module:  # farmd gives both nodes one arbiter.
-            lacks = f"has generation {own_generation}, but the arbiter has recorded {registered}, which is different but not newer"
+            lacks = (
+                f"has generation {own_generation}, but the arbiter has recorded {registered}, "
+                "which is different but not newer"
+            )
         self._note(arbiter, lacks if is_lacking else "")
         return register
 
