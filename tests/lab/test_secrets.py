@@ -211,6 +211,7 @@ def test_text_from_the_role_control_stays_one_line_of_text(cluster):
 
 
 def test_nobody_but_an_administrator_gets_a_marker(cluster):
+    cluster.farm.wait("the metrics name a check", lambda: '"command.echo"' in cluster.ask(None, "/metrics", port=4805))
     texts = {"mails": "\n".join(cluster.mails), "metrics": cluster.ask(None, "/metrics", port=4805)}
     for node in NODES:
         texts[f"log of {node}"] = file_of(cluster.farm, node, "farmd.log").read_text()
@@ -233,6 +234,5 @@ def test_nobody_but_an_administrator_gets_a_marker(cluster):
     assert {place: set(MARKER.findall(text)) for place, text in texts.items() if MARKER.search(text)} == {}
     searched = ("mails", "log of node1", "node2/status.json", "page /modules/shop", "GET /v1/nodes/node2/status")
     assert [place for place in searched if HIDDEN not in texts[place]] == []
-    assert 'check="command.echo"' in texts["metrics"]
     assert json.loads(texts["node1/status.json"])
     assert "a wrong password for an unknown name" in texts["GET /v1/events"] + texts["node1/events.txt"]
