@@ -47,7 +47,7 @@ _DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
 
 
 def patch(cluster: Clients, folder: Path) -> Steps[None]:
-    """Carry out the rest of the patch whose record is in `folder`."""
+    """Run the remaining steps of the patch whose record is in `folder`, and save any failure in the record."""
     if (record := read_record(folder)) is None:
         raise found.NO_PATCH.error()
     record.failure = ""
@@ -70,6 +70,8 @@ def patch(cluster: Clients, folder: Path) -> Steps[None]:
 
 
 class _Patch:
+    """One run of a patch, which goes on from its record."""
+
     def __init__(self, cluster: Clients, folder: Path, record: PatchRecord) -> None:
         self._cluster = cluster
         self._folder = folder
@@ -78,6 +80,7 @@ class _Patch:
         self._me = ""
 
     def run(self) -> Steps[None]:
+        """Patch each remaining node, one at a time, and save the progress after each step."""
         record = self._record
         self._me = self._retry(self._cluster.client().status).node
         if record.finished:
@@ -112,10 +115,14 @@ class _Patch:
                     self._client(name).steer_patch("forget")
 
     def _next_node(self) -> str:
-        """Return "" if none is left. A primary comes after its standby, so that its database moves only once."""
+        """Return the next node to patch, or "" if none is left.
+
+        A primary comes after its standby, so that its database moves only once.
+        """
         statuses = self._diagnosis().statuses
 
         def importance(node: str) -> tuple[int, ...]:
+            """Return the sort key of `node`: drained nodes come first, owners of modules and the local node last."""
             modules = statuses[node].get("modules", ()) if node in statuses else ()
             owned = sum(module["mode"] != "farm" and module["serving"] for module in modules)
             return node not in self._record.drained, owned, node == self._me
@@ -124,7 +131,7 @@ class _Patch:
         return min(left, key=importance, default="")
 
     def _refuse_unfit(self, node: str) -> Steps[None]:
-        """Refuse to begin a turn, unless this node and all later ones could be spared."""
+        """Raise Refused before patching `node`, unless the cluster can spare it and all nodes that follow."""
         may_be_cure = node in self._record.drained  # An earlier patch may have broken it.
         if not may_be_cure and (cause := (yield from self._why_unhealthy(_SETTLE_S))):
             raise found.PATCH_UNHEALTHY.error(node=node, cause=cause)
@@ -143,6 +150,7 @@ class _Patch:
     # -- a node's turn ----------------------------------------------------------------------------------------------
 
     def _take_turn(self, node: str) -> Steps[None]:
+        """Patch `node`: drain it, run the command, reboot it if asked to, wait until it is healthy, and undrain it."""
         record = self._record
         serves = self._members()[node]["role"] == Role.NODE
         if not record.is_changed:
@@ -174,7 +182,10 @@ class _Patch:
 
     @contextmanager
     def _roll(self) -> Iterator[Roll]:
-        """Take the leases of all nodes. A deployment may have begun while a node rebooted."""
+        """Yield a rolling operation that holds all nodes' leases, waiting while another operation has them.
+
+        A deployment may have begun while a node rebooted.
+        """
         pace = RollPace(min(START_S, self._order.healthy_within_seconds), self._order.within_seconds)
         with ExitStack() as held:
             roll = retry(
@@ -187,6 +198,7 @@ class _Patch:
             yield roll
 
     def _hand_over(self, roll: Roll, node: str) -> Steps[None]:
+        """Move the clients and modules of `node` to other nodes, by a drain that outlasts its reboot."""
         if node not in roll.leases.held:
             raise NodeGone
         is_drained = self._members()[node]["state"] in _DRAINED
@@ -209,6 +221,7 @@ class _Patch:
             yield from self._await_healthy(node)
 
     def _run_command(self, node: str) -> Steps[None]:
+        """Run the patch's command on `node`, and yield its output. Raises FarmError unless it exits with 0."""
         record, client = self._record, self._client(node)
         record.job = record.job or secrets.token_hex(8)
         self._save()
@@ -217,6 +230,7 @@ class _Patch:
         job = PatchJobData(is_running=True, status=None, lines=[], offset=0)
 
         def has_ended() -> Steps[bool]:
+            """Yield the command's new lines of output, and return whether it has ended."""
             nonlocal job
             while True:
                 offset = job["offset"]
@@ -233,6 +247,7 @@ class _Patch:
             raise kind.error(node=node, status=job["status"])
 
     def _reboot(self, node: str) -> Steps[None]:
+        """Reboot `node` unless the record shows that it has rebooted already, and wait until it is back."""
         record, client = self._record, self._client(node)
         boot = self._retry(client.patch).data["boot"]
         if record.old_boot in ("", boot):
@@ -249,11 +264,13 @@ class _Patch:
                 client.begin_patch_job(secrets.token_hex(8), reboot=True)
 
         def is_back() -> bool:
+            """Return whether the node is in the cluster again, with a new boot id."""
             return self._members()[node]["state"] not in AWAY and client.patch().data["boot"] != record.old_boot
 
         yield from self._await(node, "its reboot", is_back)
 
     def _undrain(self, node: str) -> bool:
+        """Return True if `node` is up; otherwise ask farmd to undrain it, and return False."""
         if self._members()[node]["state"] == MemberState.UP:
             return True
         self._cluster.client().ready(node)
@@ -262,20 +279,26 @@ class _Patch:
     # -- waiting and asking -----------------------------------------------------------------------------------------
 
     def _await(self, node: str, what: str, holds: Callable[[], bool]) -> Steps[None]:
+        """Wait until `holds` returns True. On a timeout, raise an error that `node` is late with `what`."""
         within_s = self._order.healthy_within_seconds
         if not (yield from wait(holds, within_s, what=f"{node}: {what}", every_s=_POLL_S)):
             raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what=what, cause="")
 
     def _await_healthy(self, node: str) -> Steps[None]:
+        """Wait until the cluster is healthy. On a timeout, raise an error that names `node` as late."""
         within_s = self._order.healthy_within_seconds
         if cause := (yield from self._why_unhealthy(within_s)):
             raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what="a healthy cluster", cause=cause)
 
     def _why_unhealthy(self, within_s: float) -> Steps[str]:
-        """Wait until all nodes are there and healthy, and all mirrors in sync. Returns "", or what is still wrong."""
+        """Wait up to `within_s` until all nodes are present and healthy, and all mirrors are in sync.
+
+        Return "" then, or else what is still wrong.
+        """
         cause = "farmd does not answer"
 
         def is_healthy() -> bool:
+            """Return whether the cluster is healthy with all nodes present, and remember the cause if it is not."""
             nonlocal cause
             away = [
                 f"{name} is {member['state']}" for name, member in self._members().items() if member["state"] in AWAY
@@ -287,22 +310,27 @@ class _Patch:
         return cause
 
     def _diagnosis(self) -> ClusterDiagnosis:
+        """Fetch all nodes' statuses, and return the cluster's diagnosis."""
         client = self._cluster.client()
         status = self._retry(client.status).data
         return diagnose(status, client.other_statuses(status, _ANSWER_S))
 
     def _members(self) -> dict[str, MemberData]:
+        """Fetch the status of each member of the cluster, by name."""
         return {member["name"]: member for member in self._retry(self._cluster.client().status).data["members"]}
 
     def _served_by(self, node: str) -> list[str]:
+        """Return the names of the groups in which `node` owns buckets."""
         return [share["group"] for share in self._members()[node]["groups"] if share["buckets"]]
 
     def _client(self, node: str) -> Client:
+        """Return an API client for `node`, which may be the local node."""
         return self._cluster.on(None if node == self._me else node).client()
 
     def _retry(self, call: Callable[[], T]) -> T:
-        """The command may upgrade farmd, which restarts it."""
+        """Return the result of `call`, retrying while farmd is unreachable: the patch's command may restart farmd."""
         return retry(call, self._order.healthy_within_seconds, lambda error: isinstance(error, _UNREACHED), _POLL_S)
 
     def _save(self) -> None:
+        """Write the patch's record to disk."""
         write_record(self._folder, self._record)

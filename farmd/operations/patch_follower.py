@@ -22,12 +22,15 @@ _SHUTDOWN_S = 120.0
 
 
 def resume_patch(cluster: Clients) -> Steps[None]:
-    """Follow the newest patch of any node, and have it go on if it has stopped."""
+    """Find the newest patch on any node, resume it if it has stopped, and yield its steps."""
     states: dict[str | None, PatchData] = {}
     silent: list[str] = []
 
     def is_found() -> bool:
-        """A new patch replaces each unfinished one. So only if all are done can a silent node have a newer one."""
+        """Ask all nodes for their last patch, and return whether the newest patch is known.
+
+        A new patch replaces each unfinished one. So only if all are done can a silent node have a newer one.
+        """
         silent.clear()
         for member in cluster.client().status().data["members"]:
             node = None if member["self"] else member["name"]
@@ -45,9 +48,9 @@ def resume_patch(cluster: Clients) -> Steps[None]:
         raise PATCH_NODE_SILENT.error(nodes=silent)
     if not any(state["begun_at"] for state in states.values()):
         raise NO_PATCH.error()
-    there = cluster.on(max(states, key=lambda node: states[node]["begun_at"]))
-    there.patient(_ANSWER_S).client().steer_patch("resume")
-    yield from follow_patch(there)
+    patch_node = cluster.on(max(states, key=lambda node: states[node]["begun_at"]))
+    patch_node.patient(_ANSWER_S).client().steer_patch("resume")
+    yield from follow_patch(patch_node)
 
 
 def follow_patch(cluster: Clients) -> Steps[None]:
@@ -65,6 +68,8 @@ def follow_patch(cluster: Clients) -> Steps[None]:
 
 
 class _PatchFollower:
+    """Polls one node's farmd for the steps of its patch, and remembers how many it has seen."""
+
     def __init__(self, cluster: Clients) -> None:
         self._client = cluster.client()
         self._run = ""
@@ -73,6 +78,7 @@ class _PatchFollower:
         self.has_ended = False
 
     def follow(self) -> Steps[None]:
+        """Yield the patch's new steps until it ends, across reboots. Raises FarmError if its process dies."""
         alive_s = time.monotonic()
         while not self.has_ended:
             answer = retry(partial(self._client.patch, self._run, self._seen), HEALTHY_S, _is_away, _POLL_S)
@@ -92,4 +98,5 @@ class _PatchFollower:
 
 
 def _is_away(error: FarmError) -> bool:
+    """Return whether `error` only means that a node's farmd is restarting or cannot be reached."""
     return is_restarting(error) or isinstance(error, PeerError)

@@ -23,6 +23,6 @@ def read_record(folder: Path) -> PatchRecord | None:
 
 
 def write_record(folder: Path, record: PatchRecord) -> None:
-    """Write it durably. Raises FarmError."""
+    """Write the patch's `record` durably into `folder`. Raises FarmError."""
     with writing(folder, "Make room there"):
         replace_file(folder / RECORD, json.dumps(to_json(record)).encode(), mode=0o600)

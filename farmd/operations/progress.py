@@ -53,7 +53,7 @@ class Progress:
 
     @property
     def line(self) -> str:
-        """The text as a terminal or the console shows it."""
+        """The step's text with the prefix for its kind, as a terminal or the console shows it."""
         return _PREFIXES.get(self.kind, "") + self.text
 
 
@@ -62,25 +62,25 @@ Steps = Generator[Progress, None, T]
 
 
 def done(text: str, node: str = "") -> Progress:
-    """The last step of an operation that has nothing to report but its success."""
+    """Return the final step of an operation that has nothing to report but its success."""
     answer = envelope("Operation", {"accepted": True, "text": text}, node=node)
     return Progress("done", text, node, outcome="done", kind="result", answer=answer)
 
 
 def answered(step: str, answer: Answer[Any]) -> Steps[None]:
-    """An answer of farmd that has a `text`, as a result after its warnings."""
+    """Yield the warnings of farmd's `answer`, and then its `text` as a result."""
     yield from warnings_of(step, answer.warnings, is_in_answer=True)
     yield Progress(step, answer.data["text"], kind="result", answer=answer.raw)
 
 
 def warnings_of(step: str, texts: Iterable[str], *, is_in_answer: bool = False) -> Steps[None]:
-    """One warning for each text."""
+    """Yield a warning with the code `step` for each of `texts`."""
     for text in texts:
         yield Progress(step, text, kind="warning", is_in_answer=is_in_answer)
 
 
 def run(steps: Steps[T], show: Callable[[Progress], object] = lambda _: None) -> T:
-    """Carry an operation out, and pass each step to `show`. Returns what the operation returns."""
+    """Run an operation's `steps` to their end, passing each to `show`, and return the operation's result."""
     try:
         progress = next(steps)
         while True:
@@ -120,7 +120,7 @@ def wait(
     every_s: float | None = None,
     ignores: tuple[type[FarmError], ...] = (FarmError,),
 ) -> Steps[bool]:
-    """Poll `probe` for at most `within_s`. Returns whether it became true. A probe may yield progress itself.
+    """Poll `probe` for at most `within_s`, and return whether it became true. A probe may yield progress itself.
 
     The errors in `ignores` count as false, because farmd may be restarting. NotFound is always raised.
     With `what`, a long wait says now and then that it waits for that; the line ends with what `why` returns.
@@ -128,8 +128,8 @@ def wait(
     began_s = reminded_s = time.monotonic()
     while True:
         try:
-            found = probe()
-            if (yield from found) if isinstance(found, Generator) else found:
+            probe_result = probe()
+            if (yield from probe_result) if isinstance(probe_result, Generator) else probe_result:
                 return True
         except NotFound:
             raise
@@ -144,12 +144,15 @@ def wait(
 
 
 def wait_until(condition: Callable[[], bool], within_s: float) -> bool:
-    """`wait` for a caller that shows no progress."""
+    """Poll `condition` for at most `within_s` without yielding progress, and return whether it became true."""
     return run(wait(condition, within_s))
 
 
 def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmError], bool], every_s: float) -> T:
-    """Return what `call` returns. Repeat it after an error that `is_passing`; after `within_s`, raise that error."""
+    """Return the result of `call`, retrying every `every_s` after each error that `is_passing` calls transient.
+
+    After `within_s`, the error is raised.
+    """
     until_s = time.monotonic() + within_s
     while True:
         try:
@@ -161,18 +164,19 @@ def retry(call: Callable[[], T], within_s: float, is_passing: Callable[[FarmErro
 
 
 def is_restarting(error: FarmError) -> bool:
-    """Whether a farmd that starts again may have caused `error`."""
+    """Return whether `error` may have been caused by a restart of farmd."""
     return isinstance(error, DaemonUnreachable | TimedOut)
 
 
 def in_thread(call: Callable[[], T]) -> tuple[Thread, Future[T]]:
-    """Start `call` in a thread for which Ctrl-C does not wait."""
+    """Start `call` in a daemon thread, for which Ctrl-C does not wait. Return the thread and the future result."""
     import threading
     from concurrent.futures import Future
 
     result: Future[T] = Future()
 
     def work() -> None:
+        """Run the call, and store its result or exception in the future."""
         try:
             result.set_result(call())
         except BaseException as error:
@@ -184,7 +188,7 @@ def in_thread(call: Callable[[], T]) -> tuple[Thread, Future[T]]:
 
 
 def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
-    """Return what `call` returns. While it runs, say now and then that the operation waits for `what`."""
+    """Return the result of `call`. While it runs, yield a reminder now and then that `what` is awaited."""
     began_s = time.monotonic()
     worker, result = in_thread(call)
     worker.join(_REMIND_S)
@@ -195,5 +199,6 @@ def slow_call(call: Callable[[], T], what: str) -> Steps[T]:
 
 
 def _reminder(what: str, began_s: float, why: str) -> Progress:
+    """Return the step that says how long the operation has waited for `what`, followed by the text `why`."""
     waited_s = time.monotonic() - began_s
     return Progress("waiting", f"waiting for {what} ({waited_s:.0f} s){why}", values={"waited_s": round(waited_s)})

@@ -23,17 +23,17 @@ INTERRUPTED = "interrupted"
 
 
 def steps_file(output: Path) -> Path:
-    """Where the steps of the operation with this output are."""
+    """Return the path of the steps file that belongs to an operation's `output` file."""
     return output.with_suffix(".steps")
 
 
 def cancel_file(output: Path) -> Path:
-    """The file that cancels the operation with this output or these steps, once it exists."""
+    """Return the path of the file whose existence cancels an operation, given its output or steps file."""
     return output.with_suffix(".cancel")
 
 
 def is_written(output: Path) -> bool:
-    """Whether the operation with this output has begun, and still lives."""
+    """Return whether the operation with this `output` file still runs, which its lock on the steps file shows."""
     try:
         with steps_file(output).open() as file:
             fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -43,7 +43,7 @@ def is_written(output: Path) -> bool:
 
 
 def as_line(progress: Progress) -> str:
-    """A line of the file of steps."""
+    """Serialize `progress` as one JSON line of an operation's steps file."""
     step: StepData = {
         "step": progress.step,
         "text": progress.line,
@@ -59,14 +59,14 @@ def as_line(progress: Progress) -> str:
 
 
 def as_progress(step: StepData) -> Progress:
-    """Return what `as_line` has written."""
+    """Convert a parsed line of the steps file back to a `Progress`. The inverse of `as_line`."""
     kind, outcome = cast(Any, step.get("kind", "progress")), cast(Any, step["outcome"])
     text = step.get("plain", step["text"])
     return Progress(step["step"], text, step["node"], step["values"], outcome, kind, step.get("answer"))
 
 
 def replay(step: StepData) -> Progress:
-    """Return a step for whoever follows the operation, or raise what has ended it."""
+    """Return a recorded `step` as progress, or raise the error or interrupt with which it ended the operation."""
     if step["step"] == INTERRUPTED:
         raise KeyboardInterrupt
     if step["outcome"] == "error":
@@ -76,30 +76,30 @@ def replay(step: StepData) -> Progress:
 
 @dataclass(frozen=True, slots=True)
 class OperationRecord:
-    """What an operation has left so far."""
+    """The output and the steps that an operation has written so far."""
 
     text: str
     steps: list[StepData]
 
     @classmethod
     def read(cls, output: Path) -> OperationRecord:
-        """Empty if the operation never ran."""
+        """Read an operation's `output` file and its steps. The record is empty if the operation never ran."""
         steps: list[StepData] = []
         with suppress(ValueError):  # The last line is still being written, or a power cut has damaged it.
             for line in text_in(steps_file(output)).splitlines():
                 steps.append(json.loads(line))
         text = text_in(output)  # It is written first, so it is read last.
         # A step that the output lacks is from an earlier run: this one has not begun to write yet.
-        return cls(text, steps if all(one["text"] in text for one in steps) else [])
+        return cls(text, steps if all(step["text"] in text for step in steps) else [])
 
     @property
     def end(self) -> StepData | None:
         """The step with the outcome. None if the operation still runs, or was killed."""
-        return next((one for one in reversed(self.steps) if one["outcome"]), None)
+        return next((step for step in reversed(self.steps) if step["outcome"]), None)
 
 
 def text_in(file: Path) -> str:
-    """What a process has written into a file so far; "" if it cannot be read."""
+    """Return the text that a process has written into `file` so far; "" if it cannot be read."""
     try:
         return file.read_text(encoding="utf-8", errors="replace")
     except OSError:

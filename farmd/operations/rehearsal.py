@@ -17,7 +17,7 @@ _READY_S = 10.0
 
 
 def rehearse(survey: VipSurvey) -> Steps[str]:
-    """Rehearse with the modules of `survey`, and return a sentence on the result. Raises FarmError if it fails."""
+    """Rehearse a failover of the floating VIPs in `survey`, and return a summary. Raises FarmError if it fails."""
     if not survey.modules:
         raise NOTHING_TO_REHEARSE.error()
     roles = _Roles(survey)
@@ -42,7 +42,7 @@ def rehearse(survey: VipSurvey) -> Steps[str]:
 
 
 class _Roles:
-    """Where the modules run, and the orders that change it."""
+    """Tracks the owner and standbys of each rehearsed module, and moves the modules."""
 
     def __init__(self, survey: VipSurvey) -> None:
         self._survey = survey
@@ -51,9 +51,10 @@ class _Roles:
         self.standbys: dict[str, set[str]] = {name: set() for name in self.owners}
 
     def wait(self, is_there: Callable[[str], bool], within_s: float = _WITHIN_S) -> Steps[str]:
-        """Wait until `is_there` holds for each module. Return the name of one for which it does not, or ""."""
+        """Wait until `is_there` holds for each module's name. Return a module for which it does not, or ""."""
 
         def are_there() -> bool:
+            """Fetch the modules' roles, and return whether the awaited condition holds for all modules."""
             self._poll()
             return all(map(is_there, self.owners))
 
@@ -61,7 +62,7 @@ class _Roles:
         return next((name for name in self.owners if not is_there(name)), "")
 
     def move_off(self, nodes: Mapping[str, str]) -> Steps[None]:
-        """Stop each of these modules on its node, and wait for another owner."""
+        """Stop each module on the node that `nodes` maps it to, and wait until another node owns it."""
         for name, node in nodes.items():
             self._stopped.append((name, node))
             self._order(name, node, "stop")
@@ -69,7 +70,7 @@ class _Roles:
             raise REHEARSAL_STUCK.error(module=name, node="another node")
 
     def move_back(self, homes: Mapping[str, str]) -> Steps[None]:
-        """Give each module to its former owner, also without failback."""
+        """Move each module back to its former owner in `homes`, even if the module has no failback."""
         self.start_stopped()
         yield Progress("rehearse", "moving the modules back")
         if name := (
@@ -85,7 +86,7 @@ class _Roles:
             self.start_stopped()
 
     def start_stopped(self) -> None:
-        """Start what `move_off` has stopped. A node that fails keeps no other one stopped."""
+        """Start the modules that `move_off` has stopped. An error on one node is raised only after trying all."""
         errors = []
         while self._stopped:
             try:
@@ -96,14 +97,22 @@ class _Roles:
             raise errors[0]
 
     def _order(self, name: str, node: str, verb: str) -> None:
+        """Give the command `verb` to the module `name` on `node`."""
         client = self._survey.cluster.patient(_WITHIN_S).on(node).client()
         client.order_module(name, verb)
 
     def _poll(self) -> None:
+        """Ask all nodes for their modules, and update `owners` and `standbys`."""
         cluster = self._survey.cluster
-        seen = [
-            (node, one) for node in self._survey.nodes for one in cluster.on(node).client().modules().data["modules"]
+        statuses = [
+            (node, module)
+            for node in self._survey.nodes
+            for module in cluster.on(node).client().modules().data["modules"]
         ]
         for name in self.owners:
-            self.owners[name] = next((node for node, one in seen if one["name"] == name and one["serving"]), "")
-            self.standbys[name] = {node for node, one in seen if (one["name"], one["state"]) == (name, "SECOND")}
+            self.owners[name] = next(
+                (node for node, module in statuses if module["name"] == name and module["serving"]), ""
+            )
+            self.standbys[name] = {
+                node for node, module in statuses if (module["name"], module["state"]) == (name, "SECOND")
+            }

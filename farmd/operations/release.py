@@ -23,7 +23,7 @@ class StagedRelease:
     """New versions of shared paths, staged on all nodes. If its block ends before `commit`, all nodes go back."""
 
     def __init__(self, cluster: Clients, action: str, paths: Sequence[str], **wanted: Any) -> None:
-        """The arguments are those of `Client.begin_sync`."""
+        """Prepare a sync job that begins on entering the block. The arguments are those of `Client.begin_sync`."""
         self._cluster = cluster
         self._begin = partial(FollowedJob, cluster, action, paths, **wanted)
         self._is_new = action != "rollback"
@@ -52,12 +52,13 @@ class StagedRelease:
                 run(self._job.follow())
 
     def _keep_alive(self) -> None:
+        """Poll the sync job until the block ends, so that the agent does not take the operation for dead."""
         while not self._ended.wait(_ALIVE_S):
             with suppress(FarmError):
                 self._cluster.client().sync_job(self._job.name, len(self._job.steps))
 
     def prepare(self) -> Steps[bool]:
-        """Wait until all nodes have staged and validated it. Returns False if it changes nothing."""
+        """Wait until all nodes have staged and validated the release. Return False if it changes nothing."""
         step = yield from self._job.follow(lambda step: step["step"] == "prepared")
         if step is None:
             yield self._job.result()
@@ -72,20 +73,23 @@ class StagedRelease:
         return True
 
     def switch(self, node: str) -> Steps[bool]:
-        """Switch one node, and let its programs load the files. Returns False if it has left the cluster."""
+        """Switch `node` to the release, and let its programs load the files. Return False if it has
+        left the cluster.
+        """
         return self._steer("switch", node)
 
     def revert(self, node: str) -> Steps[bool]:
-        """Undo `switch`, also one that has failed."""
+        """Undo a `switch` of `node`, even a failed one. Return False if the node has left the cluster."""
         return self._steer("revert", node)
 
     def commit(self) -> Steps[None]:
-        """Make it the next version. The nodes that have not switched do so now."""
+        """Make the release the next version. The nodes that have not switched do so now."""
         self._send("commit")
         yield from self._job.follow()
         yield self._job.result()
 
     def _steer(self, command: str, node: str) -> Steps[bool]:
+        """Send `command` for `node` to the sync job and wait for its outcome. Return False if the node is gone."""
         self._send(command, node)
         step = yield from self._job.follow(
             lambda step: (step["step"], step["node"], step["values"].get("command")) == ("steered", node, command)
@@ -95,5 +99,6 @@ class StagedRelease:
         return step is not None and not step["values"]["is_gone"]
 
     def _send(self, command: str, node: str = "", cause: str = "") -> None:
+        """Send `command` to the sync job, retrying while farmd restarts."""
         call = partial(self._cluster.client().steer_sync, self._job.name, command, node, cause)
         retry(call, _RESTART_S, is_restarting, _AGAIN_S)

@@ -35,20 +35,25 @@ class RollLeases:
     """Takes, renews and ends the leases of one operation."""
 
     def __init__(self, cluster: Clients, inherits: str = "") -> None:
-        """`inherits` names a dead operation, of which only this node's lease is taken over."""
+        """Create an operation that has no leases yet.
+
+        `inherits` names a dead operation, of which only this node's lease is taken over.
+        """
         self._cluster = cluster.on(None)
         self._ended: dict[str, threading.Event] = {}
         self._is_inherited = bool(inherits)
         self.ident = inherits or secrets.token_hex(8)
         self.me = ""
         self.held: dict[str, RollData] = {}
-        """How each node stood at the start."""
+        """The state of each leased node at the start."""
         self.away: list[str] = []
         self.older: list[str] = []
         """The nodes whose release knows no such leases."""
 
     def take(self, what: str, **subject: Any) -> None:
-        """Take the leases in the order of the names, so that of two operations one gets them all.
+        """Take a lease on each node for the operation `what`.
+
+        Nodes are asked in the order of their names, so that of two competing operations one gets all leases.
 
         `subject` is what `Client.begin_roll` takes.
         """
@@ -61,7 +66,7 @@ class RollLeases:
                 if node not in present:
                     raise NodeGone
                 self._ended[node] = threading.Event()  # Before the call, which Ctrl-C may cut short.
-                self.held[node] = self.ask(node, lambda it: it.begin_roll(self.ident, what, **subject)).data
+                self.held[node] = self.ask(node, lambda client: client.begin_roll(self.ident, what, **subject)).data
                 threading.Thread(target=self._renew, args=(node,), daemon=True).start()
             except NodeGone:
                 self.away.append(node)
@@ -72,10 +77,10 @@ class RollLeases:
         """Tell the nodes which shared paths the operation has turned out to change."""
         for node in self.held:
             with suppress(NodeGone):
-                self.held[node] = self.ask(node, lambda it: it.begin_roll(self.ident, what, paths=paths)).data
+                self.held[node] = self.ask(node, lambda client: client.begin_roll(self.ident, what, paths=paths)).data
 
     def end(self) -> None:
-        """Give all leases back. Those of nodes that do not answer lapse."""
+        """Give all nodes' leases back. The leases of nodes that do not answer lapse."""
         for ended in self._ended.values():
             ended.set()
         for node in reversed(self._ended):
@@ -83,17 +88,20 @@ class RollLeases:
                 self._client(node).steer_roll(self.ident, "end")
 
     def state(self, node: str) -> RollData:
-        """Return how a node stands now."""
-        return self.ask(node, lambda it: it.roll(self.ident)).data
+        """Fetch the current state of `node` in this rolling operation. Raises NodeGone."""
+        return self.ask(node, lambda client: client.roll(self.ident)).data
 
     def steer(self, node: str, command: str, **wanted: Any) -> None:
-        """See `Client.steer_roll`."""
-        self.ask(node, lambda it: it.steer_roll(self.ident, command, **wanted))
+        """Send `command` for this rolling operation to `node`; see `Client.steer_roll`. Raises NodeGone."""
+        self.ask(node, lambda client: client.steer_roll(self.ident, command, **wanted))
 
     def ask(self, node: str, call: Callable[[Client], Answer[T]]) -> Answer[T]:
-        """Make a call, and repeat it while a farmd restarts. Raises NodeGone."""
+        """Run `call` with an API client for `node`, retrying while a farmd restarts. Raises
+        NodeGone if it drops out.
+        """
 
         def attempt() -> Answer[T]:
+            """Make the call in a thread, and raise NodeGone if the node leaves the cluster before it answers."""
             worker, result = in_thread(lambda: call(self._client(node)))
             while True:
                 worker.join(_DOUBT_S)
@@ -105,7 +113,9 @@ class RollLeases:
                     return result.result()
 
         try:
-            return retry(attempt, _RESTART_S, lambda one: is_restarting(one) or isinstance(one, PeerError), _AGAIN_S)
+            return retry(
+                attempt, _RESTART_S, lambda error: is_restarting(error) or isinstance(error, PeerError), _AGAIN_S
+            )
         except FarmError as error:
             if ROLL_LAPSED.matches(error) and node != self.me and self.me in self.held:
                 self.state(self.me)  # If this lease has lapsed, too, the operation itself has stood still.
@@ -113,16 +123,18 @@ class RollLeases:
             raise
 
     def _client(self, node: str) -> Client:
+        """Return an API client for `node`, which may be the local node."""
         return self._cluster.on(None if node == self.me else node).client()
 
     def _renew(self, node: str) -> None:
+        """Renew the lease on `node` periodically, until the operation ends."""
         while not self._ended[node].wait(ROLL_RENEW_S):
             with suppress(FarmError):  # The operation notices a lapse at its next call.
                 self._client(node).steer_roll(self.ident, "renew")
 
 
 def _present(status: FarmStatus) -> set[str]:
-    """Return the answering node, and the members of the view whose farmd runs."""
+    """Return the names of the node that answered with `status`, and of the view's members whose farmd runs."""
     members = status["members"]
-    outside = {one["name"] for one in members if one["state"] in (MemberState.JOINING, MemberState.UNFIT)}
-    return set(nodes_to_ask(status)) - outside | {one["name"] for one in members if one["self"]}
+    outside = {member["name"] for member in members if member["state"] in (MemberState.JOINING, MemberState.UNFIT)}
+    return set(nodes_to_ask(status)) - outside | {member["name"] for member in members if member["self"]}

@@ -40,17 +40,19 @@ class RollPace:
 
 
 class Roll:
-    """One rolling operation. `each` is the whole of it; `take_out`, `check` and `give_back` are a node's turn."""
+    """One rolling operation. `each` runs it over the nodes; `take_out`, `check` and `give_back` are a node's step."""
 
     def __init__(self, cluster: Clients, what: str, pace: RollPace, *, inherits: str = "", **subject: Any) -> None:
-        """`what` names it for people. It changes a `module`, shared `paths` or each `whole_node`.
+        """Set up a rolling operation that operators know as `what`.
+
+        `subject` says what it changes: a `module`, shared `paths` or each `whole_node`.
 
         For `inherits`, see `RollLeases`.
         """
         self.leases = RollLeases(cluster, inherits)
         self.what = what
         self.turn = ""
-        """How far it is, for `status`."""
+        """How far the operation is, such as "node 2 of 3", for `status`."""
         self._pace = pace
         self._subject = subject
         self._served: dict[str, set[str]] = {}
@@ -69,10 +71,11 @@ class Roll:
 
     @property
     def nodes(self) -> list[str]:
-        """The nodes with a lease. Those come last that have no relief, are a primary, or run this operation."""
+        """The leased nodes in rolling order: last come irreplaceable nodes, primaries, and the local node."""
         held = self.leases.held
 
         def importance(node: str) -> tuple[bool, ...]:
+            """Return the sort key that puts `node` later the harder it is to spare."""
             return (
                 bool(_unrelieved(held[node], well_served(held[node]))),
                 held[node]["is_primary"],
@@ -82,12 +85,15 @@ class Roll:
         return sorted(held, key=importance)
 
     def refuse_older(self) -> None:
-        """Raise Refused if a node's release cannot take part."""
+        """Raise Refused if a node runs a version of farmd that is too old for rolling operations."""
         if self.leases.older:
             raise found.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
 
     def each(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
-        """Give each node its turn, until one fails. Returns those that have had it: a node that dies is skipped."""
+        """Run `take_turn` for each of `nodes` until one fails, and return the nodes that have finished.
+
+        A node that dies is skipped.
+        """
         for node in self.leases.away:
             yield Progress("skipped", f"{node} is away, and misses the {self.what}", node, kind="warning")
         finished = []
@@ -103,14 +109,14 @@ class Roll:
         return finished
 
     def around(self, node: str, action: Steps[None]) -> Steps[None]:
-        """Carry out `action` as the usual turn of a node."""
+        """Drain `node`, run `action`, wait until the node's checks pass, and give it its clients back."""
         yield from self.take_out(node)
         yield from action
         yield from self.check(node)
         yield from self.give_back(node)
 
     def take_out(self, node: str, *, is_proven: bool = False, cuts: bool = True) -> Steps[None]:
-        """Move a node's clients to the others, and let its requests end.
+        """Move the clients of `node` to the other nodes, and wait until its requests have ended.
 
         `is_proven`: what follows is known to work, so the last node may keep its clients.
         `cuts`: it would break the connections that are left. After a reset they go on at another node.
@@ -124,21 +130,25 @@ class Roll:
         yield Progress("drain", f"{node}: lets its requests end ({self.turn})", node)
 
         def stranded() -> list[str]:
-            shared = {one["name"] for one in state["groups"] if one["has_peers"]}
+            """Return the groups whose clients no peer can take now, and that the node may not keep either."""
+            shared = {group["name"] for group in state["groups"] if group["has_peers"]}
             return [] if may_keep else [name for name in self._keeps[node] if name in shared]
 
         def has_moved() -> bool:
+            """Fetch the node's state, and return whether all its clients that can move have moved."""
             nonlocal state
             state = self.leases.state(node)
             if (keeps := _unrelieved(state, served)) != self._keeps[node]:  # Another node has failed, or is back.
                 self._keeps[node] = keeps
                 self._enter(node, RollStage.DRAINING)
-            return not stranded() and not any(one["serves"] and one["has_relief"] for one in state["groups"])
+            return not stranded() and not any(group["serves"] and group["has_relief"] for group in state["groups"])
 
         def is_empty() -> bool:
+            """Return whether the node's clients have moved, and it has no connection left."""
             return has_moved() and state["connections"] == 0
 
         def left() -> str:
+            """Return the number of connections left, as the end of the waiting message."""
             return f": {counted(state['connections'], 'connection')} left" if state["connections"] else ""
 
         drain_s = self._pace.drain_s
@@ -158,18 +168,18 @@ class Roll:
             yield Progress("last-node", text, node, {"groups": groups}, kind="warning")
 
     def check(self, node: str, within_s: float | None = None, excused: Collection[tuple[str, str]] = ()) -> Steps[int]:
-        """Wait until new probes of a node's checks pass, and return how many do. Raises with a check's words.
+        """Rerun the checks of `node` until they pass, and return how many pass. Raises FarmError with a failure's text.
 
         `excused` are the modules and checks that may go on failing.
         """
         outcomes = yield from self._probe(node, self._pace.check_s if within_s is None else within_s)
         for bad in _failing(outcomes, excused):
-            said = printable(bad["said"])
-            raise found.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=said)
+            message = printable(bad["said"])
+            raise found.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=message)
         return sum(outcome["passes"] for outcome in outcomes)
 
     def recover(self, node: str, excused: Collection[tuple[str, str]] = ()) -> Steps[None]:
-        """Start again what the operation has broken on a node, and `check` it. No limit counts these starts."""
+        """Restart the modules whose checks fail on `node`, and `check` it again. No limit counts these starts."""
         outcomes = yield from self._probe(node, min(self._pace.check_s, _RECOVER_S))
         if broken := sorted({outcome["module"] for outcome in _failing(outcomes, excused)}):
             for module in broken:
@@ -177,25 +187,28 @@ class Roll:
             yield from self.check(node, max(self._pace.check_s, START_S), excused)
 
     def start_given_up(self, node: str, modules: Iterable[str]) -> Steps[None]:
-        """Start those of these failing modules that farmd has stopped for good. New files may have mended them."""
+        """Start those of the failing `modules` that farmd has stopped for good on `node`: new files may mend them."""
         for module in sorted(set(modules).intersection(self.leases.held[node]["modules"])):
             if not self._is_wanted(node, module):
                 yield from self._start(node, module, "start")
 
     def _is_wanted(self, node: str, module: str) -> bool:
-        return self.leases.ask(node, lambda it: it.module(module)).data["wanted"]
+        """Return whether `module` is meant to run on `node`: neither an operator nor farmd has stopped it."""
+        return self.leases.ask(node, lambda client: client.module(module)).data["wanted"]
 
     def _start(self, node: str, module: str, verb: str) -> Steps[None]:
-        self.leases.ask(node, lambda it: it.order_module(module, verb))
+        """Give `module` on `node` the command `verb`, which is `start` or `restart`, and report that."""
+        self.leases.ask(node, lambda client: client.order_module(module, verb))
         yield Progress(verb, f"{node}: starts {module} again", node)
 
     def _probe(self, node: str, within_s: float) -> Steps[list[CheckOutcome]]:
-        """Return the outcomes of the first round in which all checks pass, or of the last one."""
+        """Run the checks on `node` until all pass or `within_s` is over, and return the last round's outcomes."""
         modules = self.leases.held[node]["modules"]
         outcomes: list[CheckOutcome] = []
 
         def passes() -> bool:
-            outcomes[:] = self.leases.ask(node, lambda it: it.run_checks(modules=modules)).data["checks"]
+            """Run the node's checks once, and return whether all have passed."""
+            outcomes[:] = self.leases.ask(node, lambda client: client.run_checks(modules=modules)).data["checks"]
             return not _failing(outcomes)
 
         yield from wait(passes, within_s, what=f"the checks on {node}", every_s=_CHECK_AGAIN_S, ignores=())
@@ -213,23 +226,27 @@ class Roll:
             yield Progress("back", f"{node}: has its clients again", node)
 
     def _await(self, node: str, holds: Callable[[RollData], bool]) -> Steps[None]:
+        """Wait until `holds` accepts the state of `node`. Raises FarmError after `_RETURN_S`."""
         what = f"the clients of {node}"
         if not (yield from wait(lambda: holds(self.leases.state(node)), _RETURN_S, what=what, ignores=())):
             raise found.ROLL_CLIENTS_UNMOVED.error(node=node, moved="returned", within_s=_RETURN_S)
 
     def _enter(self, node: str, stage: RollStage, **wanted: Any) -> None:
+        """Tell `node` to enter the rolling operation's `stage`."""
         self.leases.steer(node, "stage", stage=stage, turn=self.turn, keeps=self._keeps.get(node), **wanted)
 
 
 def well_served(state: RollData) -> set[str]:
     """Return the groups in which a node is healthy and gets clients."""
-    return {one["name"] for one in state["groups"] if one["serves"] and one["is_well"]}
+    return {group["name"] for group in state["groups"] if group["serves"] and group["is_well"]}
 
 
 def _failing(outcomes: list[CheckOutcome], excused: Collection[tuple[str, str]] = ()) -> list[CheckOutcome]:
+    """Return the `outcomes` that have failed, except those whose module and check are `excused`."""
     failed = (outcome for outcome in outcomes if not outcome["passes"])
     return [outcome for outcome in failed if (outcome["module"], outcome["check"]) not in excused]
 
 
 def _unrelieved(state: RollData, groups: set[str]) -> list[str]:
-    return [one["name"] for one in state["groups"] if one["name"] in groups and not one["has_relief"]]
+    """Return those of `groups` in which no other node can take the clients of the node with this `state`."""
+    return [group["name"] for group in state["groups"] if group["name"] in groups and not group["has_relief"]]

@@ -25,45 +25,51 @@ _NOTICED_S = 5.0
 
 
 def primary_of(cluster: Clients, module: str) -> str:
-    """The other node that runs a mirror module now; "" if none says so."""
+    """Return the name of the other node that is primary of the mirror `module`; "" if none says so."""
     status = cluster.client().status().data
     pair = status.get("pairs", {}).get(module, ())
-    for node, said in cluster.client().other_statuses(status).items():
-        modules = said.get("modules", ()) if node in pair and not isinstance(said, str) else ()
+    for node, node_status in cluster.client().other_statuses(status).items():
+        modules = node_status.get("modules", ()) if node in pair and not isinstance(node_status, str) else ()
         if any(data["name"] == module and data["state"] in ("PRIM", "ALONE") for data in modules):
             return node
     return ""
 
 
 def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
-    """Wait until the peer serves the module and this node is standby. Returns the module here; raises FarmError."""
+    """Wait until the peer (`there`) serves `module` and this node (`here`) is its standby. Raises FarmError.
+
+    Return the module's status on this node.
+    """
     first = here.module(module)
-    mine, me, peer = first.data, first.node, first.data["peer"]
+    local_status, me, peer = first.data, first.node, first.data["peer"]
     failure = on_peer = ""
     has_left = is_back = runs_there = False
     resyncing_s = -math.inf
 
     def is_settled() -> bool:
-        nonlocal mine, on_peer, failure, has_left, is_back, runs_there, resyncing_s
+        """Fetch the module's status on both nodes, and return whether the switchover has succeeded or failed."""
+        nonlocal local_status, on_peer, failure, has_left, is_back, runs_there, resyncing_s
         try:
-            theirs = there.module(module).data
-            on_peer = f"there {condition(theirs)}"
+            peer_status = there.module(module).data
+            on_peer = f"there {condition(peer_status)}"
         except FarmError as error:
-            theirs, on_peer = None, f"{peer} cannot be asked ({error.cause})"
-        mine = here.module(module).data
-        has_left = has_left or mine["state"] == "SECOND"
+            peer_status, on_peer = None, f"{peer} cannot be asked ({error.cause})"
+        local_status = here.module(module).data
+        has_left = has_left or local_status["state"] == "SECOND"
         # The module may leave and come back while farmctl waits for the answer of a dead peer.
-        is_back = mine["serving"] and (has_left or (theirs is None and mine["state"] == "ALONE"))
-        if theirs is None:
+        is_back = local_status["serving"] and (has_left or (peer_status is None and local_status["state"] == "ALONE"))
+        if peer_status is None:
             return is_back
-        failure, runs_there = start_failure(theirs), theirs["serving"]
+        failure, runs_there = start_failure(peer_status), peer_status["serving"]
         if failure:
             # The peer tries again and again only until this replica is in sync. Then it gives the module back.
-            if (mine["state"], mine["readiness"]) == ("SECOND", "Transient"):
+            if (local_status["state"], local_status["readiness"]) == ("SECOND", "Transient"):
                 resyncing_s = time.monotonic()
-            stays_there = bool(theirs.get("fails")) and time.monotonic() > resyncing_s + _NOTICED_S
-            return mine["serving"] or stays_there or bool(start_failure(mine))
-        return is_back or (theirs["serving"] and (mine["state"], mine["readiness"]) == ("SECOND", "Ready"))
+            stays_there = bool(peer_status.get("fails")) and time.monotonic() > resyncing_s + _NOTICED_S
+            return local_status["serving"] or stays_there or bool(start_failure(local_status))
+        return is_back or (
+            peer_status["serving"] and (local_status["state"], local_status["readiness"]) == ("SECOND", "Ready")
+        )
 
     is_over = wait_until(is_settled, wait_s)
     if failure:
@@ -72,18 +78,18 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
             me=me,
             peer=peer,
             cause=failure,
-            is_back=mine["serving"],
-            here="" if mine["serving"] else condition(mine),
+            is_back=local_status["serving"],
+            here="" if local_status["serving"] else condition(local_status),
         )
     if is_back:
         raise SWITCHOVER_CAME_BACK.error(module=module, me=me, peer=peer, on_peer=on_peer)
-    if not is_over and mine["state"] in ("PRIM", "ALONE"):
-        raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(mine))
+    if not is_over and local_status["state"] in ("PRIM", "ALONE"):
+        raise SWITCHOVER_NOT_LEFT.error(module=module, me=me, within_s=wait_s, here=condition(local_status))
     if not is_over:
         raise (SWITCHOVER_NO_STANDBY_YET if runs_there else SWITCHOVER_NOT_HEALTHY).error(
-            module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(mine)
+            module=module, peer=peer, within_s=wait_s, on_peer=on_peer, here=condition(local_status)
         )
-    return mine
+    return local_status
 
 
 def await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:

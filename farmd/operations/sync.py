@@ -25,7 +25,7 @@ _SHOWN = 20
 
 
 def sync(cluster: Clients, action: str, paths: Sequence[str] = (), **wanted: Any) -> Steps[list[SyncStep]]:
-    """Carry out one of the actions of `Client.begin_sync`. Returns its steps."""
+    """Run the sync agent's `action` on `paths` (see `Client.begin_sync`), yield its progress, and return its steps."""
     job = FollowedJob(cluster, action, paths, **wanted)
     yield from job.follow()
     yield job.result()
@@ -46,10 +46,13 @@ class FollowedJob:
         self.is_over = False
 
     def follow(self, is_awaited: Callable[[SyncStep], bool] = lambda _: False) -> Steps[SyncStep | None]:
-        """Go on to the step that is awaited and return it, or to the job's end. Raises the job's failure."""
+        """Yield the job's progress up to the step that `is_awaited`, and return that step; None at the job's end.
+
+        Raises the job's failure.
+        """
         copied_s: dict[str, float] = {}
         began_s = time.monotonic()
-        said_s = began_s
+        reported_s = began_s
         while True:
             ask = partial(self._client.sync_job, self.name, len(self.steps))
             job = retry(ask, _RESTART_S, is_restarting, _AGAIN_S).data
@@ -63,19 +66,19 @@ class FollowedJob:
                         continue
                     copied_s[step["node"]] = heard_s
                 for line, kind in _lines(step, is_whole=self._action == "compare"):
-                    said_s = heard_s
+                    reported_s = heard_s
                     yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
             if job["is_over"]:
                 self.is_over = True
                 if "failure" in job:
                     raise error_from(job["failure"])
                 return None
-            if heard_s - said_s > _REMIND_S:
-                said_s = heard_s
+            if heard_s - reported_s > _REMIND_S:
+                reported_s = heard_s
                 yield Progress("waiting", f"still working ({heard_s - began_s:.0f} s)")
 
     def result(self) -> Progress:
-        """Return the last step of a job that has succeeded."""
+        """Return the final `Progress` step for a sync job that has succeeded."""
         text = _result(self._action, self.steps)
         last = self.steps[-1]["values"] if self.steps else {}
         data = {"text": text, "version": last.get("version", 0), "steps": self.steps}
@@ -84,7 +87,10 @@ class FollowedJob:
 
 
 def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
-    """What to say of a step, each line with its kind of `Progress`."""
+    """Yield the lines to print for a sync job's `step`, each with its kind of `Progress`.
+
+    `is_whole` lists all changes instead of the first `_SHOWN`.
+    """
     node, values = step["node"], step["values"]
     path = values.get("path")
     match step["step"]:
@@ -92,7 +98,7 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             shown = values["changes"][: None if is_whole else _SHOWN]
             count = "no version yet" if values["is_first"] else counted(values["count"], "change")
             yield f"{path} on {node}: {count}", "result"
-            yield from ((f"  {one['kind']:<11} {one['name'] or '.'}", "result") for one in shown)
+            yield from ((f"  {change['kind']:<11} {change['name'] or '.'}", "result") for change in shown)
             if more := values["count"] - len(shown):
                 yield f"  and {more:,} more", "result"
         case "deployed-spared":
@@ -148,6 +154,7 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
 
 
 def _result(action: str, steps: Sequence[SyncStep]) -> str:
+    """Return the sentence that sums up a finished sync `action`, from its `steps`."""
     last = {step["step"]: step["values"] for step in steps}
     if "published" in last:
         return f"version {last['published']['version']} is published"

@@ -23,7 +23,7 @@ _SHUTDOWN_S = 5.0
 
 
 def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[None]:
-    """Give `node` new clients again. `alone`: even without quorum."""
+    """Let `node` have new clients again; with `alone`, even without a quorum."""
     client = cluster.client()
     answer = client.ready(node, alone=True) if alone else _ready(client, node)
     yield from answered("undrain", answer)
@@ -32,14 +32,14 @@ def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[N
 
 
 def warn_of_old_replicas(client: Client, node: str) -> Steps[bool]:
-    """Say which mirror modules may lose writes if `node` goes on alone. Returns whether there are any."""
+    """Yield a warning for each mirror module that may lose writes if `node` goes on alone. Return whether any may."""
     answer = client.status()
     if answer.node != node:
         return False  # farmd refuses the command: only that node itself takes it.
-    primary = {each["name"] for each in answer.data.get("mirrors", ()) if each["role"] == "primary"}
+    primary = {mirror["name"] for mirror in answer.data.get("mirrors", ()) if mirror["role"] == "primary"}
     pairs = {name: pair for name, pair in answer.data.get("pairs", {}).items() if node in pair and name not in primary}
     for name, pair in pairs.items():
-        other = next(each for each in pair if each != node)
+        other = next(pair_node for pair_node in pair if pair_node != node)
         text = (
             f"module {name} may start with an old replica, because {node} is not its primary now. "
             f"All that {other} wrote without {node} would be lost. If you can, start {other} instead. "
@@ -67,7 +67,10 @@ def give_up_lost(cluster: Clients) -> Steps[None]:
 
 
 def _ready(client: Client, node: str) -> Answer[Operation]:
-    """farmd's answer to `ready`. Raises TimedOut if `node` does not come back, and Refused if it leaves again."""
+    """Ask farmd to undrain `node`, wait for the node's return if it had left, and return farmd's answer.
+
+    Raises TimedOut if `node` does not come back, and Refused if it leaves again.
+    """
     has_left = is_leaving = is_joining = False
     with suppress(FarmError):
         before = client.status().data
@@ -84,16 +87,20 @@ def _ready(client: Client, node: str) -> Answer[Operation]:
 
 
 def _state(status: FarmStatus, node: str) -> str:
-    return next((one["state"] for one in status["members"] if one["name"] == node), "")
+    """Return the state of the member `node` in `status`, or "" if it is no member."""
+    return next((member["state"] for member in status["members"] if member["name"] == node), "")
 
 
 def _has_left(status: FarmStatus, node: str) -> bool:
-    """A server that has left takes `ready` only for itself, so its phase is that of `node`."""
+    """Return whether `node` has left the cluster, according to `status`.
+
+    A node that has left accepts an undrain only for itself, so the phase `left` in its status is that of `node`.
+    """
     return status["phase"] == "left" or _state(status, node) == MemberState.LEFT
 
 
 def _is_leaving(status: FarmStatus, node: str) -> bool:
-    """Whether `node` waits to leave, or has left."""
+    """Return whether `node` waits to leave the cluster, or has left."""
     departures = [problem["values"] for problem in status.get("problems", ()) if problem.get("is_departure")]
     leaving = [values.get("node") or values["me"] for values in departures]
     return _has_left(status, node) or node in leaving
@@ -104,6 +111,7 @@ def _comes_back_drained(client: Client, node: str) -> bool:
     state = ""
 
     def is_back() -> bool:
+        """Fetch the node's state, and return whether it is in the cluster again."""
         nonlocal state
         state = _state(client.status().data, node)
         return bool(state) and state not in AWAY

@@ -48,7 +48,7 @@ _DONE, _FAILURES = "done", ("went back", "failed")
 
 
 def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False) -> Steps[None]:
-    """Give each server that of the packages `files` which fits it, unless it has that version."""
+    """Upgrade the nodes one at a time, each with the package in `files` that fits it, unless it has that version."""
     offered = _read(files)
     status = cluster.client().status().data
     health = diagnose(status, cluster.client().other_statuses(status))
@@ -73,10 +73,14 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
 
 
 def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
-    """Wait while farmd replaces the mirrors' processes (`farmd.daemon.admin.renewal`), and say what it has left."""
+    """Wait while farmd replaces the mirrors' processes, and warn of those that still run the old version.
+
+    See `farmd.daemon.admin.renewal`.
+    """
     statuses: dict[str, Mapping[str, Any]] = {}
 
     def is_over() -> bool:
+        """Fetch all nodes' statuses, and return whether no renewal of a mirror is pending."""
         statuses.update({name: client.status().data for name, client in clients.items()})
         return not any(status.get("renewals") for status in statuses.values())
 
@@ -89,13 +93,16 @@ def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
 
 
 def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:
-    now = _state_of(client)
-    if now.get("runs"):
+    """Install the package `new`, whose content is `data`, on the node `name`, unless the node runs it already."""
+    upgrade_state = _state_of(client)
+    if upgrade_state.get("runs"):
         yield Progress("busy", f"{name}: another upgrade is under way there", name)
         yield from _follow(client, name)
-        now = _state_of(client)
-    if (now["version"], now.get("files")) == (new.version, new.files):
-        yield Progress("skipped", f"{name} runs {now['version']} already", name, {"version": now["version"]})
+        upgrade_state = _state_of(client)
+    if (upgrade_state["version"], upgrade_state.get("files")) == (new.version, new.files):
+        yield Progress(
+            "skipped", f"{name} runs {upgrade_state['version']} already", name, {"version": upgrade_state["version"]}
+        )
         return
     yield Progress("send", f"{name}: gets the package", name)
     _send(client, data)
@@ -104,7 +111,10 @@ def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -
 
 
 def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
-    """The packages and their bytes. Raises FarmError unless they are one version, for different kinds of server."""
+    """Read the package `files`, and map each package to its bytes.
+
+    Raises FarmError unless they are of one version, and for different kinds of server.
+    """
     offered = {}
     for file in files:
         try:
@@ -113,32 +123,33 @@ def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
         except OSError as error:
             raise PACKAGE_UNREADABLE.error(package=file, cause=reason(error)) from error
         offered[package.read(data, str(file))] = data
-    kinds = {(one.kind, one.architecture) for one in offered}
-    if len(kinds) < len(offered) or len({one.version for one in offered}) > 1:
+    kinds = {(offer.kind, offer.architecture) for offer in offered}
+    if len(kinds) < len(offered) or len({offer.version for offer in offered}) > 1:
         raise SEVERAL_PACKAGES.error(files=" ".join(map(str, files)))
     return offered
 
 
 def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
-    """The package for a server that has answered `server`. Raises Refused."""
+    """Return the `offered` package that fits the node `name`, whose upgrade state is `server`. Raises Refused."""
     kind, architecture = server["kind"], server["architecture"]
     if kind not in (Kind.DEB, Kind.RPM):
         step = package.WITH_PIPX if kind == Kind.WHEEL else "Upgrade it by hand"
         raise NODE_WITHOUT_PACKAGE.error(node=name, remedy=step)
-    for one in offered:
-        if (one.kind, one.architecture) == (kind, architecture):
-            return one
+    for offer in offered:
+        if (offer.kind, offer.architecture) == (kind, architecture):
+            return offer
     raise PACKAGE_MISSING.error(node=name, kind=kind, architecture=architecture)
 
 
 def _send(client: Client, data: bytes) -> None:
+    """Upload the package `data` to a node in pieces, and have the node install it."""
     for offset in range(0, len(data), _PIECE):
         client.send_package(offset, base64.b64encode(data[offset : offset + _PIECE]).decode())
     client.install_package(hashlib.sha256(data).hexdigest())
 
 
 def _state_of(client: Client) -> dict[str, Any]:
-    """A server's upgrade state. Its farmd gets time to start, because an upgrade restarts it."""
+    """Fetch a node's upgrade state, retrying while its farmd restarts, as it does in an upgrade."""
     return retry(client.upgrade_state, _START_S, lambda error: isinstance(error, _AWAY), _POLL_S).data
 
 
@@ -147,6 +158,7 @@ def _follow(client: Client, name: str) -> Steps[str]:
     state = version = code = ""
 
     def has_moved_on() -> bool:
+        """Fetch the node's upgrade state, and return whether it has changed since the last poll."""
         nonlocal state, version
         before, now = state, client.upgrade_state().data
         state, version = str(now["state"]), now["version"]

@@ -34,7 +34,7 @@ Ports = frozenset[tuple[int, Protocol]]
 
 @dataclass(frozen=True, slots=True)
 class VipAnswers:
-    """What clients can have, in the words of `VipSurveyData`."""
+    """The VIPs and services that clients can reach, in the terms of `VipSurveyData`."""
 
     resolved: frozenset[str]
     listening: frozenset[str]
@@ -47,7 +47,7 @@ class VipAnswers:
 
     @property
     def names(self) -> list[str]:
-        """Its services, or else its VIPs."""
+        """The sorted names of the listening and answering services, or of the resolved VIPs if there is no service."""
         return sorted(self.listening | self.answered or self.resolved)
 
 
@@ -62,7 +62,7 @@ class VipSurvey:
     ignored: Ports = frozenset()
 
     def ask(self, services: Collection[str] = ()) -> Steps[dict[str, VipSurveyData]]:
-        """Return what each node finds."""
+        """Have all nodes probe the VIPs and `services` in parallel, and return each node's results."""
         calls = {node: in_thread(partial(self._ask, node, sorted(services)))[1] for node in self.nodes}
         return (
             yield from slow_call(
@@ -71,47 +71,54 @@ class VipSurvey:
         )
 
     def note(self) -> Steps[VipAnswers]:
-        """Return what answers now."""
-        seen = yield from self.ask()
+        """Probe the VIPs from all nodes, and return what answers now, as the baseline for `lost`."""
+        surveys = yield from self.ask()
         # A port that is the same on two nodes is no accident.
-        accidents = Counter(one for data in seen.values() for one in set(data["ephemeral"]))
-        listening = {one for one in self._listening(seen) if accidents[one] != 1 or _port(one) in self.added}
-        tried = {one for one in listening if _port(one) != _SSH}
+        accidents = Counter(service for data in surveys.values() for service in set(data["ephemeral"]))
+        listening = {
+            service for service in self._listening(surveys) if accidents[service] != 1 or _port(service) in self.added
+        }
+        tried = {service for service in listening if _port(service) != _SSH}
         for module in self.modules:
             ports = self.added.union(_WEB if module.floating else ())
             tried.update(str(VipService(vip, *port)) for vip in module.vips for port in ports)
             tried.update(
-                str(VipService(one.vip, one.ports[0], one.protocol)) for one in module.rules if len(one.ports) == 1
+                str(VipService(rule.vip, rule.ports[0], rule.protocol)) for rule in module.rules if len(rule.ports) == 1
             )
-        now = self._answers((yield from self.ask([one for one in tried if _port(one) not in self.ignored])))
-        now = VipAnswers(now.resolved, now.listening & listening, now.answered)
-        services = sorted(now.listening | now.answered)
+        answers = self._answers(
+            (yield from self.ask([service for service in tried if _port(service) not in self.ignored]))
+        )
+        answers = VipAnswers(answers.resolved, answers.listening & listening, answers.answered)
+        services = sorted(answers.listening | answers.answered)
         yield Progress(
             "survey",
             f"found {counted(len(services), 'service')}: {some_of(services) or 'none'}",
             values={"services": services},
         )
         vips = {str(vip) for module in self.modules for vip in module.vips}
-        if unreached := vips.difference(*(data["resolved"] for data in seen.values())):
+        if unreached := vips.difference(*(data["resolved"] for data in surveys.values())):
             text = f"no other node reaches {some_of(sorted(unreached))}, so only its sockets are compared"
             yield Progress("survey", text, kind="warning")
-        return now
+        return answers
 
     def lost(self, before: VipAnswers) -> Steps[list[str]]:
-        """Wait until all of `before` answers, and does so again a little later. Return the names of what does not."""
+        """Return the names of the services in `before` that do not answer, both now and a little later."""
         if missing := (yield from self.missing(before)):
             return missing
         time.sleep(_HOOKS_S)
         return (yield from self.missing(before))
 
     def missing(self, missing: VipAnswers) -> Steps[list[str]]:
-        """Like `lost`, but one answer of each is enough."""
+        """Wait until each service in `missing` has answered once, and return the names of those that never did."""
 
         def is_complete() -> Steps[bool]:
+            """Probe the services that are still missing, and return whether none is left."""
             nonlocal missing
-            seen = yield from self.ask(missing.answered)
-            missing -= self._answers(seen)
-            untestable = frozenset(one for one in missing.answered if self._is_untestable(VipService.parse(one), seen))
+            surveys = yield from self.ask(missing.answered)
+            missing -= self._answers(surveys)
+            untestable = frozenset(
+                service for service in missing.answered if self._is_untestable(VipService.parse(service), surveys)
+            )
             missing -= VipAnswers(frozenset(), frozenset(), untestable)
             return not missing.names
 
@@ -119,7 +126,10 @@ class VipSurvey:
         return missing.names
 
     def _is_untestable(self, service: VipService, seen: Mapping[str, VipSurveyData]) -> bool:
-        """In a farm, each node that can ask may be the very node that serves its own address."""
+        """Return whether no node can probe `service` over the wire, given the nodes' surveys `seen`.
+
+        In a farm, each node that can ask may be the very node that serves its own address.
+        """
         if any(module.floating and service.vip in module.vips for module in self.modules):
             return False
         vip = str(service.vip)
@@ -130,43 +140,52 @@ class VipSurvey:
         )
 
     def _ask(self, node: str, services: list[str]) -> VipSurveyData:
+        """Have `node` probe the VIPs and `services`, in batches of `MOST_SERVICES`, and return the merged result."""
         client = self.cluster.on(node).client()
         vips = sorted({str(vip) for module in self.modules for vip in module.vips})
         parts = [
-            client.survey_vips(vips, services[at : at + MOST_SERVICES]).data
-            for at in range(0, len(services) or 1, MOST_SERVICES)
+            client.survey_vips(vips, services[start : start + MOST_SERVICES]).data
+            for start in range(0, len(services) or 1, MOST_SERVICES)
         ]
-        return cast("VipSurveyData", parts[0] | {"answered": [one for part in parts for one in part["answered"]]})
+        return cast(
+            "VipSurveyData", parts[0] | {"answered": [service for part in parts for service in part["answered"]]}
+        )
 
     def _answers(self, seen: Mapping[str, VipSurveyData]) -> VipAnswers:
+        """Merge the nodes' surveys `seen` into the floating VIPs that resolve, and the services
+        that listen or answer.
+        """
         floating = {str(vip) for module in self.modules if module.floating for vip in module.vips}
         return VipAnswers(
             frozenset(vip for data in seen.values() for vip in data["resolved"] if vip in floating),
             frozenset(self._listening(seen)),
-            frozenset(one for data in seen.values() for one in data["answered"]),
+            frozenset(service for data in seen.values() for service in data["answered"]),
         )
 
     def _listening(self, seen: Mapping[str, VipSurveyData]) -> set[str]:
         """Return the services that have a socket on a real server, or on the node that has their floating VIP."""
-        found = set()
+        services = set()
         for node, data in seen.items():
             serving = {
-                one["name"] for one in self.cluster.on(node).client().modules().data["modules"] if one["serving"]
+                module["name"]
+                for module in self.cluster.on(node).client().modules().data["modules"]
+                if module["serving"]
             }
             ranges: dict[object, list[range]] = {}
-            here = (
-                one
-                for one in self.modules
-                if one.name in serving or not one.floating or str(one.vips[0]) in data["held"]
+            local_modules = (
+                module
+                for module in self.modules
+                if module.name in serving or not module.floating or str(module.vips[0]) in data["held"]
             )
-            for rule in (rule for module in here for rule in module.rules):
+            for rule in (rule for module in local_modules for rule in module.rules):
                 ranges.setdefault((rule.vip, rule.protocol), []).append(rule.ports)
-            for one in map(VipService.parse, data["listening"]):
-                if any(one.port in ports for ports in ranges.get((one.vip, one.protocol), ())):
-                    found.add(str(one))
-        return {one for one in found if _port(one) not in self.ignored}
+            for service in map(VipService.parse, data["listening"]):
+                if any(service.port in ports for ports in ranges.get((service.vip, service.protocol), ())):
+                    services.add(str(service))
+        return {service for service in services if _port(service) not in self.ignored}
 
 
 def _port(service: str) -> tuple[int, Protocol]:
+    """Return the port and protocol of a `service` that is written as `VipService` prints it."""
     parsed = VipService.parse(service)
     return parsed.port, parsed.protocol

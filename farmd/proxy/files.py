@@ -48,7 +48,7 @@ class ProxyFiles:
     links: Mapping[str, Path]
     """Its certificates and keys, by their names in its folder."""
     digest: str
-    """Of all that takes a reload to change."""
+    """A digest of everything that takes a reload to change."""
     challenges: Mapping[str, str]
     """The answers to certbot's open challenges, by token."""
 
@@ -67,7 +67,10 @@ def find_certificates(site: ProxySite) -> list[ProxyCertificate]:
 
 
 def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None) -> ProxyFiles:
-    """Return the certificates to serve now, and the open challenges. Without `certificates`, look for them."""
+    """Return the files that the proxy `site` needs now: certificates, open ACME challenges, and their digest.
+
+    Without `certificates`, they are looked up on disk.
+    """
     if certificates is None:
         certificates = find_certificates(site)
     links = {}
@@ -81,6 +84,7 @@ def find(site: ProxySite, certificates: Sequence[ProxyCertificate] | None = None
 
 
 def _challenges() -> Iterator[tuple[str, str]]:
+    """Yield the token and the proof of each open ACME challenge of certbot."""
     for file in Path(CERTBOT_FOLDER, CERTBOT_CHALLENGES).glob("*"):
         with suppress(OSError, ValueError):
             if _TOKEN.fullmatch(file.name) and _TOKEN.fullmatch(proof := file.read_text().strip()):
@@ -88,7 +92,7 @@ def _challenges() -> Iterator[tuple[str, str]]:
 
 
 def check(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) -> None:
-    """Raise a FarmError unless HAProxy accepts the files."""
+    """Raise a FarmError unless HAProxy accepts the configuration for `site`, written to a temporary folder."""
     if not os.access(HAPROXY, os.X_OK):
         raise HAPROXY_MISSING.error(me=me)
     if site.has_tls and not files.links:
@@ -129,7 +133,7 @@ def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routing: Pro
 
 
 def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
-    """Write all files, and return the text of `CONFIG_FILE`."""
+    """Write all of a proxy's files and certificate links into `folder`, and return the text of `CONFIG_FILE`."""
     new = folder / "new"
     new.unlink(missing_ok=True)
     for name, target in files.links.items():
@@ -146,7 +150,7 @@ def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouti
 
 
 def _replace(file: Path, text: str) -> None:
-    """Write a file so that it is whole at any moment, because anybody may reload HAProxy."""
+    """Replace `file` atomically with `text`, because anybody may reload HAProxy at any moment."""
     new = file.with_name("new")
     new.unlink(missing_ok=True)
     new.write_text(text, encoding="utf-8")
@@ -154,11 +158,15 @@ def _replace(file: Path, text: str) -> None:
 
 
 def _map_text(entries: Mapping[str, str]) -> str:
+    """Return `entries` as the text of an HAProxy map file."""
     return "".join(f"{key} {value}\n" for key, value in entries.items())
 
 
 def _cause(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
-    """Return HAProxy's first complaint, with the line and the files that a person knows in place of farmd's own."""
+    """Return HAProxy's first error message, with farmd's line numbers and link names made meaningful.
+
+    The line's `text` replaces its number, and each certificate's real path replaces its link.
+    """
     alert = _ALERT.search(end.errors)
     cause = " ".join(alert[1].split()) if alert else end.failure
     lines = text.splitlines()

@@ -52,7 +52,7 @@ class HangWatch:
         self.since_s: dict[NodeId, float] = {}
         """The nodes that hang."""
         self.lost: set[NodeId] = set()
-        """Those that have left the view, and to which HAProxy may still have connections."""
+        """The nodes that have left the view, and to which HAProxy may still have connections."""
         self.on_change: Callable[[], None] = lambda: None
         self._site = site
         self._is_frozen = is_frozen
@@ -67,7 +67,7 @@ class HangWatch:
         self._tasks = Tasks()
 
     def observe(self, now_s: float, servers: Mapping[NodeId, ServerReading], serving: Sequence[NodeId]) -> None:
-        """Begin to probe the nodes that have become silent. `serving` are those that the view gives clients."""
+        """Begin to probe the nodes that have become silent. `serving` are the nodes that the view gives clients."""
         self._serving = serving
         for node in servers.keys() & self._site.addresses.keys():
             server = servers[node]
@@ -84,7 +84,10 @@ class HangWatch:
                 self._tasks.start(self._probe(node))
 
     async def repeat_waiting(self) -> None:
-        """Call this once HAProxy has been told to leave those nodes out. Raises OSError."""
+        """Reset HAProxy's connections to lost and frozen nodes, so that it retries their requests elsewhere.
+
+        Call this once HAProxy has been told to leave those nodes out. Raises OSError.
+        """
         while self.lost:  # Nothing will come from there, so streams and POSTs end, too.
             await asyncio.to_thread(self._reset, self.lost.pop(), None)
         while self._stuck:
@@ -92,10 +95,11 @@ class HangWatch:
             await asyncio.to_thread(self._reset, node, await runtime.repeatable_ports(self._site, node))
 
     def close(self) -> None:
-        """End all probes."""
+        """Cancel all running probes of silent nodes."""
         self._tasks.cancel()
 
     async def _probe(self, node: NodeId) -> None:
+        """Request a page from a silent `node`, and mark it as hanging for as long as only that node gives no answer."""
         try:
             if await self._answers(node, _HANGS_S) or not await self._another_answers(node):
                 return
@@ -116,11 +120,15 @@ class HangWatch:
                 self.on_change()
 
     async def _another_answers(self, silent: NodeId) -> bool:
+        """Return whether a serving node other than `silent` answers the page promptly."""
         others = [node for node in self._serving if node != silent and node not in self._probed]
         return bool(others) and await self._answers(others[0], _PEER_S)
 
     async def _answers(self, node: NodeId, within_s: float) -> bool:
-        """Return False only if the page hangs. HAProxy notices an error by itself."""
+        """Request the probe page from `node`, and return False only if that takes longer than `within_s`.
+
+        An error counts as an answer: HAProxy notices errors by itself.
+        """
         address = self._site.addresses[node]
         page = self._page or ModuleCheck(CheckKind.HTTP, "", f"http://{at_port(address, self._site.settings.port)}/")
         try:
@@ -134,9 +142,13 @@ class HangWatch:
         return True
 
     def _reset(self, node: NodeId, local_ports: set[int] | None) -> None:
-        """Reset the connections to a node's application: those from these ports, or all."""
+        """Reset the connections from `local_ports` to the application on `node`; all connections if that is None."""
         remote = (self._site.addresses[node], self._site.settings.port)
         with suppress(FarmError):  # Then they wait for HAProxy's timeout.
-            found = sockets.connections([self._site.addresses[self._site.me]])
-            to_node = [each for each in found if (each.client, each.cport) == remote and not each.lingering]
-            sockets.end(each for each in to_node if local_ports is None or each.vport in local_ports)
+            connections = sockets.connections([self._site.addresses[self._site.me]])
+            to_node = [
+                connection
+                for connection in connections
+                if (connection.client, connection.cport) == remote and not connection.lingering
+            ]
+            sockets.end(connection for connection in to_node if local_ports is None or connection.vport in local_ports)

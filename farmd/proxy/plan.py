@@ -34,7 +34,7 @@ _REDIRECT = "http-request redirect scheme https code 301 unless { req.hdr(x-forw
 
 
 def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
-    """Return the module. It has port 443 if there is a certificate. Raises BadRequest."""
+    """Plan the module.toml of a proxy, which has port 443 if there is a certificate. Raises BadRequest."""
     target = re.fullmatch(r"([\w-]+):([1-9][0-9]{0,4})", wanted.to, re.ASCII)
     if target is None:
         raise PROXY_TARGET_INVALID.error(module=TEMPLATE, to=wanted.to and repr(wanted.to[:60]))
@@ -63,7 +63,7 @@ def plan(wanted: ReadyOptions, config: FarmConfig) -> PlanData:
 
 
 def _affinity_note(config: FarmConfig, application: str) -> str:
-    """Tell whether the proxy will keep each visitor on one node."""
+    """Return a note on whether the proxy before `application` will keep each visitor on one node."""
     affinities = {rule.affinity for module in config.modules if module.name == application for rule in module.rules}
     affinities |= {
         module.request_affinity for module in config.modules if module.proxy and module.proxy.module == application
@@ -102,8 +102,11 @@ def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def _leaves_application(config: FarmConfig, now: FarmConfig, old: ProxySettings, new: ProxySettings) -> bool:
-    """Whether requests would go from a port that is open to one that is closed, and that this change does not open."""
-    before, after = ({module.name: module for module in each.modules}.get(new.module) for each in (now, config))
+    """Return whether changing the proxy from `old` to `new` would send requests from an open port to a closed one.
+
+    The result is False if the application changes too, as that may open the new port.
+    """
+    before, after = ({module.name: module for module in version.modules}.get(new.module) for version in (now, config))
     if not (before and after) or _way_to_run(before) != _way_to_run(after):
         return False
     address = config.me.addresses[0]
@@ -111,9 +114,13 @@ def _leaves_application(config: FarmConfig, now: FarmConfig, old: ProxySettings,
 
 
 def _way_to_run(module: ModuleConfig) -> object:
+    """Return the settings that decide how the application of `module` runs: services, variables, unit settings."""
     return module.services, module.environment, module.unit_settings
 
 
 def _listener(address: Address, port: int) -> Listener | None:
-    takers = (each for each in listeners(Protocol.TCP) if each.takes(Protocol.TCP, address, range(port, port + 1)))
+    """Return a local TCP socket that listens for `address` and `port`, or None."""
+    takers = (
+        listener for listener in listeners(Protocol.TCP) if listener.takes(Protocol.TCP, address, range(port, port + 1))
+    )
     return next(takers, None)

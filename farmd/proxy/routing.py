@@ -35,7 +35,10 @@ class ProxyRouting:
 
 
 def route(weights: Mapping[NodeId, int], ejected: Collection[NodeId], me: NodeId, *, has_canary: bool) -> ProxyRouting:
-    """Return the routing for the view's `weights`. At least half of those nodes stay, whatever is `ejected`."""
+    """Return the routing of the proxy on the node `me`, for the view's `weights` and without the `ejected` nodes.
+
+    At least half of the serving nodes stay, however many are `ejected`.
+    """
     serving = {node: weight for node, weight in sorted(weights.items()) if weight}
     for node in [node for node in ejected if node in serving][: len(serving) // 2]:
         del serving[node]
@@ -56,7 +59,7 @@ def route(weights: Mapping[NodeId, int], ejected: Collection[NodeId], me: NodeId
 
 @dataclass(frozen=True, slots=True)
 class RepeatedFailures:
-    """Of a node's requests, so many had to be repeated, and clearly fewer have failed on the other nodes."""
+    """A node's share of requests that had to be retried, while clearly fewer have failed on the other nodes."""
 
     votes: Votes
     at_s: float
@@ -65,10 +68,10 @@ class RepeatedFailures:
 
 
 class NodeOutliers:
-    """Compares the nodes by one proxy's counters.
+    """Finds the nodes that fail clearly more requests than the others, by one proxy's counters.
 
-    Only failures that were repeated count against a node. So a page that fails everywhere counts against none: its
-    repeats fail on the others.
+    Only failures that were retried count against a node. So a page that fails everywhere counts against none: its
+    retries fail on the others.
     """
 
     def __init__(self) -> None:
@@ -78,7 +81,10 @@ class NodeOutliers:
         self._counted_from_s: dict[NodeId, float] = {}
 
     def add(self, now_s: float, news: Mapping[NodeId, RequestCounts], waiting: Mapping[NodeId, int]) -> None:
-        """Take the counts since the last call, and how many requests each node has now."""
+        """Add each node's request counts since the last call (`news`), and judge the nodes that had retries.
+
+        `waiting` is the number of requests that each node has now.
+        """
         self.totals = self.totals | {node: self.totals.get(node, NO_REQUESTS) + new for node, new in news.items()}
         if not self._history or now_s - self._history[-1][0] >= 0.9:
             self._history.append((now_s, self.totals))
@@ -89,7 +95,7 @@ class NodeOutliers:
                 self._judge(node, now_s, sum(waiting.values()) - waiting.get(node, 0))
 
     def since(self, from_s: float) -> tuple[float, dict[NodeId, RequestCounts]]:
-        """Return the time of the first reading from `from_s` on, and the counts since then."""
+        """Return the time of the first reading from `from_s` on, and each node's request counts since then."""
         readings = (reading for reading in self._history if reading[0] >= from_s)
         at_s, before = next(readings, (from_s, self.totals))
         return at_s, {node: total - before.get(node, NO_REQUESTS) for node, total in self.totals.items()}
@@ -99,28 +105,30 @@ class NodeOutliers:
         return [node for node, failures in self._failures.items() if now_s < failures.ejected_until_s]
 
     def failures(self, node: NodeId, now_s: float) -> RepeatedFailures | None:
-        """Return what speaks against a node, until it has had some seconds to do better."""
-        found = self._failures.get(node)
-        return found if found and now_s < max(found.at_s, found.ejected_until_s) + RECENT_S else None
+        """Return the retried failures of `node`, or None once `RECENT_S` have passed since them and its ejection."""
+        record = self._failures.get(node)
+        return record if record and now_s < max(record.at_s, record.ejected_until_s) + RECENT_S else None
 
     def forgive(self, node: NodeId, now_s: float) -> None:
-        """Forget a node's past, because its application is being changed or restarted."""
+        """Forget the past failures of `node`, because its application is being changed or restarted."""
         self._failures.pop(node, None)
         self._counted_from_s[node] = now_s
 
     def _judge(self, node: NodeId, now_s: float, waiting_elsewhere: int) -> None:
+        """Record failures against `node` if its share of retries exceeds the others' failures beyond chance."""
         for window_s in _WINDOWS_S:
             counts = self.since(max(now_s - window_s, self._counted_from_s.get(node, -inf)))[1]
-            own = counts.pop(node)
+            node_counts = counts.pop(node)
             others = sum(counts.values(), NO_REQUESTS)
-            votes = Votes(own.repeated, own.ended)
-            # A repeat that is under way may still fail.
+            votes = Votes(node_counts.repeated, node_counts.ended)
+            # A retry that is under way may still fail.
             if is_no_chance(votes, Votes(others.failed + waiting_elsewhere, others.ended + waiting_elsewhere)):
                 self._blame(node, now_s, votes)
                 if votes.fraction >= _EJECTED_FROM:
                     return
 
     def _blame(self, node: NodeId, now_s: float, votes: Votes) -> None:
+        """Record the failures `votes` of `node`, and eject it for a growing time if their share is large enough."""
         before = self._failures.get(node)
         if before is None or now_s - before.at_s > _FORGIVEN_S:
             before = RepeatedFailures(votes, now_s)

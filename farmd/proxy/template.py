@@ -143,7 +143,7 @@ _FORGEABLE = ("Forwarded", "X-Forwarded-Host", "X-Forwarded-Port", "X-Forwarded-
 
 @dataclass(frozen=True, slots=True)
 class ProxySite:
-    """What one node's HAProxy serves. It takes a reload to change that, except for `addresses`."""
+    """The settings of one node's HAProxy. Changing them takes a reload, except for `addresses`."""
 
     module: str
     settings: ProxySettings
@@ -155,7 +155,7 @@ class ProxySite:
 
     @classmethod
     def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
-        """Return that of a module with a `[proxy]` table."""
+        """Build this node's proxy settings for `module`, which must have a `[proxy]` table."""
         assert module.proxy is not None
         binds = sorted({(config.reached(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
@@ -169,27 +169,27 @@ class ProxySite:
 
     @property
     def has_tls(self) -> bool:
-        """Whether it needs certificates."""
+        """Whether the proxy listens on an HTTPS port, and so needs certificates."""
         return any(port in HTTPS_PORTS for _, port in self.binds)
 
     @property
     def slots(self) -> list[NodeId]:
-        """The numbers for which there is a server."""
+        """The node ids for which HAProxy has a server, including spare ones for nodes that may join."""
         return [NodeId(number) for number in range(_SLOTS * (max(self.addresses) // _SLOTS + 1))]
 
 
 def server_name(node: NodeId) -> str:
-    """Return what HAProxy, its log and the cookie call a node. It is the same in all proxies."""
+    """Return the name of `node` in HAProxy, its log and the cookie. It is the same in all proxies."""
     return f"id{node}"
 
 
 def first_choices(routing: ProxyRouting) -> dict[str, str]:
-    """Return the entries of `FIRST_CHOICES`."""
+    """Return the entries of the map `FIRST_CHOICES`: for each random draw, the preferred server or "any"."""
     return {str(draw): "any" if node is None else server_name(node) for draw, node in routing.first_choices.items()}
 
 
 def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
-    """Return `CONFIG_FILE`. Without `routing`, all servers are left out."""
+    """Return the text of haproxy.cfg for `site`. Without `routing`, all servers are disabled."""
     settings = site.settings
     binds = []
     for host, port in site.binds:
@@ -234,7 +234,10 @@ def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
 
 
 def _balance(site: ProxySite) -> str:
-    """Return how a node is chosen. A consistent hash is the same in all proxies, and moves few clients at a change."""
+    """Return the arguments of HAProxy's `balance` directive: a hash of the client's address, or `leastconn`.
+
+    A consistent hash is the same in all proxies, and moves few clients at a change.
+    """
     if site.keeps_addresses:
         return f"hash src,ipmask({_ADDRESS_MASKS[site.affinity]})\n    hash-type consistent"
     return "leastconn"
@@ -248,7 +251,10 @@ def _draw_condition(site: ProxySite) -> str:
 
 
 def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
-    """The checks only connect: a page that fails or hangs on all nodes must not take them all out."""
+    """Return the `server` lines of an HAProxy `backend`, one for each slot.
+
+    Their checks only connect: a page that fails or hangs on all nodes must not take them all out.
+    """
     lines = []
     for node in site.slots:
         name = server_name(node)
@@ -265,7 +271,10 @@ def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str
 
 
 def _forwarded(trusted_proxies: Sequence[str]) -> list[str]:
-    """Return the rules by which `src` becomes the client's address, and no stranger's word on it gets through."""
+    """Return the HAProxy rules that accept forwarding headers from `trusted_proxies` only, and delete forged ones.
+
+    Behind a trusted proxy, they also set `src` to the client's address.
+    """
     lines = []
     unless = ""
     if trusted_proxies:

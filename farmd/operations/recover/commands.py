@@ -17,7 +17,7 @@ _STOP_S = 300.0
 
 
 def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
-    """Carry `action` out on the node that `cluster` leads to. Raises FarmError."""
+    """Carry out the recovery `action` on the node that `cluster` addresses. Raises FarmError."""
     client = cluster.patient(_COMMAND_S).client()
     name = action.module
     match action.verb:
@@ -38,11 +38,12 @@ def give_command(cluster: Clients, action: RecoveryAction) -> Steps[None]:
 
 
 def has_ended(module: ModuleData) -> bool:
-    """Return whether the application neither runs nor is being started or stopped."""
+    """Return whether the application of `module` neither runs nor is being started or stopped."""
     return module["state"] in ("STOP", "WAIT") and module["readiness"] != "Transient"
 
 
 def _promote(client: Client, action: RecoveryAction) -> None:
+    """Make the node of `client` the primary of the action's module, accepting the loss that `action` names."""
     may_be_empty = bool(client.mirror(action.module).data.get("restoring"))
     try:
         client.order_module(action.module, "prim", {"accept": action.accept, "force": may_be_empty})

@@ -27,13 +27,15 @@ class RecoveryConsent:
     _agreed: set[DataLoss | RecoveryAction] = field(default_factory=set)
 
     def covers(self, plan: RecoveryPlan) -> bool:
-        """Return whether all of `plan` was part of plans that `obtain` has passed."""
+        """Return whether the operator has already agreed to all actions, losses and switched-off nodes of `plan`."""
         return self._agreed >= {*plan.actions, *plan.losses} and self.off >= set(plan.must_be_off)
 
     def obtain(self, plan: RecoveryPlan) -> None:
-        """Ask for what is missing. Raises FarmError if nobody can be asked."""
+        """Ask the operator for the consent that `plan` still lacks. Raises FarmError if nobody can be asked."""
         nodes = [node for node in plan.must_be_off if node not in self.off]
-        modules = [one.module for one in plan.losses if one not in self._agreed and one.module not in self.accept_loss]
+        modules = [
+            loss.module for loss in plan.losses if loss not in self._agreed and loss.module not in self.accept_loss
+        ]
         options = " ".join([*(f"--off {node}" for node in nodes), *(f"--accept-loss {name}" for name in modules)])
         options += "" if self.yes else " --yes"
         if self.agree is not None:

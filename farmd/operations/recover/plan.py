@@ -69,14 +69,14 @@ class DataLoss:
 
 @dataclass(frozen=True, slots=True)
 class RecoveryChoices:
-    """What a person has chosen. None of it accepts a loss."""
+    """The operator's choices of replicas and backups. None of them accepts a loss."""
 
     keep: Mapping[str, str] = field(default_factory=dict)
     """By module: the node whose replica counts."""
     restore: Collection[str] = ()
     """The modules that are to get a backup."""
     restored: Collection[str] = ()
-    """Those that have got it."""
+    """The modules whose backup has been restored."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,7 +101,10 @@ _LOSSES = {
 
 
 def plan_recovery(health: ClusterDiagnosis, choices: RecoveryChoices, answering: Collection[str] = ()) -> RecoveryPlan:
-    """Return what brings the services back. `answering` are the nodes without heartbeats whose farmd answers."""
+    """Return the plan that brings the cluster's services back, with its data losses and obstacles.
+
+    `answering` are the nodes without heartbeats whose farmd answers.
+    """
     pairs = list(pairs_left(health.view, health.statuses))
     goes_alone = _needs_new_quorum(health)
     parts: list[_Part] = []
@@ -111,47 +114,61 @@ def plan_recovery(health: ClusterDiagnosis, choices: RecoveryChoices, answering:
             return RecoveryPlan(obstacles=(first,))
         parts.append(first)
     for pair in pairs:
-        own = list(_for_module(health, pair, choices, goes_alone=goes_alone))
-        if any(isinstance(one, RecoveryAction) and one.verb not in _AFTER_RESTORE for one in own):
+        module_parts = list(_for_module(health, pair, choices, goes_alone=goes_alone))
+        if any(isinstance(part, RecoveryAction) and part.verb not in _AFTER_RESTORE for part in module_parts):
             must_be_off.update(pair.absent)
-        if goes_alone and not any(isinstance(one, DataLoss) for one in own):
-            own += _loss_by_new_quorum(pair)
-        parts += own
-    connected = (node for pair in pairs for node in pair.absent if any(one.is_connected for one in pair.replicas))
+        if goes_alone and not any(isinstance(part, DataLoss) for part in module_parts):
+            module_parts += _loss_by_new_quorum(pair)
+        parts += module_parts
+    connected = (
+        node for pair in pairs for node in pair.absent if any(replica.is_connected for replica in pair.replicas)
+    )
     if running := must_be_off & {*answering, *connected}:
         return RecoveryPlan(obstacles=tuple(recovery.MISSING_NODE_RUNS(node=node) for node in sorted(running)))
-    actions = [one for one in parts if isinstance(one, RecoveryAction)]
+    actions = [part for part in parts if isinstance(part, RecoveryAction)]
     # With a quorum, an application could start by itself on the files that a backup is to replace.
-    actions.sort(key=lambda one: one.verb is not RecoveryVerb.BEGIN_RESTORE)
+    actions.sort(key=lambda action: action.verb is not RecoveryVerb.BEGIN_RESTORE)
     return RecoveryPlan(
         actions=tuple(actions),
-        losses=tuple(one for one in parts if isinstance(one, DataLoss)),
+        losses=tuple(part for part in parts if isinstance(part, DataLoss)),
         must_be_off=tuple(sorted(must_be_off)),
-        obstacles=tuple(one for one in parts if isinstance(one, Finding)),
+        obstacles=tuple(part for part in parts if isinstance(part, Finding)),
     )
 
 
 def missing_nodes(health: ClusterDiagnosis) -> list[str]:
-    """Return the members that send no heartbeats."""
-    return [one["name"] for one in health.view["members"] if one["state"] in SILENT]
+    """Return the names of the members that send no heartbeats."""
+    return [member["name"] for member in health.view["members"] if member["state"] in SILENT]
 
 
 def _needs_new_quorum(health: ClusterDiagnosis) -> bool:
-    """Return whether no node gets a lease without a person. Voters that are heard may be too new to vote."""
-    problems = (one for status in health.statuses.values() for one in status["problems"])
+    """Return whether no node can get a lease until an operator lets one serve alone.
+
+    Counting voters is not enough: those that are heard may be too new to vote.
+    """
+    problems = (problem for status in health.statuses.values() for problem in status["problems"])
     has_tiebreaker = any(vote["answers"] for vote in health.view.get("third_vote", ()))
     is_stuck = any(
-        FARM_NOT_STARTED.matches(one)
-        or (one.get("order") == "alone" and not (has_tiebreaker and recovery.NO_QUORUM.matches(one)))
-        for one in problems
+        FARM_NOT_STARTED.matches(problem)
+        or (problem.get("order") == "alone" and not (has_tiebreaker and recovery.NO_QUORUM.matches(problem)))
+        for problem in problems
     )
     return lacks_quorum(health.view, health.statuses) or (is_stuck and not health.view["lease"]["valid"])
 
 
 def _go_alone(health: ClusterDiagnosis, pairs: list[PairLeft]) -> RecoveryAction | Finding:
-    """Choose the node whose vote decides from now on. Its registers win, so it should have the newest replicas."""
-    heard = [one["name"] for one in health.view["members"] if one["role"] == Role.NODE and one["state"] not in SILENT]
-    if unasked := [node for node in heard if node not in health.statuses] + [n for one in pairs for n in one.unasked]:
+    """Return the action that lets one node serve alone, or the finding that prevents choosing a node.
+
+    That node's registers win, so the node with the most newest replicas is chosen.
+    """
+    heard = [
+        member["name"]
+        for member in health.view["members"]
+        if member["role"] == Role.NODE and member["state"] not in SILENT
+    ]
+    if unasked := [node for node in heard if node not in health.statuses] + [
+        node for pair in pairs for node in pair.unasked
+    ]:
         return recovery.NODE_NOT_ASKED(node=unasked[0])
     if not heard:
         return recovery.ONLY_WITNESSES_LEFT()
@@ -160,23 +177,34 @@ def _go_alone(health: ClusterDiagnosis, pairs: list[PairLeft]) -> RecoveryAction
 
 
 def _loss_by_new_quorum(pair: PairLeft) -> Iterator[DataLoss]:
-    """Yield the risk that an old replica serves by itself. The lost voters may have known of a newer one."""
+    """Yield the possible data loss if a replica of `pair` starts serving under a newly forced quorum.
+
+    The lost voters may have known of a newer replica.
+    """
     if pair.primary and pair.primary.mirror.get("gate") == "alone":
         return  # The register has kept the other replica from taking over.
-    able = [one for one in pair.replicas if one.content in (ReplicaContent.CONSISTENT, ReplicaContent.UNKNOWN)]
-    if sum(one.is_connected for one in able) < len(pair.nodes):  # Two replicas that see each other know the newer.
-        yield from (_loss(pair, one, LossKind.POSSIBLE) for one in able[:1])
+    able = [
+        replica for replica in pair.replicas if replica.content in (ReplicaContent.CONSISTENT, ReplicaContent.UNKNOWN)
+    ]
+    if sum(replica.is_connected for replica in able) < len(
+        pair.nodes
+    ):  # Two replicas that see each other know the newer.
+        yield from (_loss(pair, replica, LossKind.POSSIBLE) for replica in able[:1])
 
 
 def _for_module(
     health: ClusterDiagnosis, pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool
 ) -> Iterator[_Part]:
+    """Yield the actions, data losses and obstacles of recovering the mirror module `pair`.
+
+    `goes_alone` says that the plan lets one node serve without a quorum.
+    """
     name = pair.name
     restores = name in choices.restore
     is_served = bool(health.of(name).nodes)
     if name in choices.restored and pair.primary:
-        held = (one for one in pair.replicas if one.mirror.get("restoring"))
-        yield from (RecoveryAction(RecoveryVerb.END_RESTORE, one.node, name) for one in held)
+        held = (replica for replica in pair.replicas if replica.mirror.get("restoring"))
+        yield from (RecoveryAction(RecoveryVerb.END_RESTORE, replica.node, name) for replica in held)
         for replica in pair.replicas:
             if "backup" in replica.module and replica.module["backup"].get("held"):
                 yield RecoveryAction(RecoveryVerb.ALLOW_BACKUPS, replica.node, name)
@@ -185,7 +213,7 @@ def _for_module(
     elif pair.is_split:
         yield from _with_one_replica(pair, choices, goes_alone=goes_alone)
     elif (primary := pair.primary) is not None:
-        if restores and not all(one.mirror.get("restoring") for one in pair.replicas):
+        if restores and not all(replica.mirror.get("restoring") for replica in pair.replicas):
             yield _loss(pair, primary, LossKind.BACKUP)
             yield from _prepare(pair, primary, restores=True)
     elif is_served:
@@ -199,18 +227,22 @@ def _for_module(
 
 
 def _obstacle(health: ClusterDiagnosis, pair: PairLeft, *, goes_alone: bool) -> Finding | None:
-    """Return why no promotion of a module without a primary could succeed, or be judged."""
+    """Return why no replica of the module `pair`, which has no primary, can safely be promoted; None if one can."""
     if pair.unasked:
         return recovery.NODE_NOT_ASKED(node=pair.unasked[0])
     if not pair.replicas:
         return recovery.NO_REPLICA_LEFT(module=pair.name, nodes=pair.nodes)
-    for one in pair.replicas:
-        cause = one.mirror.get("trouble") or one.mirror["why"]
-        if one.content is ReplicaContent.UNKNOWN or one.mirror.get("barred") or one.mirror.get("disk_hangs"):
-            return recovery.REPLICA_UNUSABLE(module=pair.name, node=one.node, cause=cause)
-        if not (pair.absent or one.is_connected):
+    for replica in pair.replicas:
+        cause = replica.mirror.get("trouble") or replica.mirror["why"]
+        if (
+            replica.content is ReplicaContent.UNKNOWN
+            or replica.mirror.get("barred")
+            or replica.mirror.get("disk_hangs")
+        ):
+            return recovery.REPLICA_UNUSABLE(module=pair.name, node=replica.node, cause=cause)
+        if not (pair.absent or replica.is_connected):
             return recovery.REPLICAS_NOT_CONNECTED(module=pair.name, nodes=pair.nodes)
-        if one.lacks_arbiter and not goes_alone:
+        if replica.lacks_arbiter and not goes_alone:
             if record_needs_all(health.view, health.statuses):
                 return recovery.RECORD_NEEDS_ALL_VOTERS(module=pair.name, away=silent_voters(health.view))
             return recovery.RECORD_UNREACHABLE(module=pair.name, cause=cause)
@@ -218,15 +250,15 @@ def _obstacle(health: ClusterDiagnosis, pair: PairLeft, *, goes_alone: bool) -> 
 
 
 def _with_one_replica(pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool) -> Iterator[_Part]:
-    """Yield the steps that make one replica the module's data."""
+    """Yield the actions and losses of going on with one replica of `pair`, or the finding that none is chosen."""
     name = pair.name
     restores = name in choices.restore
     obvious = _obvious_choice(pair)
-    kept = next((one for one in pair.replicas if one.node == choices.keep.get(name)), obvious)
+    kept = next((replica for replica in pair.replicas if replica.node == choices.keep.get(name)), obvious)
     if kept is None and restores:  # A backup replaces the files of both.
-        kept = min(pair.replicas, key=lambda one: one.content is ReplicaContent.NEW)
+        kept = min(pair.replicas, key=lambda replica: replica.content is ReplicaContent.NEW)
     if kept is None:
-        nodes = [one.node for one in pair.replicas]
+        nodes = [replica.node for replica in pair.replicas]
         options = " or ".join(f"`--keep {name}={node}`" for node in nodes)
         yield recovery.REPLICA_NOT_CHOSEN(module=name, nodes=nodes, options=options, may_restore=not pair.is_split)
         return
@@ -243,41 +275,50 @@ def _with_one_replica(pair: PairLeft, choices: RecoveryChoices, *, goes_alone: b
 
 
 def _obvious_choice(pair: PairLeft) -> ReplicaLeft | None:
-    """Return the replica that is sound, and lacks nothing that the other one here could have."""
+    """Return the sound replica of `pair` that lacks nothing the other reachable one could have; None if unclear."""
     if pair.is_split:
         return None
-    known = [one for one in pair.replicas if one.content is not ReplicaContent.NEW]
-    if len(known) == 1:
-        return known[0] if known[0].content in (ReplicaContent.CONSISTENT, ReplicaContent.REVERTIBLE) else None
-    if any(one.mirror.get("promotion_refused") and not (one.is_stale or one.lacks_record) for one in known):
+    with_data = [replica for replica in pair.replicas if replica.content is not ReplicaContent.NEW]
+    if len(with_data) == 1:
+        return with_data[0] if with_data[0].content in (ReplicaContent.CONSISTENT, ReplicaContent.REVERTIBLE) else None
+    if any(
+        replica.mirror.get("promotion_refused") and not (replica.is_stale or replica.lacks_record)
+        for replica in with_data
+    ):
         return None  # Such as after a failed verify: generations do not show which is right.
-    newest = (one for one in known if one.mirror.get("newer") in ("this", "neither"))
+    newest = (replica for replica in with_data if replica.mirror.get("newer") in ("this", "neither"))
     return max(newest, key=_served_last, default=None)
 
 
 def _served_last(replica: ReplicaLeft) -> bool:
+    """Return whether the node of `replica` is the last primary in the replica's own history."""
     return any(entry["node"] == replica.mirror["node"] for entry in replica.mirror["history"][-1:])
 
 
 def _loss_kind(pair: PairLeft, kept: ReplicaLeft, *, is_obvious: bool, goes_alone: bool) -> LossKind | None:
-    """Return what going on with `kept` loses. None: nothing, or the register would refuse the promotion."""
+    """Return the kind of data loss of going on with the replica `kept`.
+
+    None means that nothing is lost, or that the register would refuse the promotion.
+    """
     if kept.content in _LOSSES:
         return _LOSSES[kept.content]
     if not is_obvious:
         return LossKind.OTHER_SIDE
     if kept.is_stale:
         return LossKind.STALE
-    if not pair.absent and all(one.content is ReplicaContent.CONSISTENT for one in pair.replicas):
+    if not pair.absent and all(replica.content is ReplicaContent.CONSISTENT for replica in pair.replicas):
         return None
     is_unguarded = goes_alone or kept.mirror["arbiter"] == "operator"
     return LossKind.POSSIBLE if is_unguarded or kept.mirror.get("promotion_refused") else None
 
 
 def _loss(pair: PairLeft, kept: ReplicaLeft, kind: LossKind) -> DataLoss:
+    """Return the data loss of `kind` for going on with the replica `kept`, and without the pair's other one."""
     return DataLoss(pair.name, kind, kept.node, next(node for node in pair.nodes if node != kept.node))
 
 
 def _give_up(module: str, replica: ReplicaLeft) -> Iterator[RecoveryAction]:
+    """Yield the actions that discard `replica`, so that a resync overwrites it. A primary is demoted first."""
     if replica.is_primary:
         yield RecoveryAction(RecoveryVerb.STOP, replica.node, module)
         yield RecoveryAction(RecoveryVerb.DEMOTE, replica.node, module)
@@ -288,9 +329,12 @@ def _give_up(module: str, replica: ReplicaLeft) -> Iterator[RecoveryAction]:
 
 
 def _prepare(pair: PairLeft, kept: ReplicaLeft, *, restores: bool) -> Iterator[RecoveryAction]:
-    """Yield what must precede a promotion. A standby must not take over with half a backup either."""
-    for one in pair.replicas:
-        if restores and not one.mirror.get("restoring"):
-            yield RecoveryAction(RecoveryVerb.BEGIN_RESTORE, one.node, pair.name)
+    """Yield the actions that precede the promotion of `kept`: hold the module for a restore, and allow it to run.
+
+    Both replicas are held, because a standby must not take over with half a backup either.
+    """
+    for replica in pair.replicas:
+        if restores and not replica.mirror.get("restoring"):
+            yield RecoveryAction(RecoveryVerb.BEGIN_RESTORE, replica.node, pair.name)
     if not kept.module["wanted"]:
         yield RecoveryAction(RecoveryVerb.START, kept.node, pair.name)

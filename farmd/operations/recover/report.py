@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Words what is left, a plan, and what remains to be done, for people and for `--json`. Pure."""
+"""Renders what is left of a cluster, the recovery plan and the remaining steps, as text and for `--json`. Pure."""
 
 from __future__ import annotations
 
@@ -52,31 +52,32 @@ _CONTENTS = {
 
 
 def action_text(action: RecoveryAction) -> str:
-    """Return the step as a sentence."""
+    """Return the sentence that describes the recovery `action` to an operator."""
     return _ACTIONS[action.verb].format(**asdict(action))
 
 
 def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
-    """Return the plan, and the facts that it rests on."""
+    """Return the recovery `plan` as JSON data, with the nodes and replicas that it rests on."""
     missing = missing_nodes(health)
     return {
         "nodes": [
-            {"name": one["name"], "voter": one["voter"], "missing": one["name"] in missing}
-            for one in health.view["members"]
+            {"name": member["name"], "voter": member["voter"], "missing": member["name"] in missing}
+            for member in health.view["members"]
         ],
         "replicas": [
-            _replica_data(pair.name, one, last_writes.get((pair.name, one.node)))
+            _replica_data(pair.name, replica, last_writes.get((pair.name, replica.node)))
             for pair in pairs_left(health.view, health.statuses)
-            for one in pair.replicas
+            for replica in pair.replicas
         ],
-        "actions": [{**asdict(one), "text": action_text(one)} for one in plan.actions],
-        "losses": [{**asdict(one), "text": _LOSSES[one.kind].format(**asdict(one))} for one in plan.losses],
+        "actions": [{**asdict(action), "text": action_text(action)} for action in plan.actions],
+        "losses": [{**asdict(loss), "text": _LOSSES[loss.kind].format(**asdict(loss))} for loss in plan.losses],
         "must_be_off": list(plan.must_be_off),
-        "obstacles": [one.as_problem() for one in plan.obstacles],
+        "obstacles": [obstacle.as_problem() for obstacle in plan.obstacles],
     }
 
 
 def _replica_data(module: str, replica: ReplicaLeft, last_write: str | None) -> dict[str, Any]:
+    """Return the JSON description of one surviving `replica` of `module`."""
     if replica.content is ReplicaContent.REVERTIBLE and (snapshot := replica.mirror.get("snapshot")):
         last_write = snapshot["at"]
     return {
@@ -94,55 +95,58 @@ def _replica_data(module: str, replica: ReplicaLeft, last_write: str | None) -> 
 
 
 def plan_text(data: Mapping[str, Any], now: datetime) -> str:
-    """Return what `plan_data` says, for people."""
+    """Render the result of `plan_data` as text for an operator."""
     nodes = data["nodes"]
-    up = listed([one["name"] for one in nodes if not one["missing"]])
-    missing = listed([one["name"] for one in nodes if one["missing"]])
-    votes = [not one["missing"] for one in nodes if one["voter"]]
+    up = listed([node["name"] for node in nodes if not node["missing"]])
+    missing = listed([node["name"] for node in nodes if node["missing"]])
+    votes = [not node["missing"] for node in nodes if node["voter"]]
     left = [f"{up}, with {sum(votes)} of {len(votes)} votes" + (f". Missing: {missing}" if missing else "")]
-    left += (line for one in data["replicas"] for line in _replica_lines(one, now))
-    losses = [f"{one['module']}: {one['text']}" for one in data["losses"]]
+    left += (line for replica in data["replicas"] for line in _replica_lines(replica, now))
+    losses = [f"{loss['module']}: {loss['text']}" for loss in data["losses"]]
     sections = {
         "What is left": left,
-        "What recover would do": [f"{at}. {one['text']}" for at, one in enumerate(data["actions"], start=1)],
+        "What recover would do": [
+            f"{number}. {action['text']}" for number, action in enumerate(data["actions"], start=1)
+        ],
         "What would be lost": losses or ["Nothing"] * bool(data["actions"]),
         "What must be switched off": [listed(data["must_be_off"])] * bool(data["must_be_off"]),
-        "What it cannot do yet": [f"{one['text']}. {one['next_step']}" for one in data["obstacles"]],
+        "What it cannot do yet": [f"{obstacle['text']}. {obstacle['next_step']}" for obstacle in data["obstacles"]],
     }
     return "\n".join(section(title, lines) for title, lines in sections.items() if lines)
 
 
 def _replica_lines(replica: Mapping[str, Any], now: datetime) -> Iterator[str]:
+    """Yield the lines that describe `replica`: its state and age, and its paths if its data are in doubt."""
     marks = {"primary": "primary", "stale": "stale", "split": "split brain", "record_lost": "unknown to the voters"}
     facts = [_CONTENTS[replica["content"]], *(words for key, words in marks.items() if replica[key])]
-    if at := replica["last_write"]:
-        age_s = round((now - datetime.fromisoformat(at)).total_seconds())
-        facts.append(f"last written {duration(age_s)} ago ({at})")
+    if last_write := replica["last_write"]:
+        age_s = round((now - datetime.fromisoformat(last_write)).total_seconds())
+        facts.append(f"last written {duration(age_s)} ago ({last_write})")
     yield f"{replica['module']} on {replica['node']}: {', '.join(facts)}"
     if replica["split"] or replica["content"] is not ReplicaContent.CONSISTENT:
         yield from (f"  files in {path}" for path in replica["paths"])
 
 
 def section(title: str, lines: list[str]) -> str:
-    """Return indented lines under a title."""
+    """Return `lines`, indented, under the heading `title`."""
     return "\n  ".join([f"{title}:", *map(printable, lines)])
 
 
 def remaining_steps(health: ClusterDiagnosis) -> Iterator[str]:
-    """Yield what people must still do until the next failure would be survived."""
+    """Yield each step that an operator must still take until the cluster would survive the next failure."""
     missing = missing_nodes(health)
     pairs = list(pairs_left(health.view, health.statuses))
     for pair in pairs:
         if pair.primary and pair.primary.mirror.get("restoring"):
-            directories = [one["path"] for one in pair.primary.mirror["directories"]]
+            directories = [directory["path"] for directory in pair.primary.mirror["directories"]]
             yield RESTORE_UNFINISHED(module=pair.name, directories=directories, primary=pair.primary.node).remedy
     members = len(health.view["members"])
-    for at, node in enumerate(missing):
-        still_missing = len(missing) - at
+    for index, node in enumerate(missing):
+        still_missing = len(missing) - index
         options = " --force" * (still_missing > 1) + " --alone" * (2 * still_missing >= members)
         yield f"Start {node}. If it is lost for good, run `farmctl node replace {node}{options}`"
     for pair in pairs:
-        stopped = [one.node for one in pair.replicas if not one.module["wanted"]]
+        stopped = [replica.node for replica in pair.replicas if not replica.module["wanted"]]
         if pair.primary:
             yield from (f"Run `farmctl --node {node} module start {pair.name}`" for node in stopped)
             for node in pair.absent:

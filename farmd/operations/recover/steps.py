@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Looks, plans, asks and acts, again and again, until clients are served.
+"""Examines the cluster, plans, asks the operator and acts, in a loop until clients are served.
 
-It looks again after each answer: a missing node may have returned while the person was thinking.
+The cluster is examined again after each answer: a missing node may have returned while the operator was thinking.
 """
 
 from __future__ import annotations
@@ -45,7 +45,9 @@ class Recovery:
     """One run of `farmctl recover`."""
 
     def __init__(self, cluster: Clients, choices: RecoveryChoices, consent: RecoveryConsent) -> None:
-        """Raises FarmError if this server is in no cluster, or if a name is unknown."""
+        """Fetch the cluster's state. Raises FarmError if this server is in no cluster, or an
+        option's name is unknown.
+        """
         self._cluster = cluster
         self._choices = choices
         self._consent = consent
@@ -58,7 +60,7 @@ class Recovery:
         self._check_names()
 
     def preview(self) -> Steps[None]:
-        """Show the plan, and change nothing."""
+        """Yield the recovery plan as a result, and change nothing."""
         yield from self._settle(0)
         if self._plan == RecoveryPlan():
             yield self._result(dry_run=True)
@@ -66,7 +68,7 @@ class Recovery:
             yield self._result((yield from self._describe(dry_run=True)), dry_run=True)
 
     def carry_out(self, within_s: float) -> Steps[None]:
-        """End the outage. Services get `within_s` to serve; with 0 nobody waits for them."""
+        """Plan and carry out the recovery, then wait up to `within_s` for the services to serve (0: do not wait)."""
         tried: list[RecoveryPlan] = []
         while True:
             yield from self._settle(within_s)
@@ -79,7 +81,7 @@ class Recovery:
                 break
             if not self._consent.covers(plan):
                 self._consent.obtain(plan)
-                self._accepted += (one for one in self._shown["losses"] if one not in self._accepted)
+                self._accepted += (loss for loss in self._shown["losses"] if loss not in self._accepted)
                 continue
             tried.append(plan)
             if tried.count(plan) > _TRIES:
@@ -99,9 +101,11 @@ class Recovery:
     # ---- looking ----
 
     def _on(self, node: str) -> Clients:
+        """Return the factory of API clients for `node`, which may be the local node."""
         return self._cluster.on(None if node == self._me else node)
 
     def _ask_nodes(self) -> ClusterDiagnosis:
+        """Fetch the statuses of all nodes that answer, and return the cluster's diagnosis."""
         client = self._cluster.client()
         is_started = self._me or os.path.exists(self._cluster.socket)  # After a boot, its engine follows in seconds.
         answer = retry(client.status, _RESTART_S if is_started else 0, is_restarting, _POLL_S)
@@ -111,12 +115,14 @@ class Recovery:
         return diagnose(answer.data, client.other_statuses(answer.data, self._cluster.timeout_s))
 
     def _pairs(self) -> list[PairLeft]:
+        """Return what is left of each mirror module, according to the last diagnosis."""
         return list(pairs_left(self._health.view, self._health.statuses))
 
     def _check_names(self) -> None:
+        """Raise FarmError if an option names an unknown module or node, or if options contradict each other."""
         choices = self._choices
         pairs = {pair.name: pair for pair in self._pairs()}
-        members = [one["name"] for one in self._health.view["members"]]
+        members = [member["name"] for member in self._health.view["members"]]
         modules = {
             "--keep": choices.keep,
             "--restore": choices.restore,
@@ -127,12 +133,13 @@ class Recovery:
             _require_known(option, names, "mirror module", pairs)
         _require_known("--off", self._consent.off, "node", members)
         for name, node in choices.keep.items():
-            present = [one for one in pairs[name].nodes if one not in missing_nodes(self._health)]
+            present = [pair_node for pair_node in pairs[name].nodes if pair_node not in missing_nodes(self._health)]
             _require_known("--keep", [node], f"running node with a replica of {name}", present)
         for name in set(choices.restore) & set(choices.restored):
             raise recovery.OPTIONS_CONTRADICT.error(options=[f"--restore {name}", f"--restored {name}"])
 
     def _look(self) -> None:
+        """Diagnose the cluster again and make a new plan, testing whether the nodes that must be off still answer."""
         self._health = self._ask_nodes()
         self._plan = plan_recovery(self._health, self._choices)
         clients = {node: replace(self._on(node), timeout_s=_KNOCK_S).client() for node in self._plan.must_be_off}
@@ -141,11 +148,12 @@ class Recovery:
             self._plan = plan_recovery(self._health, self._choices, answering)
 
     def _settle(self, within_s: float) -> Steps[None]:
-        """Look until there is a steady plan, or all is served. Without either, give up after `within_s`."""
+        """Examine the cluster until its recovery plan is steady, or all is served. Give up after about `within_s`."""
         began_s = time.monotonic()
         since_s = began_s
 
         def is_settled() -> bool:
+            """Make a new plan, and return whether it is time to act on it or to stop waiting."""
             nonlocal since_s
             before = _outline(self._plan)
             self._look()
@@ -178,39 +186,47 @@ class Recovery:
         return self._health.named(ServiceState.DOWN)
 
     def _needs_person(self, service: str) -> bool:
-        """Return whether waiting is of no use: its start has failed, or it waits for a backup."""
+        """Return whether waiting for `service` is of no use: its start has failed, or it waits for a backup."""
         primaries = (pair.primary for pair in self._pairs() if pair.name == service and pair.primary)
-        is_stuck = any(start_failure(one.module) or one.mirror.get("restoring") for one in primaries)
+        is_stuck = any(start_failure(primary.module) or primary.mirror.get("restoring") for primary in primaries)
         return is_stuck and service not in self._choices.restore
 
     # ---- asking and acting ----
 
     def _describe(self, *, dry_run: bool = False) -> Steps[str]:
+        """Return the current plan as text, after asking the nodes when their replicas were last written."""
         last_writes = {}
         for pair in self._pairs():
             # A resync has written a half-synced replica last, which says nothing about the age of its data.
-            whole = (one for one in pair.replicas if one.content in (ReplicaContent.CONSISTENT, ReplicaContent.NEW))
-            for one in whole if pair.is_split or not self._health.of(pair.name).nodes else ():
+            whole = (
+                replica
+                for replica in pair.replicas
+                if replica.content in (ReplicaContent.CONSISTENT, ReplicaContent.NEW)
+            )
+            for replica in whole if pair.is_split or not self._health.of(pair.name).nodes else ():
                 with suppress(FarmError):  # No decision rests on it.
-                    ask = partial(self._on(one.node).client().last_write, pair.name)
-                    last_writes[pair.name, one.node] = (yield from slow_call(ask, "the age of a replica")).data["at"]
+                    ask = partial(self._on(replica.node).client().last_write, pair.name)
+                    last_writes[pair.name, replica.node] = (yield from slow_call(ask, "the age of a replica")).data[
+                        "at"
+                    ]
         self._shown = plan_data(self._health, self._plan, last_writes)
         ends_here = not (dry_run or self._plan.actions)  # Then a question or the error says the first obstacle.
         obstacles = self._shown["obstacles"][1:] if ends_here else self._shown["obstacles"]
         return plan_text(self._shown | {"obstacles": obstacles}, datetime.now(UTC))
 
     def _choose(self) -> bool:
-        """Ask whose files count, where only a person can say. Returns whether one was chosen."""
+        """Ask the operator which replica to keep wherever farmd cannot decide. Return whether one was chosen."""
         keep = dict(self._choices.keep)
-        for one in filter(recovery.REPLICA_NOT_CHOSEN.matches, self._plan.obstacles):
-            question = f"Whose files of {one.service} do you keep?"
-            if self._consent.choose and (node := self._consent.choose(question, one.values["nodes"])):
-                keep[one.service] = node
+        for obstacle in filter(recovery.REPLICA_NOT_CHOSEN.matches, self._plan.obstacles):
+            question = f"Whose files of {obstacle.service} do you keep?"
+            if self._consent.choose and (node := self._consent.choose(question, obstacle.values["nodes"])):
+                keep[obstacle.service] = node
         has_chosen = keep != self._choices.keep
         self._choices = replace(self._choices, keep=keep)
         return has_chosen
 
     def _act(self) -> Steps[None]:
+        """Carry out the plan's actions in order. Stop after one that forces a quorum, which needs a new plan."""
         for action in self._plan.actions:
             yield Progress(action.verb, f"-> {action_text(action)}", action.node, asdict(action))
             yield from give_command(self._on(action.node), action)
@@ -221,8 +237,9 @@ class Recovery:
     # ---- the end ----
 
     def _still_down(self, down: list[str]) -> FarmError:
+        """Return the error for the services `down`, which are still unserved after the recovery."""
         health = self._health
-        problem = next((one for one in health.problems if one.get("module") in down), None)
+        problem = next((candidate for candidate in health.problems if candidate.get("module") in down), None)
         return recovery.STILL_DOWN.error(
             services=down,
             cause=problem["text"] if problem else health.of(down[0]).why,
@@ -231,10 +248,13 @@ class Recovery:
         )
 
     def _result(self, text: str = "", *, dry_run: bool = False) -> Progress:
+        """Return the final step, with `text` or else a summary of what is served and what remains to do."""
         health = self._health
         remaining = list(remaining_steps(health))
         lines = [] if self._done else ["Nothing to recover: the cluster needs no decision."]
-        lines += (f"{one.name} is served by {listed(one.nodes)}." for one in health.services if one.nodes)
+        lines += (
+            f"{service.name} is served by {listed(service.nodes)}." for service in health.services if service.nodes
+        )
         lines += (f"{name} is not served yet." for name in health.named(ServiceState.DOWN))
         lines += [section("What remains to do", remaining)] if remaining else []
         data = {**self._shown, **health.as_data(), "dry_run": dry_run, "remaining": remaining}
@@ -245,19 +265,21 @@ class Recovery:
 
 
 def _require_known(option: str, names: Collection[str], what: str, known: Collection[str]) -> None:
+    """Raise FarmError if one of the `names` given to `option` is not in `known`. `what` is the kind of name."""
     for name in names:
         if name not in known:
             raise recovery.UNKNOWN_NAME.error(option=option, name=repr(name), what=what, known=known)
 
 
 def _outline(plan: RecoveryPlan) -> object:
-    """Return the plan without the values of its obstacles, which may change from look to look."""
-    return replace(plan, obstacles=()), [one.kind for one in plan.obstacles]
+    """Return a comparable form of `plan`, without its obstacles' values, which may change from poll to poll."""
+    return replace(plan, obstacles=()), [obstacle.kind for obstacle in plan.obstacles]
 
 
 def _steady_s(plan: RecoveryPlan) -> float:
+    """Return how long `plan` must stay unchanged before it counts; longer if booting nodes could explain it."""
     if plan.actions:
-        is_doubtful = not plan.must_be_off and any(one.verb is RecoveryVerb.ALONE for one in plan.actions)
+        is_doubtful = not plan.must_be_off and any(action.verb is RecoveryVerb.ALONE for action in plan.actions)
     else:
         is_doubtful = any(map(recovery.MISSING_NODE_RUNS.matches, plan.obstacles))  # All that must be mended first.
     return _DOUBTFUL_S if is_doubtful else _STEADY_S
