@@ -37,7 +37,9 @@ _CLOCKS_S = 60.0
 
 
 class MeetingPoint(NamedTuple):
-    """How a cluster will call a new server."""
+    """The facts that a new server needs before it joins: the cluster's heartbeat port, delivery and
+    member addresses.
+    """
 
     port: int
     """The UDP port on which the cluster's servers hear each other."""
@@ -54,31 +56,34 @@ class RemoteServer(Client):
         self._tls = tls.signed_by(authority_pem)
 
     def post(self, path: str, kind: str, body: dict[str, Any]) -> dict[str, Any]:
-        """The data of the answer."""
+        """POST `body` to `path` on the remote server, and return the data of its answer, which must be of `kind`."""
         answer: dict[str, Any] = self._call("POST", path, kind, body).data
         return answer
 
     def meet(self, secret: str) -> MeetingPoint:
-        """What a new server must know before it asks to join. `secret` is that of its token."""
-        said = self._call("GET", "/v1/join", "MeetingPoint").data
+        """Ask the cluster for its heartbeat port, delivery and member addresses. `secret` is that of the join token."""
+        point = self._call("GET", "/v1/join", "MeetingPoint").data
         members = self.post("/v1/join/members", "MemberAddresses", {"secret": secret})["addresses"]
-        return MeetingPoint(int(said["port"]), said["delivery"], tuple(map(ip_address, members)))
+        return MeetingPoint(int(point["port"]), point["delivery"], tuple(map(ip_address, members)))
 
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
+        """Send one HTTPS request to the remote farm-web, and return the status and body of its answer."""
         answer, body = HttpEndpoint(self._address, PORT, within_s, self._tls).request(method, target, headers, payload)
         return answer.status, body
 
     def _timed_out(self, method: str) -> FarmError:
+        """Return the error for a call that the remote server did not answer in time."""
         return JOIN_TIMED_OUT.error(address=self._address, within_s=self.timeout_s)
 
     def _unreachable(self, error: OSError) -> FarmError:
+        """Return the error for a connection to the remote server that failed with `error`."""
         return unreachable(self._address, error)
 
 
 def authority_of(address: str, token: JoinToken) -> str:
-    """The certificate of the cluster's authority, fetched from `address` and checked against `token`.
+    """Fetch the certificate of the cluster's authority from `address`, check it against `token`, and return it as PEM.
 
     Raises PeerError if nothing answers there. Raises Refused if the certificate is of another cluster or of a man in
     the middle, or if the two servers' clocks differ.
@@ -92,7 +97,7 @@ def authority_of(address: str, token: JoinToken) -> str:
 
 
 def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
-    """The authority's certificate that the host at `address` shows, unverified, and that host's time.
+    """Fetch the authority's certificate from `address` without verifying it. Return it and the host's `Date` header.
 
     Raises PeerError if nobody answers.
     """
@@ -105,18 +110,21 @@ def ask_authority(address: str, within_s: float) -> tuple[str, str | None]:
 
 
 def _compare_clocks(address: str, date: str | None) -> None:
-    """Refused if the clocks differ: this server would reject the cluster's certificates without a clear reason."""
+    """Raise Refused if the HTTP `date` of `address` is over a minute off this server's clock.
+
+    This server would otherwise reject the cluster's certificates without a clear reason.
+    """
     if date is not None and abs(time.time() - parsedate_to_datetime(date).timestamp()) > _CLOCKS_S:
         raise CLOCKS_DIFFER.error(here=formatdate(usegmt=True), address=address, there=date)
 
 
 def unreachable(address: str, error: OSError) -> FarmError:
-    """Why a call to farm-web has failed: its certificate is not accepted, or its port does not answer."""
+    """Return the FarmError for a failed call to farm-web at `address`: a rejected certificate, or a silent port."""
     if isinstance(error, ssl.SSLCertVerificationError):
         return PEER_CERTIFICATE_REJECTED.error(address=address, port=PORT, cause=error.verify_message)
     return API_PORT_SILENT.error(address=address, port=PORT, cause=reason(error))
 
 
 def only_heard(subject: str, names: Sequence[str]) -> FarmError:
-    """For members whose heartbeats come, but that take no commands."""
+    """Return the error that the nodes `names` send heartbeats, but do not answer commands on the API port."""
     return ONLY_HEARTBEATS.error(subject=subject, nodes=names, port=PORT)

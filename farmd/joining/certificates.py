@@ -27,7 +27,9 @@ _REMEMBERED = 64
 
 
 def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[str, str]:
-    """A new authority: its certificate and its key. `former` is the authority that it replaces.
+    """Create a certificate authority for the cluster `farm`, and return its certificate and key as PEM.
+
+    `former` is the certificate and key of the authority that it replaces.
 
     The former authority signs the new key. So a server that was away, and knows only the former authority, can tell the
     successor from an impostor.
@@ -54,7 +56,7 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
 
 
 def make_server(authority_pem: str, authority_key_pem: str, name: str, address: str) -> tuple[str, str]:
-    """A certificate for the server at `address`, and its new key."""
+    """Issue a certificate for the server `name` at `address`, and return it and its new key as PEM."""
     from cryptography import x509
     from cryptography.hazmat.primitives.asymmetric import ec
 
@@ -67,7 +69,7 @@ def make_server(authority_pem: str, authority_key_pem: str, name: str, address: 
 
 
 def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
-    """Whether `theirs` took the place of `ours`, perhaps with others between them, each signed by the one before.
+    """Return whether the authority `theirs_pem` has succeeded `ours_pem`, through a chain of signed successors.
 
     ValueError if one of them is not a certificate.
     """
@@ -78,35 +80,38 @@ def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
     from cryptography.hazmat.primitives.serialization import load_der_public_key
 
     theirs, ours = (x509.load_pem_x509_certificate(pem.encode()) for pem in (theirs_pem, ours_pem))
-    known: object = ours.public_key()
+    trusted_key: object = ours.public_key()
     for successor, signature in _succession(theirs):
-        assert isinstance(known, ec.EllipticCurvePublicKey)
+        assert isinstance(trusted_key, ec.EllipticCurvePublicKey)
         with suppress(InvalidSignature):
-            known.verify(signature, successor, ec.ECDSA(hashes.SHA256()))
-            known = load_der_public_key(successor)
-    return known != ours.public_key() and known == theirs.public_key()
+            trusted_key.verify(signature, successor, ec.ECDSA(hashes.SHA256()))
+            trusted_key = load_der_public_key(successor)
+    return trusted_key != ours.public_key() and trusted_key == theirs.public_key()
 
 
 def _succession(authority: Certificate) -> list[tuple[bytes, bytes]]:
-    """Each successor's public key, with its predecessor's signature. ValueError if the extension is malformed."""
+    """Return each successor's public key with its predecessor's signature, from the certificate `authority`.
+
+    Raises ValueError if the extension is malformed.
+    """
     from cryptography import x509
 
     try:
-        found = authority.extensions.get_extension_for_oid(x509.ObjectIdentifier(_SUCCESSION)).value
+        extension = authority.extensions.get_extension_for_oid(x509.ObjectIdentifier(_SUCCESSION)).value
     except x509.ExtensionNotFound:
         return []  # The first authority of its cluster.
-    assert isinstance(found, x509.UnrecognizedExtension)
+    assert isinstance(extension, x509.UnrecognizedExtension)
     try:
         return [
             (base64.b64decode(successor), base64.b64decode(signature))
-            for successor, signature in json.loads(found.value)
+            for successor, signature in json.loads(extension.value)
         ]
     except TypeError as error:
         raise ValueError("the succession is not a list of pairs") from error
 
 
 def days_left(certificate_pem: str) -> float:
-    """How long a certificate is still good. ValueError if it is none."""
+    """Return the whole days until `certificate_pem` expires. Raises ValueError if it is no certificate."""
     from cryptography import x509
 
     return (x509.load_pem_x509_certificate(certificate_pem.encode()).not_valid_after_utc - datetime.now(UTC)).days
@@ -131,10 +136,10 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
     from cryptography.exceptions import InvalidSignature
 
     try:
-        known = x509.load_pem_x509_certificate(certificate_pem.encode())
-        known.verify_directly_issued_by(x509.load_pem_x509_certificate(authority_pem.encode()))
-        names = known.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
-        known.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # Those of release 80bd2e1d have none.
+        parsed = x509.load_pem_x509_certificate(certificate_pem.encode())
+        parsed.verify_directly_issued_by(x509.load_pem_x509_certificate(authority_pem.encode()))
+        names = parsed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+        parsed.extensions.get_extension_for_class(x509.ExtendedKeyUsage)  # Those of release 80bd2e1d have none.
         addresses = names.get_values_for_type(x509.IPAddress)
         return addresses == [ip_address(address)] and days_left(certificate_pem) > RENEWED_DAYS
     except (ValueError, TypeError, InvalidSignature, x509.ExtensionNotFound):
@@ -142,6 +147,7 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
 
 
 def _private(pem: str) -> EllipticCurvePrivateKey:
+    """Load an elliptic curve private key from `pem`."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -151,18 +157,21 @@ def _private(pem: str) -> EllipticCurvePrivateKey:
 
 
 def _public(key: EllipticCurvePrivateKey) -> bytes:
+    """Return the public half of `key`, encoded as DER."""
     from cryptography.hazmat.primitives import serialization as form
 
     return key.public_key().public_bytes(form.Encoding.DER, form.PublicFormat.SubjectPublicKeyInfo)
 
 
 def _pem(key: EllipticCurvePrivateKey) -> str:
+    """Serialize the private `key` as unencrypted PEM."""
     from cryptography.hazmat.primitives import serialization as form
 
     return key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, form.NoEncryption()).decode()
 
 
 def _text(made: Certificate) -> str:
+    """Serialize the certificate `made` as PEM."""
     from cryptography.hazmat.primitives.serialization import Encoding
 
     return made.public_bytes(Encoding.PEM).decode()

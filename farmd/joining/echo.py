@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Do two servers reach each other on all ports that they need? Asked before a server is let in."""
+"""Tests whether two servers reach each other on all ports that they need, before a server is let in."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ _TRY_S = 0.5
 
 @contextlib.contextmanager
 def answering(address: str, port: int, api_port: int) -> Iterator[None]:
-    """As long as the block lasts, send back every datagram that comes to `address`, and take calls on `api_port`.
+    """Echo UDP datagrams on `port` of `address`, and accept TCP connections on `api_port`, while the block lasts.
 
     Raises KernelError if one of the ports is in use.
     """
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as listener, socket.socket(family, socket.SOCK_STREAM) as api:
         api.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        for one, number, kind in ((listener, port, "UDP"), (api, api_port, "TCP")):
+        for sock, number, kind in ((listener, port, "UDP"), (api, api_port, "TCP")):
             try:
-                one.bind((address, number))
+                sock.bind((address, number))
             except OSError as error:
                 option, cause = kind[0].lower(), reason(error)
                 raise JOIN_PORT_TAKEN.error(protocol=kind, port=number, option=option, cause=cause) from error
@@ -37,6 +37,7 @@ def answering(address: str, port: int, api_port: int) -> Iterator[None]:
         listener.settimeout(_TRY_S / 5)
 
         def answer() -> None:
+            """Send one datagram back to its sender, if one arrives in time."""
             with contextlib.suppress(TimeoutError):
                 listener.sendto(*listener.recvfrom(_BYTES))
 
@@ -50,6 +51,7 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
     ended = threading.Event()
 
     def work() -> None:
+        """Call `step` until the block has ended."""
         while not ended.is_set():
             step()
 
@@ -63,7 +65,9 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
 
 
 def check(own: str, address: str, port: int, api_port: int, nonce: bytes) -> None:
-    """Call `api_port`, then send datagrams from `own` and wait for one to come back. Refused without an answer."""
+    """Test that `address` accepts TCP on `api_port` and echoes UDP on `port`, sending from `own`. Raises Refused if
+    not.
+    """
     try:
         socket.create_connection((address, api_port), _TRIES * _TRY_S, (own, 0)).close()
     except OSError as error:

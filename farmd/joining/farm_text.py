@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of farm.toml: a first one, and one with another member. What people wrote into it stays. Pure."""
+"""Writes the first farm.toml, and edits its members and settings. What people wrote into it stays. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from farmd.model.rules import Address, Affinity, Protocol, ServicePorts, ports_t
 
 @dataclass(frozen=True, slots=True)
 class NewMember:
-    """A server that comes in."""
+    """A server that joins the cluster."""
 
     name: str
     number: int
@@ -36,9 +36,9 @@ def first(
     on_host: bool | None = None,
     affinity: Affinity | None = None,
 ) -> str:
-    """The farm.toml of a cluster that has only one server so far. `on_host` is for delivery external."""
+    """Return the text of farm.toml for a new cluster whose only node is `me`. `on_host` is for delivery external."""
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
-    served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, one, affinity) for one in ports)
+    served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, service, affinity) for service in ports)
     return f"""\
 # Written by `farmctl init`. Yours to change: `farmctl apply --dry-run` names errors, `farmctl apply` puts it in force.
 # All settings with their defaults: `man farm.toml`.
@@ -55,6 +55,7 @@ balance = "load"                   # a slow or failing node gets fewer clients; 
 
 
 def _vip(vip: Address, on_host: bool | None) -> str:
+    """Return the commented `[[vip]]` table for `vip`, with the key `on_host` unless that is None."""
     table = f'[[vip]]\naddress = "{vip}"\n'
     if on_host is None:
         about = "The shared address. farmd puts it on every node by itself; do not configure it anywhere else."
@@ -65,6 +66,7 @@ def _vip(vip: Address, on_host: bool | None) -> str:
 
 
 def _rule(vip: Address, service: ServicePorts, affinity: Affinity | None) -> str:
+    """Return the commented `[[rule]]` table for the ports `service` at `vip`."""
     ports = ports_text(service.ports)
     # Only a choice is written: a module that takes the rule over takes that along.
     setting = f'affinity = "{affinity}"' if affinity else f'#affinity = "{Affinity.CLIENT_IP}"'
@@ -120,7 +122,7 @@ def with_servers_of(text: str, now: str) -> str:
 
 
 def gone(text: str, now: str) -> set[str]:
-    """Return the members of `text`, which is older, that `now` has not."""
+    """Return the names of the members that the older farm.toml `text` has, and the current one, `now`, lacks."""
     return _members(text).keys() - _members(now).keys()
 
 
@@ -136,7 +138,7 @@ def with_tiebreaker(text: str, place: str) -> str:
 
 
 def with_delivery(text: str, delivery: Delivery) -> str:
-    """Return `text` with another way of clients' packets to the servers."""
+    """Return the farm.toml `text` with its forwarding mode set to `delivery`."""
     return edit(text, Set(("farm", "delivery"), delivery))
 
 
@@ -151,7 +153,7 @@ def without_gateway(text: str) -> str:
 
 
 def with_timing(text: str, timing: str) -> str:
-    """Return the text of `first` with one of `TIMINGS`."""
+    """Return the farm.toml `text` with its `timing` set, or unchanged for "default"."""
     return text if timing == "default" else edit(text, Set(("farm", "timing"), timing))
 
 
@@ -184,5 +186,6 @@ def _member_path(text: str, name: str) -> Path:
 
 
 def _table(member: NewMember) -> dict[str, object]:
+    """Return the values of the `[[member]]` table for `member`."""
     role = {"role": "witness"} if member.is_witness else {}
     return {"name": member.name, "number": member.number, **role, "addresses": [member.address]}

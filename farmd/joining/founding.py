@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a server needs to be in a cluster, as files; and where in its networks it stands."""
+"""Writes the files that make a server a member of a cluster, and finds out the server's addresses and networks."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ _OF_ONE_CLUSTER = (
 
 
 def check_new(folder: Path) -> None:
-    """Raises unless we are root and this server is not in a cluster yet."""
+    """Raise FarmError unless this process is root, `folder` exists, and this server is in no cluster yet."""
     if os.geteuid() != 0:
         raise ONLY_ROOT_FOUNDS.error()
     if not folder.is_dir():
@@ -68,7 +68,7 @@ def check_new(folder: Path) -> None:
 
 
 def check_free(vip: Address, own: Address) -> None:
-    """Refused if any host answers for `vip`.
+    """Raise Refused if any host answers for `vip` on the link of this server's address `own`.
 
     That includes a server of another cluster of the same name. It has the same virtual MAC, so later it would pass for
     one of ours.
@@ -79,13 +79,17 @@ def check_free(vip: Address, own: Address) -> None:
 
 
 def new_keys(farm: str) -> dict[str, str]:
-    """The keys of a new cluster, by file."""
+    """Generate the cluster key and the certificate authority of the new cluster `farm`. Return their texts by file
+    name.
+    """
     authority, authority_key = certificates.make_authority(farm)
     return {FARM_KEY: KeyRing.new().render(), AUTHORITY: authority, AUTHORITY_KEY: authority_key}
 
 
 def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
-    """Write all files, farm.toml last: a server with half of them is in no cluster. FarmError if that fails.
+    """Write the cluster's `files` and this server's certificate into `folder`. Raises FarmError, after removing them.
+
+    farm.toml comes last, so a server with half of the files is in no cluster.
 
     What this server still knows of an earlier cluster is forgotten first.
     """
@@ -102,6 +106,7 @@ def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
 
 
 def _forget_earlier(folder: Path) -> None:
+    """Delete the state files that this server still has from an earlier cluster."""
     if (server := reader.without_farm(folder / FARM_TOML)) is None:
         return
     for name in _OF_ONE_CLUSTER:
@@ -113,7 +118,9 @@ def _forget_earlier(folder: Path) -> None:
 
 
 def set_aside(original: FarmConfig) -> Path:
-    """On a clone, move away all that makes it the node `original`, and return where that is now. Raises FarmError.
+    """Move a cloned server's configuration and state, which make it the node `original`, into a new folder.
+
+    Return that folder. Raises FarmError.
 
     That includes its mirrors' records: with them the clone could pass for a replica.
     """
@@ -135,20 +142,22 @@ def certify(folder: Path, keys: Mapping[str, str], name: str, address: str) -> N
 
 
 def show(folder: Path, files: Mapping[str, str]) -> None:
-    """Write `files` for farm-web, a member of the folder's group. Raises OSError."""
+    """Write `files` into `folder`, readable by the folder's group, to which farm-web belongs. Raises OSError."""
     for file, text in files.items():
         replace_file(folder / file, text.encode(), mode=0o640, group=folder.stat().st_gid)
 
 
 def remove(folder: Path) -> None:
-    """Take back what `write` wrote."""
+    """Delete farm.toml, the keys and this server's certificate from `folder`, ignoring errors. Undoes `write`."""
     for file in (FARM_TOML, *KEYS, CERTIFICATE, KEY):
         with contextlib.suppress(OSError):
             (folder / file).unlink()
 
 
 def address_beside(other: Address) -> Address:
-    """This server's address in the network of `other`. Refused if it has none there, or has `other` itself."""
+    """Return this server's address in the network of `other`. Raises Refused if it has none there, or `other` is
+    unusable.
+    """
     for own in _interfaces():
         if own.ip == other:
             raise ADDRESS_IS_OWN.error(address=other)
@@ -161,7 +170,7 @@ def address_beside(other: Address) -> Address:
 
 
 def why_reserved(other: Address) -> str:
-    """Why no host in this server's networks can have `other`; "" if one can."""
+    """Return why no host in this server's networks can have the address `other`, or "" if one can."""
     return reserved_addresses().get(other, "")
 
 
@@ -186,7 +195,9 @@ def own_networks() -> set[IPv4Network | IPv6Network]:
 
 
 def address_towards(other: Address) -> Address:
-    """This server's address that `other` sees, also through routers. Refused if there is no way."""
+    """Return the source address that this server uses to reach `other`, also through routers.
+    Refused without a route.
+    """
     family = socket.AF_INET6 if other.version == 6 else socket.AF_INET
     with socket.socket(family, socket.SOCK_DGRAM) as asking:
         try:
@@ -197,16 +208,17 @@ def address_towards(other: Address) -> Address:
 
 
 def own_addresses() -> list[Address]:
-    """All addresses of this server."""
-    return [one.ip for one in _interfaces()]
+    """Return all IP addresses of this server."""
+    return [interface.ip for interface in _interfaces()]
 
 
 def _interfaces() -> list[IPv4Interface | IPv6Interface]:
+    """Return all IP addresses of this server, each with its network."""
     with refusals("network addresses"):
         return [address for address, _ in with_networks()]
 
 
 def gateway() -> Address | None:
-    """The router of the IPv4 default route."""
+    """Return the router of the IPv4 default route, or None if there is none."""
     routes = talk("default route", lambda route: list(route.get_default_routes(family=socket.AF_INET)))
-    return next((ip_address(router) for each in routes if (router := each.get("gateway"))), None)
+    return next((ip_address(router) for entry in routes if (router := entry.get("gateway"))), None)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Does the network bring a server the frames that the cluster's delivery needs? Asked before clients depend on it.
+"""Tests whether the network brings a server the frames that the cluster's delivery needs, before clients depend on it.
 
 With `flood` clients send to a MAC address that no server has. Many hypervisors drop such frames, and clients would wait
 forever. `directed` needs only that servers reach each other at their own MAC addresses.
@@ -34,11 +34,12 @@ _TRIES, _TRY_S = 5, 0.2
 
 @contextlib.contextmanager
 def answering(address: Address) -> Iterator[None]:
-    """Answer such questions on the interface with `address`, for as long as the block lasts. Raises KernelError."""
+    """Answer the cluster's test frames on the interface with `address`, while the block lasts. Raises KernelError."""
     (link,) = interfaces.facts([address])
     with _wire(link, ETH_P_FARM) as wire:
 
         def answer() -> None:
+            """Receive one frame, and answer it if it is a test question."""
             with contextlib.suppress(OSError):
                 _, _, _, kind, to, word = _FRAME.unpack_from(wire.recv(_LONGEST).ljust(_SHORTEST, b"\0"))
                 if kind == _ASKS:
@@ -49,7 +50,7 @@ def answering(address: Address) -> Iterator[None]:
 
 
 def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
-    """A delivery that works between this server and the joining server; the present delivery if that works.
+    """Return a forwarding mode that works between this server and the joining one: the present mode, if that works.
 
     `may_change`: no third server depends on the present delivery. Refused if no delivery works.
     """
@@ -67,6 +68,9 @@ def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
 
 
 def _is_answered(link: InterfaceFacts, to: bytes = _BROADCAST, *, answer_to: bytes) -> bool:
+    """Send a test frame to the MAC `to`, and return whether the joining server's answer arrives at
+    the MAC `answer_to`.
+    """
     word = secrets.token_bytes(16)
     question = _frame(to, link.mac, _ASKS, word, answer_to)
     with _wire(link, ETH_P_FARM) as wire:
@@ -74,17 +78,21 @@ def _is_answered(link: InterfaceFacts, to: bytes = _BROADCAST, *, answer_to: byt
 
 
 def floods(address: Address, gateway: Address | None, virtual_mac: bytes) -> bool:
-    """Whether answers of the gateway to `virtual_mac` reach this server; True also if it does not answer at all."""
+    """Return whether the switch floods the gateway's answers to `virtual_mac`; also True if that cannot be tested."""
     return gateway is None or floods_to(interfaces.facts([address])[0], gateway, virtual_mac)
 
 
 def floods_to(link: InterfaceFacts, asked: Address | None, virtual_mac: bytes) -> bool:
-    """As `floods`, for any neighbour on `link`. It disturbs no farm that serves."""
+    """Return whether ARP replies of the neighbour `asked` to `virtual_mac` reach `link`; True if that cannot be tested.
+
+    The test disturbs no cluster that serves.
+    """
     if not isinstance(asked, IPv4Address):
         return True
     with _wire(link, neighbour.ETH_P_ARP) as wire:
 
         def is_answered(mac: bytes) -> bool:
+            """Return whether the neighbour's ARP reply to `mac` arrives."""
             # Send from our own address: a switch that saw the virtual MAC as a source would stop flooding it.
             question = neighbour.arp_request(mac, None, asked, link.mac)
             return _ask(wire, question, lambda frame: frame[:6] == mac and neighbour.is_arp_reply(frame, asked))
@@ -93,6 +101,7 @@ def floods_to(link: InterfaceFacts, asked: Address | None, virtual_mac: bytes) -
 
 
 def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool]) -> bool:
+    """Send the frame `question` up to five times, and return whether a frame arrived for which `is_answer` is true."""
     for _ in range(_TRIES):
         wire.send(question)
         if any(map(is_answer, arriving(wire, _TRY_S))):
@@ -101,12 +110,13 @@ def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool
 
 
 def _frame(to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes = bytes(6)) -> bytes:
+    """Build a test frame of `kind` (question or answer) with the nonce `word`, padded to Ethernet's minimum."""
     return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, word).ljust(_SHORTEST, b"\0")
 
 
 @contextlib.contextmanager
 def _wire(link: InterfaceFacts, kind: int) -> Iterator[socket.socket]:
-    """Frames of one type on `link`, whoever they are for."""
+    """Yield a packet socket on `link` for frames of the EtherType `kind`, whoever they are for. Raises KernelError."""
     try:
         with PacketSocket() as wire:
             wire.bind((link.name, kind))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `init` and `join` learn from a server's addresses and routes. Nothing here sends a frame.
+"""Derives the choices of `init` and `join` from a server's addresses and routes. Nothing here sends a frame.
 
 A rented server has a router between itself and every other host. Only delivery `external` works there, and providers
 take a frame under a foreign MAC address for abuse. So the tests of `frames` come after these questions.
@@ -29,7 +29,7 @@ from farmd.model.rules import Address
 
 @dataclass(frozen=True, slots=True)
 class FirstNetwork:
-    """Where the first server of a cluster stands."""
+    """The address and forwarding mode that `init` has chosen for the first server of a cluster."""
 
     address: Address
     delivery: Delivery | None
@@ -41,7 +41,9 @@ class FirstNetwork:
 
 
 def of_first(vip: Address | None, address: Address | None, delivery: Delivery | None) -> FirstNetwork:
-    """What `init` makes of its options. Refused if they do not fit this server."""
+    """Choose the first server's address and forwarding mode from `init`'s options. Raises Refused
+    if they do not fit.
+    """
     own = own_address(address) if address is not None else _choose_address(vip)
     if vip == own:
         raise ADDRESS_IS_OWN.error(address=own)
@@ -62,14 +64,14 @@ def of_first(vip: Address | None, address: Address | None, delivery: Delivery | 
 
 
 def own_address(given: Address) -> Address:
-    """`given`, for which a person has asked. Refused unless other servers could reach this server there."""
+    """Return the address `given` if this server has it on a network card. Raises Refused otherwise."""
     if given not in (usable := _usable()):
         raise ADDRESS_NOT_OWN.error(address=given, usable=", ".join(map(str, usable)) or "none")
     return given
 
 
 def address_for(member: Address) -> Address:
-    """The address with which this server joins the cluster of `member`. Refused if there is no way there."""
+    """Return the address with which this server joins the cluster of `member`. Raises Refused if there is no route."""
     if member in places():
         raise ADDRESS_IS_OWN.error(address=member)
     return (founding.address_beside if founding.is_beside(member) else founding.address_towards)(member)
@@ -81,20 +83,24 @@ def is_behind_router(other: Address) -> bool:
 
 
 def why_routed(own: Address) -> str:
-    """Why no other server can be on the link of the address `own`; "" if one can.
+    """Return why no other server can be on the link of the address `own`, or "" if one can.
 
     Providers give a server a whole IPv6 network of its own, so the IPv4 addresses of that interface count, too.
     """
-    there = places()
-    older = [one for one, names in there.items() if one.version == 4 and names == there.get(own)]
-    for addresses in ([own], older):
+    devices = places()
+    ipv4_addresses = [
+        address for address, names in devices.items() if address.version == 4 and names == devices.get(own)
+    ]
+    for addresses in ([own], ipv4_addresses):
         if addresses and all(map(_has_no_neighbours, addresses)):
             return f"a router is between {addresses[0]} and every other host"
     return ""
 
 
 def _has_no_neighbours(own: Address) -> bool:
-    """The routes decide, not the prefix: some providers give a /26 with a route by way of the gateway.
+    """Return whether a router lies between the address `own` and at least two of its three nearest addresses.
+
+    The routes decide, not the prefix: some providers give a /26 with a route by way of the gateway.
 
     One of the three nearest addresses may be that gateway.
     """
@@ -102,7 +108,10 @@ def _has_no_neighbours(own: Address) -> bool:
 
 
 def _choose_address(vip: Address | None) -> Address:
-    """The address beside the VIP, else that of the default route, else the only one."""
+    """Return this server's address for the cluster: the one beside `vip`, else the default route's, else the only one.
+
+    Raises Refused if several addresses remain.
+    """
     if vip is not None and vip not in places() and founding.is_beside(vip):
         return founding.address_beside(vip)
     usable = _usable()
@@ -110,12 +119,13 @@ def _choose_address(vip: Address | None) -> Address:
         with suppress(Refused):  # There is no such default route.
             if (source := founding.address_towards(FAR[version])) in usable:
                 return source
-    others = [one for one in usable if one != vip] or usable
-    if len(fewer := [one for one in others if one.version == 4] or others) == 1:
+    others = [address for address in usable if address != vip] or usable
+    if len(fewer := [address for address in others if address.version == 4] or others) == 1:
         return fewer[0]
     raise OWN_ADDRESS_UNKNOWN.error(usable=", ".join(map(str, others)) or "none")
 
 
 def _usable() -> list[Address]:
+    """Return this server's addresses that others could reach: those on network cards, except link-local ones."""
     cards = {link.name for link in interfaces.every()}
-    return [one for one, names in places().items() if not one.is_link_local and cards.intersection(names)]
+    return [address for address, names in places().items() if not address.is_link_local and cards.intersection(names)]

@@ -20,14 +20,17 @@ _GROUP = 5
 
 @dataclass(frozen=True, slots=True)
 class JoinToken:
-    """`authority` is the start of the SHA-256 of the authority's certificate, so the network need not be trusted."""
+    """A one-time token for joining a cluster.
+
+    `authority` is the start of the SHA-256 of the authority's certificate, so the network need not be trusted.
+    """
 
     authority: bytes
     secret: bytes = field(repr=False)
 
     @classmethod
     def new(cls, authority_pem: str) -> JoinToken:
-        """A token with a fresh secret."""
+        """Return a token for the authority `authority_pem`, with a fresh random secret."""
         return cls(fingerprint(authority_pem), secrets.token_bytes(_SECRET_BYTES))
 
     @classmethod
@@ -42,11 +45,11 @@ class JoinToken:
         return cls(data[:_AUTHORITY_BYTES], data[_AUTHORITY_BYTES:])
 
     def render(self) -> str:
-        """As people copy it: eight groups of five letters and digits."""
+        """Return the token as people copy it: eight groups of five letters and digits. The inverse of `parse`."""
         text = base64.b32encode(self.authority + self.secret).decode()
         return "-".join(text[at : at + _GROUP] for at in range(0, len(text), _GROUP))
 
 
 def fingerprint(authority_pem: str) -> bytes:
-    """What a token says of an authority."""
+    """Return the fingerprint by which a token names an authority: the first 15 bytes of its certificate's SHA-256."""
     return hashlib.sha256(authority_pem.encode()).digest()[:_AUTHORITY_BYTES]

@@ -73,33 +73,35 @@ class DemoRun:
         return [host.name for host in self.lab.plan.serving]
 
     def promise(self, text: str, kept: bool, seen: str) -> None:
-        """Note a promise and show it."""
+        """Record and print whether the promise `text` was `kept`, with the evidence `seen`."""
         self.promises.append(DemoPromise(text, kept, seen))
         self.say(f"{'ok    ' if kept else 'BROKEN'} {text}: {seen}")
 
     def promise_soon(self, text: str, condition: Callable[[], bool]) -> None:
-        """Promise that `condition` comes true. How long that takes is shown, but depends on the machine."""
+        """Wait for `condition`, and record the promise `text` as kept if it comes true within two minutes."""
         try:
             self.promise(text, True, f"after {self.farm.wait(text, condition, seconds=_SHARE_TIMEOUT_S):.1f} s")
         except TimedOut:
             self.promise(text, False, f"not within {_SHARE_TIMEOUT_S} s")
 
     def prober(self) -> Prober:
-        """Probes of buckets of all nodes."""
+        """Return a prober that sends SYNs to buckets of all nodes."""
         return Prober(self.lab.plan, self.flows, PROBES_PER_SECOND)
 
     @property
     def flows(self) -> list[Flow]:
-        """What `prober` sends."""
+        """The flows that the demo's probes use: two from each client address."""
         return probe.flows_of(self.lab.plan, _FLOWS_PER_ADDRESS)
 
     def answered_by(self, since_ns: int) -> dict[str, int]:
-        """How many SYNs each node has answered since then."""
+        """Return how many SYNs each node has answered since `since_ns`."""
         return self.observer.observation(since_ns).by_node
 
 
 def distribution(story: DemoRun) -> None:
-    """Who serves what: buckets, new connections, long-lived connections, and load as HTTP clients make it."""
+    """Show how buckets, probes and connections spread over the nodes under load. Promise equal
+    shares and no failure.
+    """
     began = time.time_ns()
     with story.prober(), Load(story.lab.plan) as load:
         time.sleep(2)
@@ -120,7 +122,7 @@ def distribution(story: DemoRun) -> None:
 
 
 def drain(story: DemoRun, node: str) -> None:
-    """No new client for `node`, its connections stay; then back in."""
+    """Drain and undrain `node`. Promise that it gets no new client meanwhile, and that no connection is reset."""
     before = story.connections.tally()
     story.say(f"farmctl drain {node}")
     story.lab.api(story.nodes[0]).drain(node, reason="demo")
@@ -144,7 +146,7 @@ def drain(story: DemoRun, node: str) -> None:
 
 
 def reweight(story: DemoRun, node: str) -> None:
-    """Half the weight for `node`, then back."""
+    """Halve the weight of `node` and restore it. Promise that no connection is reset."""
     before = story.connections.tally()
     story.say(f"farmctl node weight {node} 50")
     story.lab.api(story.nodes[0]).set_weight(node, 50)
@@ -160,12 +162,15 @@ def reweight(story: DemoRun, node: str) -> None:
 
 
 def slow_node(story: DemoRun, node: str) -> None:
-    """The application on `node` slows down while its health page stays fast; then it recovers."""
+    """Slow the application on `node` down, then let it recover. Promise that the node loses its
+    share, and regains it.
+    """
     farm = story.farm
     site = PoolSite(farm)
     first_event = farm.last_event(node)
 
     def says_why() -> bool:
+        """Print the node's problem about being slow, and return whether its status has one."""
         problems = farm.problems(node)
         problem = problems.get("node-slow") or problems.get("node-fails-clients")
         if problem:
@@ -173,6 +178,7 @@ def slow_node(story: DemoRun, node: str) -> None:
         return problem is not None
 
     def show_visitors() -> None:
+        """Print which nodes serve the next second's visitors, and their longest wait."""
         views = crowd.next_views(_VISITORS_PER_SECOND)
         served = ", ".join(f"{name} {sum(view.text == name for view in views)}" for name in story.nodes)
         longest_ms = max((view.took_s for view in views), default=0) * 1000
@@ -222,8 +228,8 @@ def link_loss(story: DemoRun, node: str) -> None:
         result = load.stop()
     tally = story.connections.tally().since(before)
     seen = probe.takeover_of(story.observer, node, fault)
-    found = story.farm.first_event(others[0], EventType.MEMBER_FAILED, after=last)
-    detection = (event_ns(found) - fault) / 1e6
+    failure = story.farm.first_event(others[0], EventType.MEMBER_FAILED, after=last)
+    detection = (event_ns(failure) - fault) / 1e6
     story.figures["link_loss"] = {
         "detection_ms": round(detection, 1),
         "takeover_first_ms": seen.first_ms,
@@ -249,7 +255,7 @@ def link_loss(story: DemoRun, node: str) -> None:
 
 
 def freeze(story: DemoRun, node: str) -> None:
-    """SIGSTOP of farmd on `node`: its filter must stop by itself, while its nginx and its kernel go on."""
+    """Freeze farmd on `node` by SIGSTOP. Promise that its filter stops by itself, though nginx and the kernel go on."""
     others = [name for name in story.nodes if name != node]
     plan = story.lab.plan
     before = story.connections.tally()
@@ -286,7 +292,7 @@ def freeze(story: DemoRun, node: str) -> None:
 
 
 def application(story: DemoRun, node: str) -> None:
-    """kill -9 of nginx on `node`, whose server, farmd and lease are fine; then it is started again."""
+    """Kill nginx on `node` and start it again. Promise that no new client is refused meanwhile."""
     others = [name for name in story.nodes if name != node]
     before = story.connections.tally()
     story.say(f"a new client every 5 ms, then kill -9 for nginx on {node}; its server and farmd are fine")
@@ -304,9 +310,9 @@ def application(story: DemoRun, node: str) -> None:
         took = story.farm.wait_serving(story.nodes)
         time.sleep(_WATCH_S)
     seen = newcomers.since(killed)
-    lost = sum(one.fate is not Fate.ANSWERED for one in seen)
-    refused = sum(one.fate is Fate.REFUSED for one in seen)
-    longest_ms = max(one.wait_ms for one in seen)
+    lost = sum(newcomer.fate is not Fate.ANSWERED for newcomer in seen)
+    refused = sum(newcomer.fate is Fate.REFUSED for newcomer in seen)
+    longest_ms = max(newcomer.wait_ms for newcomer in seen)
     story.say(f"{node} gets its clients back after {took:.1f} s")
     story.figures["application"] = {"clients": len(seen), "refused": refused, "lost": lost, "longest_ms": longest_ms}
     story.promise(
@@ -318,11 +324,14 @@ def application(story: DemoRun, node: str) -> None:
 
 
 def crawler(story: DemoRun) -> None:
-    """One client takes all workers. The status names it, and one command blocks it on all nodes."""
+    """Let one client take all workers. Promise that the status names it, and that one command
+    blocks it on all nodes.
+    """
     site = PoolSite(story.farm)
     api = story.lab.api(story.nodes[0])
 
     def is_named() -> bool:
+        """Print the diagnosis that names the crawler, and return whether there is one."""
         status = api.status().data
         for cause in diagnose(status, api.other_statuses(status)).causes:
             if GREEDY_CLIENT.matches(cause.problem) and cause.problem["values"]["address"] == str(CRAWLER_ADDRESS):
@@ -331,6 +340,7 @@ def crawler(story: DemoRun) -> None:
         return False
 
     def wait_ms() -> int:
+        """Return the median wait of the next ordinary visitors, in milliseconds."""
         return round(1000 * median(view.took_s for view in crowd.next_views(_BYSTANDERS_PER_SECOND // 2)))
 
     with site.crowd(_BYSTANDERS_PER_SECOND) as crowd:
@@ -351,7 +361,7 @@ def crawler(story: DemoRun) -> None:
 
 
 def verdict(story: DemoRun) -> None:
-    """What the wire says about the whole demo."""
+    """Judge the whole demo by the captured packets: no SYN was answered twice, and the virtual MAC was used rightly."""
     seen = story.observer.observation()
     story.figures["wire"] = {"syns": seen.syns, "answered": seen.answered, "doubles": seen.doubles}
     story.say(f"the observer saw {seen.syns} SYNs; answers: {seen.by_node}; frames it missed: {seen.lost_frames}")
@@ -366,16 +376,19 @@ def verdict(story: DemoRun) -> None:
 
 
 def _promise_whole(story: DemoRun, what: str, tally: Tally) -> None:
+    """Record the promise that the change `what` has reset none of the demo's connections."""
     story.promise(f"{what}: no connection reset", tally.whole and tally.open == CONNECTIONS, _losses(tally))
 
 
 def _promise_others(story: DemoRun, node: str, tally: Tally) -> None:
+    """Record the promise that the failure of `node` has cost no connection of another node."""
     lost = tally.lost_except(node)
     seen = f"{lost} lost, {tally.strays} astray; {tally.lost - lost} were on {node} and connected again"
     story.promise(f"failure of {node}: no connection of another node lost", lost == 0 and tally.strays == 0, seen)
 
 
 def _promise_return(story: DemoRun, node: str, heal: Callable[[str], None]) -> None:
+    """Bring `node` back by calling `heal`, and record the promise that its return resets no connection."""
     before = story.connections.tally()
     heal(node)
     took = story.farm.wait_serving(story.nodes)
@@ -387,11 +400,14 @@ def _promise_return(story: DemoRun, node: str, heal: Callable[[str], None]) -> N
 
 
 def _losses(tally: Tally) -> str:
+    """Return the connection counts of `tally` as text: lost, astray, open, and requests answered."""
     return f"{tally.lost} lost, {tally.strays} astray, {tally.open} open, {tally.requests} requests answered"
 
 
 def _lease_left_ms(story: DemoRun, node: str) -> float:
-    """What is left of a node's lease, read from the kernel's pinned map: the node itself is not asked."""
+    """Return the milliseconds left of the lease of `node`, read from the kernel's pinned map
+    without asking the node.
+    """
     from farmd.filter.bitmaps import KernelBitmaps
 
     with closing(KernelBitmaps(story.lab.plan.pins / node)) as kernel:

@@ -82,7 +82,7 @@ _POLL_S = 0.1
 
 
 class ChromiumTab:
-    """Comes by the redirect, and keeps a WebSocket and an event stream until the block ends.
+    """A headless Chromium tab on the reference site, which keeps a WebSocket and an event stream until the block ends.
 
     Every `pause_s` it asks for a page and its favicon; each fourth time it posts the form instead.
     """
@@ -94,7 +94,7 @@ class ChromiumTab:
         self._clock_offset_s = time.time() - time.monotonic()
 
     def __enter__(self) -> Self:
-        """Return when its streams are open and it has got a page."""
+        """Start Chromium, and return once its streams are open and it has got a page."""
         with ExitStack() as held:
             folder = Path(held.enter_context(tempfile.TemporaryDirectory(ignore_cleanup_errors=True)))
             self._log = folder / "chromium.log"
@@ -113,7 +113,7 @@ class ChromiumTab:
         self._held.close()
 
     def views(self, since_s: float = 0.0) -> list[PageView]:
-        """Return the requests that began since then and have ended. Ask before the block ends."""
+        """Return the tab's finished requests that began at `since_s` or later. Call before the block ends."""
         views = []
         for kind, began_ms, ended_ms, status, node, release, text in _VIEW.findall(self._said()):
             began_s = int(began_ms) / 1000 - self._clock_offset_s
@@ -123,21 +123,25 @@ class ChromiumTab:
         return views
 
     def pages(self, since_s: float = 0.0) -> list[PageView]:
-        """As `views`, but only pages and forms."""
+        """Return the tab's finished page and form requests that began at `since_s` or later."""
         return [view for view in self.views(since_s) if view.kind in (RequestKind.PAGE, RequestKind.FORM)]
 
     def node(self, kind: RequestKind = RequestKind.PAGE) -> str:
-        """Return the node that has answered its last request of that kind."""
+        """Return the node that answered the tab's last request of `kind`."""
         return [view.node for view in self.views() if view.kind is kind][-1]
 
     def protocol(self) -> str:
-        """Return how it has loaded the page: `h2` for HTTP/2."""
+        """Return the protocol by which the tab loaded the page, such as `h2` for HTTP/2."""
         return str(_PROTOCOL.findall(self._said())[-1])
 
     def _said(self) -> str:
+        """Return all that Chromium has logged so far."""
         return self._log.read_text(errors="replace")
 
     def _wait_open(self, process: subprocess.Popen[bytes]) -> None:
+        """Wait until the tab has a page, a WebSocket and an event stream. Raises if Chromium ends
+        or takes two minutes.
+        """
         wanted = {RequestKind.PAGE, RequestKind.WEBSOCKET, RequestKind.EVENTS}
         deadline_s = time.monotonic() + _OPEN_S
         while not wanted <= {view.kind for view in self.views() if view.is_served}:
@@ -149,6 +153,7 @@ class ChromiumTab:
 
 
 def _end(process: subprocess.Popen[bytes]) -> None:
+    """Kill the process group of `process`, and wait for the process."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()

@@ -48,25 +48,25 @@ class Tally:
 
     @property
     def open(self) -> int:
-        """Connections that are established and have been answered."""
+        """The number of connections that are established and have been answered."""
         return sum(self.open_by_node.values())
 
     @property
     def lost(self) -> int:
-        """Connections that ended without being closed by us."""
+        """The number of connections that the server has reset or closed."""
         return sum(self.resets.values()) + sum(self.closes.values())
 
     @property
     def whole(self) -> bool:
-        """Whether no client with a connection could have noticed anything."""
+        """Whether no connection was lost, and none was answered by another node or socket."""
         return not self.lost and not self.strays
 
     def lost_except(self, node: str) -> int:
-        """Connections lost that `node` did not serve."""
+        """Return how many of the lost connections were served by other nodes than `node`."""
         return self.lost - self.resets.get(node, 0) - self.closes.get(node, 0)
 
     def since(self, earlier: Tally) -> Tally:
-        """What happened after `earlier`."""
+        """Return the counts of what has happened between the tally `earlier` and this one."""
         return Tally(
             self.open_by_node,
             self.requests - earlier.requests,
@@ -122,7 +122,7 @@ class Connections:
         self._thread = threading.Thread(target=self._loop.run_forever, name="connections", daemon=True)
 
     def open(self, *, seconds: float = 10.0) -> None:
-        """Open them all. FarmError if some have had no answer after `seconds`."""
+        """Open all connections. Raises FarmError if some have had no answer after `seconds`."""
         self._thread.start()
         self._run(self._open_all())
         deadline = time.monotonic() + seconds
@@ -133,7 +133,7 @@ class Connections:
             time.sleep(0.05)
 
     def close(self) -> None:
-        """Close them all and end the thread. Safe to repeat."""
+        """Close all connections and end the thread. Safe to repeat."""
         if self._loop.is_closed():
             return
         if self._thread.is_alive():
@@ -154,19 +154,21 @@ class Connections:
         self.close()
 
     def tally(self) -> Tally:
-        """What happened until now."""
+        """Return the counts of open, lost and stalled connections so far."""
         return self._run(self._tally())
 
     def unanswered_since(self, moment_s: float) -> int:
-        """How many connections have had no answer to a request made after `moment_s` of `time.monotonic`."""
+        """Return how many connections have had no answer to a request made after `moment_s` of `time.monotonic`."""
         return self._run(self._unanswered_since(moment_s))
 
     # -- in the loop's thread -------------------------------------------------------------------------------------
 
     async def _unanswered_since(self, moment_s: float) -> int:
+        """Count the connections without an answer to a request made after `moment_s`. Runs in the loop's thread."""
         return len(self._places) - sum(client.served_request_s > moment_s for client in self._clients)
 
     async def _tally(self) -> Tally:
+        """Take a snapshot of the counters. Runs in the loop's thread."""
         return Tally(
             dict(Counter(client.node for client in self._clients if client.node)),
             self._requests,
@@ -179,14 +181,16 @@ class Connections:
         )
 
     async def _open_all(self) -> None:
+        """Start connecting from every planned address, and start the watch for stalls."""
         for host in {place.host.name: place.host for place in self._places}.values():
             places = [place for place in self._places if place.host is host]
             # All at once: it takes a thread, and the loop waits for it.
-            for place, connection in zip(places, _bound(host, [each.client for each in places]), strict=True):
+            for place, connection in zip(places, _bound(host, [planned.client for planned in places]), strict=True):
                 self._spawn(self._connect(place, connection))
         self._spawn(self._watch())
 
     async def _close_all(self) -> None:
+        """Cancel all tasks, and abort all connections."""
         self._closing = True
         for task in self._tasks:
             task.cancel()
@@ -196,6 +200,7 @@ class Connections:
         await asyncio.sleep(0.05)  # transports close in a later turn of the loop
 
     async def _connect(self, place: _Place, first: socket.socket | None = None) -> None:
+        """Connect from `place` to the VIP, retrying until it works. `first` is a bound socket for the first try."""
         while not self._closing:
             connection, first = first or _bound(place.host, [place.client])[0], None
             try:
@@ -211,29 +216,31 @@ class Connections:
                 return
 
     async def _watch(self) -> None:
+        """Count the connections whose answer is overdue, four times a second."""
         while True:
             await asyncio.sleep(STALL_S / 4)
             for client in self._clients:
                 self._stalls += client.stalled_now()
 
     async def _reopen(self, place: _Place) -> None:
+        """Open the lost connection of `place` again after a short pause, and count that."""
         await asyncio.sleep(_REOPEN_S)
         await self._connect(place)
         self._reopened += 1
 
     def joined(self, client: _Client) -> None:
-        """A connection was established."""
+        """Register `client`, whose connection has just been established."""
         self._clients.add(client)
 
     def answered(self, waited_s: float, *, stray: bool) -> float:
-        """An answer came; how long to wait before the next request."""
+        """Count an answer that took `waited_s`, and return the seconds to wait before the next request."""
         self._requests += 1
         self._strays += stray
         self._longest_s = max(self._longest_s, waited_s)
         return self._period_s
 
     def left(self, client: _Client, error: Exception | None) -> None:
-        """A connection ended, closed by us or not."""
+        """Unregister `client`, whose connection has ended. Unless closing, count the loss and open it again."""
         self._clients.discard(client)
         if self._closing:
             return
@@ -241,16 +248,18 @@ class Connections:
         self._spawn(self._reopen(client.place))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+        """Run the coroutine `work` as a task that `close` will cancel."""
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run the coroutine `work` in the loop's thread, and wait for its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result()
 
 
 class _Client(asyncio.Protocol):
-    """One connection's life."""
+    """The protocol of one connection: sends a request, checks the answer, and repeats."""
 
     def __init__(self, owner: Connections, place: _Place) -> None:
         self.place = place
@@ -265,21 +274,23 @@ class _Client(asyncio.Protocol):
         self._stalled = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Begin to ask."""
+        """Register the new connection with its owner, and send the first request."""
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._owner.joined(self)
         self._ask()
 
     def data_received(self, data: bytes) -> None:
-        """Take in a part of an answer; judge it when it is whole."""
+        """Collect `data`. When the answer is complete, check that the same node and socket sent it, and plan the next
+        request.
+        """
         self._pending += data
         head, end, body = self._pending.partition(b"\r\n\r\n")
         if not end or not body.endswith(b"\n"):
             return
         self._pending = b""
-        found = _ANSWER.search(head)
-        node, serial, number = (found[1].decode(), int(found[2]), int(found[3])) if found else ("", 0, 0)
+        header = _ANSWER.search(head)
+        node, serial, number = (header[1].decode(), int(header[2]), int(header[3])) if header else ("", 0, 0)
         stray = self.node != "" and (node, serial, number) != (self.node, self._serial, self._number + 1)
         self.node, self._serial, self._number = self.node or node, serial, number
         self.served_request_s = self._asked_at or 0.0
@@ -288,7 +299,7 @@ class _Client(asyncio.Protocol):
         asyncio.get_running_loop().call_later(self._owner.answered(waited, stray=stray), self._ask)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Notify the owner."""
+        """Tell the owner that the connection has ended, by the error `exc` or by a close."""
         self._transport = None
         self._owner.left(self, exc)
 
@@ -300,20 +311,22 @@ class _Client(asyncio.Protocol):
         return news
 
     def hang_up(self) -> None:
-        """Close without waiting for anything."""
+        """Abort the connection at once."""
         if self._transport is not None:
             self._transport.abort()
 
     def _ask(self) -> None:
+        """Send the next HTTP request, if the connection is still open."""
         if self._transport is not None and not self._transport.is_closing():
             self._asked_at = time.monotonic()
             self._transport.write(b"GET / HTTP/1.1\r\nHost: farm\r\n\r\n")
 
 
 def _bound(host: Host, clients: Sequence[Address]) -> list[socket.socket]:
-    """A socket of the host for each of these addresses of it."""
+    """Return a non-blocking TCP socket in the namespace of `host` for each address in `clients`, bound to it."""
 
     def bind(client: Address) -> socket.socket:
+        """Return a new non-blocking TCP socket that is bound to `client`."""
         connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
         connection.setblocking(False)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

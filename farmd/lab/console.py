@@ -22,9 +22,9 @@ _START_S = 120
 
 
 def publish(plan: LabPlan) -> dict[str, str]:
-    """Start the relay unless it runs, and return the URL of each member."""
+    """Make each member's console reachable on this machine's loopback, and return the URLs by member."""
     file = plan.directory / "console.json"
-    if file.exists() and any(one.part is netns.ProcessRole.RELAY for one in netns.processes(plan.switch)):
+    if file.exists() and any(process.part is netns.ProcessRole.RELAY for process in netns.processes(plan.switch)):
         return dict(json.loads(file.read_text()))
     urls = {}
     numbers = []
@@ -50,7 +50,7 @@ def make_login(lab: Lab) -> str:
     members = lab.plan.members
     farm.wait(
         "each console answers",
-        lambda: all(_listens(one) and farm.status(one.name) for one in members),
+        lambda: all(_listens(member) and farm.status(member.name) for member in members),
         seconds=_START_S,
     )
     with suppress(TimedOut):  # The console then says why the farm does not serve.
@@ -62,5 +62,6 @@ def make_login(lab: Lab) -> str:
 
 
 def _listens(host: Host) -> bool:
+    """Return whether farm-web on `host` accepts connections."""
     with netns.in_namespace(host.namespace, socket.socket) as caller:
         return caller.connect_ex((relay.LOOPBACK, API_PORT)) == 0

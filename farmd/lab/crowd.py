@@ -100,6 +100,7 @@ class _Line:
         self.expiry: asyncio.TimerHandle | None = None
 
     def close(self) -> None:
+        """Close the connection without waiting for the server."""
         if not self.writer.is_closing():
             # As browsers do, it sends TLS's close_notify and does not wait for the server's.
             self.writer.close()
@@ -153,7 +154,7 @@ class PlannedCrowd:
             time.sleep(_POLL_S)
 
     def views(self, since_s: float = 0.0) -> list[PageView]:
-        """Return the requests that began since then and have ended, in the order in which they began."""
+        """Return the finished requests that began at `since_s` or later, in the order in which they began."""
         return [view for view in self._views[:] if view and view.began_s >= since_s]
 
     def all_views(self) -> list[PageView]:
@@ -166,6 +167,7 @@ class PlannedCrowd:
         return Counter(self._streams.copy().values())
 
     async def _arrive(self) -> None:
+        """Start each visit of the plan at its time, wait for all of them, and close the idle connections."""
         began_s = time.monotonic()
         async with asyncio.TaskGroup() as running:
             for visit in self._plan:
@@ -186,6 +188,7 @@ class PlannedCrowd:
                 return
 
     async def _visit(self, visit: PlannedVisit) -> None:
+        """Make the requests of `visit` in order, keeping its connection alive for reuse where the plan says so."""
         for number, request in enumerate(visit.requests, 1):
             if request.pause_s:
                 await self._pause(request.pause_s)
@@ -203,12 +206,14 @@ class PlannedCrowd:
                     line.expiry = asyncio.get_running_loop().call_later(visit.keep_s, self._expire, visit.visitor, line)
 
     def _expire(self, visitor: str, line: _Line) -> None:
+        """Close the idle connection `line` of `visitor`, whose keep-alive time is over."""
         line.close()
         self._idle[visitor].remove(line)
         if not self._idle[visitor]:
             del self._idle[visitor]
 
     def _take_idle(self, visitor: str) -> _Line | None:
+        """Take the most recent idle connection of `visitor` that is still open; None if there is none."""
         while visitor in self._idle:
             line = self._idle[visitor].pop()
             if not self._idle[visitor]:
@@ -234,10 +239,14 @@ class PlannedCrowd:
             await self._pause(min(_REOPEN_S, end_s - time.monotonic()))
 
     async def _close_at(self, end_s: float, line: _Line) -> None:
+        """Close `line` at the monotonic time `end_s`, or earlier if the crowd ends."""
         await self._pause(end_s - time.monotonic())
         line.close()
 
     async def _listen(self, line: _Line, opened: PageView) -> None:
+        """Read the WebSocket or event stream on `line` until it ends, answering pings, and count it
+        as open meanwhile.
+        """
         self._streams[line] = opened.node
         try:
             with closing(line), suppress(OSError, EOFError):
@@ -250,7 +259,10 @@ class PlannedCrowd:
             del self._streams[line]
 
     async def _view(self, visit: PlannedVisit, request: SiteRequest, connection: str) -> tuple[_Line | None, PageView]:
-        """Make a request and note it. The connection comes with it if that is of further use."""
+        """Make `request` and record its result. Return the connection (None if it is closed) and the result.
+
+        `connection` is the value of the `Connection` header.
+        """
         index = len(self._views)
         self._views.append(None)
         began_s = time.monotonic()
@@ -274,7 +286,9 @@ class PlannedCrowd:
     async def _ask(
         self, visit: PlannedVisit, request: SiteRequest, connection: str
     ) -> tuple[_Line, int, dict[str, str]]:
-        """Send a request, and read the head of its answer."""
+        """Send `request`, and return the connection, status and headers. Retries a GET that a reused connection
+        dropped.
+        """
         may_reuse = not request.hold_s and request.kind is not RequestKind.REDIRECT
         while True:
             reused = self._take_idle(visit.visitor) if may_reuse else None
@@ -292,6 +306,7 @@ class PlannedCrowd:
                 return line, int(status) if status.isdigit() else 0, headers
 
     async def _connect(self, source: Address, kind: RequestKind) -> _Line:
+        """Open a connection from `source` to the site: to port 80 for a redirect, else to the crowd's port."""
         port, context = (PORT_BY_ADDRESS, None) if kind is RequestKind.REDIRECT else (self._port, self._context)
         name = SITE_NAME if context else None
         streams = await asyncio.open_connection(
@@ -340,6 +355,7 @@ class Crawler(PlannedCrowd):
         super().__init__(namespace, plan, port=port, is_tls=is_tls, timeout_s=3.0, address=address)
 
     async def _visit(self, visit: PlannedVisit) -> None:
+        """Repeat `visit` until the crawler ends, pausing for a second after a failure."""
         while not self._closing.is_set():
             await super()._visit(visit)
             if visit.visitor not in self._idle:  # It has got no answer.
@@ -347,6 +363,7 @@ class Crawler(PlannedCrowd):
 
 
 def _encode(request: SiteRequest, connection: str) -> bytes:
+    """Return the HTTP/1.1 bytes of `request`, with `connection` as its `Connection` header."""
     headers = f"Host: {SITE_NAME}\r\nConnection: {connection}\r\n"
     if request.kind is RequestKind.FORM:
         headers += f"Content-Type: application/x-www-form-urlencoded\r\nContent-Length: {len(_ORDER)}\r\n"
@@ -357,6 +374,7 @@ def _encode(request: SiteRequest, connection: str) -> bytes:
 
 
 async def _read_body(reader: asyncio.StreamReader, headers: dict[str, str]) -> str:
+    """Read the body of an answer with these `headers`, and return it as stripped text."""
     length = headers.get("content-length")
     body = await (reader.read() if length is None else reader.readexactly(int(length)))
     return body.decode(errors="replace").strip()

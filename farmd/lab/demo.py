@@ -37,7 +37,7 @@ class _Stopped(BaseException):
 
 
 def run(json_output: bool = False) -> int:
-    """Run the demo; 0 only if every promise held. Text goes to stdout; with `json_output` one JSON object does instead.
+    """Run the demo, and return its exit status: 0 only if every promise held. `json_output` prints one JSON object.
 
     Errors: NotPermitted without root; FarmError with the package to install, or when the farm does not form.
     """
@@ -45,6 +45,7 @@ def run(json_output: bool = False) -> int:
     began = time.monotonic()
 
     def say(line: str) -> None:
+        """Print `line` with the seconds since the demo began; on standard error if the result is JSON."""
         stream = sys.stderr if json_output else sys.stdout
         stream.write(f"{time.monotonic() - began:6.1f} s  {line}\n" if line else "\n")
         stream.flush()
@@ -73,7 +74,7 @@ def run(json_output: bool = False) -> int:
 
 
 def summary(promises: list[DemoPromise], seconds: float) -> str:
-    """The closing table. Pure."""
+    """Return the demo's closing table: each promise, whether it held, and what was seen."""
     width = max(len(promise.text) for promise in promises)
     lines = ["", f"{'PROMISE':<{width}}  HELD  SEEN"]
     lines += [f"{p.text:<{width}}  {'yes ' if p.kept else 'NO  '}  {p.seen}" for p in promises]
@@ -83,12 +84,13 @@ def summary(promises: list[DemoPromise], seconds: float) -> str:
 
 
 def remains(lab: Lab) -> list[str]:
-    """What a lab that is down has left on this machine; empty if `down` is true."""
+    """Return the namespaces and folders of `lab` that still exist; empty after a complete `down`."""
     places = [str(path) for path in (lab.plan.directory, lab.plan.pins) if path.exists()]
     return [name for name in netns.namespaces() if lab.plan.owns_namespace(name)] + places
 
 
 def _play(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], figures: dict[str, Any]) -> None:
+    """Build the demo's lab and run all chapters under traffic, collecting `promises` and `figures`."""
     say("Set-up")
     began = time.monotonic()
     lab.down()  # what a killed demo left
@@ -109,6 +111,7 @@ def _play(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], fig
 
 @contextlib.contextmanager
 def _only_one() -> Iterator[None]:
+    """Hold the machine-wide lock of the demo during the block. Raises DEMO_RUNNING if another demo has it."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
         try:
             lock.bind("\0farmd-demo")
@@ -126,6 +129,7 @@ def _stoppable(clean_up: Callable[[], None]) -> Iterator[None]:
     deaf = False
 
     def stop(_number: int, _frame: FrameType | None) -> None:
+        """Raise `_Stopped` at the first signal, and ignore all later ones."""
         nonlocal deaf
         if not deaf:
             deaf = True

@@ -58,7 +58,9 @@ class ClientLine:
     """In each direction."""
 
     def address(self, client: int, version: int = 4) -> Address:
-        """The address of one of its 250 clients. Higher numbers wrap around."""
+        """Return the address of the line's client number `client`. There are 250 clients; higher
+        numbers wrap around.
+        """
         return _NETWORKS[version][256 * self.number + 1 + client % 250]
 
 
@@ -99,13 +101,14 @@ def build(plan: LabPlan) -> None:
 
 
 def _open_device() -> int:
+    """Attach to the tun device `wan` of the calling thread's namespace, and return its descriptor."""
     fd = os.open("/dev/net/tun", os.O_RDWR)
     fcntl.ioctl(fd, _TUNSETIFF, struct.pack("16sH22x", _DEVICE.encode(), _TUN_WITHOUT_HEADER))
     return fd
 
 
 def _carry(router_fd: int, internet_fd: int) -> None:
-    """Pass packets on in both directions, late or never, until the lab ends."""
+    """Pass packets between the two tun devices forever, with the delay and loss of each client's line."""
     waiting: list[tuple[float, int, int, bytes]] = []
     order = itertools.count()
     while True:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the farm in a lab says of itself, and waiting for it to say something."""
+"""Queries the cluster in a lab through its nodes' APIs, and waits for it to reach a state."""
 
 from __future__ import annotations
 
@@ -20,25 +20,25 @@ _LONGEST_POLL_S = 1.0
 
 
 class Farm:
-    """The nodes' own words, over their APIs. Every method may raise the errors of `farmd.client`."""
+    """The cluster in a lab, as its nodes' APIs report it. Every method may raise the errors of `farmd.client`."""
 
     def __init__(self, lab: Lab) -> None:
         self.lab = lab
 
     def status(self, node: str) -> FarmStatus:
-        """The farm as `node` sees it."""
+        """Return the cluster's status as `node` sees it."""
         return self.lab.api(node).status().data
 
     def buckets(self, node: str, *, group: str = "default") -> dict[str, int]:
-        """How many buckets of a group each node has in the view of `node`."""
+        """Return how many buckets of `group` each node has in the view of `node`."""
         return _buckets(self.status(node), group)
 
     def share(self, node: str, group: str) -> GroupShare:
-        """The part of a group that `node` has in its own view."""
+        """Return the weight and buckets that `node` has in `group`, according to its own view."""
         return _shares(self.status(node), group)[node]
 
     def problems(self, node: str) -> dict[str, ProblemData]:
-        """The problems in the status of `node`, by code."""
+        """Return the problems in the status of `node`, by code."""
         return {problem.get("code", ""): problem for problem in self.status(node)["problems"]}
 
     def add_module(self, name: str, module_toml: Callable[[Path], str]) -> None:
@@ -51,12 +51,13 @@ class Farm:
             self.lab.api(host.name).reload()
 
         def serves(node: str) -> bool:
+            """Return whether `node` owns buckets of the module, and reports it as serving."""
             return bool(self.buckets(node, group=name).get(node) and self.lab.api(node).module(name).data["serving"])
 
         self.wait(f"all serve {name}", lambda: all(serves(host.name) for host in plan.serving), seconds=120)
 
     def connections(self, node: str) -> dict[str, int]:
-        """How many connections each node has, as `node` knows it from heartbeats."""
+        """Return how many connections each node has, as `node` knows it from heartbeats."""
         return {member["name"]: member["connections"] or 0 for member in self.status(node)["members"]}
 
     def serves(self, node: str) -> bool:
@@ -64,9 +65,10 @@ class Farm:
         return _serves(self.status(node))
 
     def wait_serving(self, nodes: Collection[str], *, seconds: float = 30) -> float:
-        """Wait until exactly `nodes` own buckets, all agree on the view, and each serves; the seconds it took."""
+        """Wait until exactly `nodes` own buckets, agree on the view, and serve. Return the seconds that it took."""
 
         def formed() -> bool:
+            """Return whether all `nodes` serve under one view in which only they own buckets."""
             ballots = set()
             for node in nodes:
                 status = self.status(node)
@@ -84,7 +86,7 @@ class Farm:
         return bool(share and share["buckets"] and share["weight"] == FULL_WEIGHT and "hindrance" not in share)
 
     def wait_full_shares(self, group: str, *, seconds: float = 120) -> float:
-        """Wait until every node serves a group with its whole weight; the seconds it took."""
+        """Wait until every node serves `group` with its whole weight. Return the seconds that it took."""
         return self.wait(
             f"all nodes have their full share of {group}",
             lambda: all(self.has_full_share(host.name, group) for host in self.lab.plan.serving),
@@ -92,7 +94,7 @@ class Farm:
         )
 
     def wait(self, what: str, condition: Callable[[], bool], *, seconds: float = 30) -> float:
-        """Wait until `condition` holds; an API that does not answer yet is not an answer.
+        """Poll until `condition` is true. A FarmError from it, as from an API that is not up yet, counts as false.
 
         Returns the seconds it took. Raises TimedOut, which says what the wait was for.
         """
@@ -112,16 +114,18 @@ class Farm:
             time.sleep(min(max(_POLL_S, 4 * (time.monotonic() - asked)), _LONGEST_POLL_S))
 
     def last_event(self, node: str) -> int:
-        """The id of the newest event of `node`; 0 if it has none."""
+        """Return the id of the newest event of `node`, or 0 if it has none."""
         events = self.lab.api(node).events(after=-1, limit=1).data["events"]
         return events[-1]["id"] if events else 0
 
     def events(self, node: str, *, after: int = 0) -> list[EventData]:
-        """Events of `node` after an id, oldest first."""
+        """Return up to 1000 events of `node` with an id above `after`, oldest first."""
         return self.lab.api(node).events(after=after, limit=1000).data["events"]
 
     def first_event(self, node: str, kind: str, *, after: int) -> EventData:
-        """The first event of type `kind` after an id. NotFound if there is none yet."""
+        """Return the first event of `node` of the type `kind` with an id above `after`. Raises NotFound if there is
+        none.
+        """
         for event in self.events(node, after=after):
             if event["type"] == kind:
                 return event
@@ -129,20 +133,23 @@ class Farm:
 
 
 def _buckets(status: FarmStatus, group: str) -> dict[str, int]:
+    """Return how many buckets of `group` each node has in `status`."""
     return {node: share["buckets"] for node, share in _shares(status, group).items()}
 
 
 def _shares(status: FarmStatus, group: str) -> dict[str, GroupShare]:
+    """Return each node's share of `group` in `status`, by node name."""
     return {
         member["name"]: share for member in status["members"] for share in member["groups"] if share["group"] == group
     }
 
 
 def _serves(status: FarmStatus) -> bool:
+    """Return whether the node that reported `status` serves: under a started view, with a valid lease."""
     view = status["view"]
     return status["phase"] == "serving" and view is not None and view["started"] and status["lease"]["valid"]
 
 
 def event_ns(event: EventData) -> int:
-    """When an event happened: nanoseconds of CLOCK_REALTIME, as the observer's times are."""
+    """Return the time of `event` in nanoseconds of CLOCK_REALTIME, the unit of the observer's times."""
     return int(datetime.fromisoformat(event["at"]).timestamp() * 1e9)

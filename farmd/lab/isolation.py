@@ -30,7 +30,9 @@ _MARK = ".lab-"
 
 
 def environment(home: Path) -> dict[str, str]:
-    """The variables with which farmctl asks the host's farmd, and systemctl finds nobody to ask."""
+    """Return the environment variables that point farmctl at the farmd in `home`, and cut systemctl
+    off from systemd.
+    """
     return {
         "FARMD_LAB": home.parent.name,
         "FARMCTL_SOCKET": str(home / DEFAULT_SOCKET.name),
@@ -41,7 +43,9 @@ def environment(home: Path) -> dict[str, str]:
 
 
 def with_own_files(lab: str, home: Path, argv: Sequence[str]) -> list[str]:
-    """The command line that runs `argv` with a host's folders in the places of farmd's. Makes the mount points."""
+    """Return a command line that runs `argv` with the folders in `home` mounted over farmd's. Makes
+    the mount points.
+    """
     mounts = []
     for place, own in _FOLDERS.items():
         with writing(place, "Run as root"):
@@ -56,6 +60,7 @@ def with_own_files(lab: str, home: Path, argv: Sequence[str]) -> list[str]:
 
 
 def _make_mount_point(lab: str, place: Path) -> None:
+    """Create the folder `place` if it is missing, and mark it as used by `lab` unless the machine had it anyway."""
     if not place.exists() or any(place.glob(f"{_MARK}*")):
         place.mkdir(exist_ok=True)
         (place / f"{_MARK}{lab}").touch()

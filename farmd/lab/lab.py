@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A lab that is there: built, broken, healed and removed. Every verb may be called from a process of its own."""
+"""Builds a lab, injects faults, heals them and removes the lab. Each action may be called from a process of its own."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ _SERVER_TOOLS = {"systemd-nspawn": "systemd-container", "mmdebstrap": "mmdebstra
 
 @dataclass(frozen=True, slots=True)
 class HostStatus:
-    """What is left of one host: its processes, and which of its cables are pulled."""
+    """The state of one host: its processes, and which of its cables are pulled."""
 
     host: Host
     present: bool
@@ -58,7 +58,7 @@ class HostStatus:
 
     @property
     def summary(self) -> str:
-        """One line for people."""
+        """The host's processes and pulled cables in one line, such as "daemon, engine, 2 nginx, eth0 down"."""
         if not self.present:
             return "gone"
         seen = Counter(f"{process.part}{' (stopped)' if process.stopped else ''}" for process in self.processes)
@@ -89,7 +89,7 @@ class Lab:
 
     @classmethod
     def open(cls, name: str, *, run_dir: Path = LABS_DIR, pin_dir: Path = PIN_DIR) -> Lab:
-        """The lab called `name` that somebody built on this machine. NotFound if there is none."""
+        """Return the existing lab called `name` on this machine. Raises NotFound if there is none."""
         plan = _read_plan(LabPlan(name, run_dir=run_dir, pin_dir=pin_dir))
         if plan is None:
             raise NO_SUCH_LAB.error(lab=name)
@@ -126,7 +126,9 @@ class Lab:
             self._remove()
 
     def status(self) -> LabStatus:
-        """What is there now, from the kernel's point of view (ask a node's API for the farm's)."""
+        """Return the lab's hosts, processes and cut links as the kernel shows them. A node's API has the cluster's
+        status.
+        """
         hosts = tuple(self._host_status(host) for host in self.plan.hosts)
         return LabStatus(self.plan, hosts, self._cuts())
 
@@ -137,7 +139,7 @@ class Lab:
         return subprocess.run(self.command(host, argv), capture_output=True, text=True, check=False, timeout=timeout)
 
     def command(self, host: str, argv: Sequence[str], *, own_files: bool = False) -> list[str]:
-        """The command line that runs `argv` on a host, for callers that start it themselves.
+        """Return the command line that runs `argv` on `host`, for callers that start it themselves.
 
         farmctl asks that host's farmd. With `own_files`, /etc/farmd, /run/farmd and /var/lib/farmd are the host's too,
         but what the command mounts ends with it. A whole server always has its own files.
@@ -152,7 +154,9 @@ class Lab:
         return ["env", *variables, *netns.enter(target.namespace, argv)]
 
     def server(self, host: str) -> Server:
-        """A member as a server that can be rebooted and powered off. Refused if this lab has none."""
+        """Return the member `host` as a `Server` that can be rebooted and powered off. Refused in a lab without
+        servers.
+        """
         member = self._member(host)
         if not self.plan.servers:
             raise LAB_WITHOUT_SERVERS.error(lab=self.plan.name)
@@ -160,21 +164,21 @@ class Lab:
         return Server(member.name, member.namespace, self.plan.home(member), own_links)
 
     def api(self, host: str) -> Client:
-        """A member's local API."""
+        """Return a client for the local API of the member `host`."""
         if self.plan.servers:
             return Client(self.server(host).path(str(DEFAULT_SOCKET)))
         return Client(self.plan.home(self._member(host)) / "api.sock")
 
     def kill(self, host: str) -> None:
-        """kill -9 of a node's daemon and engine. Its filter and its nginx stay: the lease must stop it."""
+        """Kill the daemon and engine of `host` with SIGKILL. Its filter and nginx stay, so the lease must stop it."""
         self.send_signal(host, FARMD_PARTS, signal.SIGKILL)
 
     def kill_application(self, host: str) -> None:
-        """kill -9 of a node's nginx. `start` brings it back."""
+        """Kill the nginx of `host` with SIGKILL. `start` brings it back."""
         self.send_signal(host, (ProcessRole.NGINX,), signal.SIGKILL)
 
     def kill_daemon(self, host: str) -> None:
-        """kill -9 of the daemon alone; its engine lives on for its grace."""
+        """Kill only the daemon of `host` with SIGKILL. Its engine lives on for its grace period."""
         self.send_signal(host, (ProcessRole.DAEMON,), signal.SIGKILL)
 
     def stop(self, host: str) -> None:
@@ -182,15 +186,17 @@ class Lab:
         self.send_signal(host, (ProcessRole.DAEMON,), signal.SIGTERM)
 
     def freeze(self, host: str, parts: Sequence[ProcessRole] = FARMD_PARTS) -> None:
-        """SIGSTOP of a node's daemon and engine, or of one of them."""
+        """Stop the processes `parts` of `host` with SIGSTOP; by default its daemon and engine."""
         self.send_signal(host, parts, signal.SIGSTOP)
 
     def thaw(self, host: str, parts: Sequence[ProcessRole] = FARMD_PARTS) -> None:
-        """SIGCONT after `freeze`."""
+        """Continue the processes `parts` of `host` with SIGCONT, after `freeze`."""
         self.send_signal(host, parts, signal.SIGCONT)
 
     def send_signal(self, name: str, parts: Sequence[ProcessRole], number: signal.Signals) -> None:
-        """Signal these processes of a member. FarmError if none of them runs."""
+        """Send the signal `number` to the processes `parts` of the member `name`. Raises FarmError if none of them
+        runs.
+        """
         host = self._member(name)
         # The daemon first: one that sees its engine die starts another at once.
         order = sorted(netns.processes(host.namespace), key=lambda process: process.part is not ProcessRole.DAEMON)
@@ -245,10 +251,12 @@ class Lab:
     def route_vip(self, vip: Address | str, *hosts: str) -> None:
         """Have the router send an address to a host, as a provider does; by ECMP to several; to nobody without any."""
         self._need_router()
-        netns.ip_batch(self.plan.switch, router.route_command(ip_address(vip), [self.plan.host(one) for one in hosts]))
+        netns.ip_batch(
+            self.plan.switch, router.route_command(ip_address(vip), [self.plan.host(host) for host in hosts])
+        )
 
     def foreign_frames(self) -> dict[str, int]:
-        """The hosts whose frames the router or the strict switch has dropped for a foreign MAC, and how many."""
+        """Return, by host, how many frames the router or the strict switch has dropped for a foreign MAC."""
         if not self.plan.strict_switch:
             self._need_router()
         argv = netns.enter(self.plan.switch, ["nft", "-j", "list", "counters", "table", *router.GUARD_TABLE.split()])
@@ -259,10 +267,12 @@ class Lab:
     # -- how it is done -------------------------------------------------------------------------------------------
 
     def _need_router(self) -> None:
+        """Raise LAB_WITHOUT_ROUTER unless this is a routed lab."""
         if not self.plan.is_routed:
             raise LAB_WITHOUT_ROUTER.error(lab=self.plan.name)
 
     def _cut(self, pairs: Sequence[tuple[str, str]]) -> None:
+        """Drop all traffic from the first host of each of `pairs` to the second, at the switch and the router."""
         rules = render.cut_rules(self.plan, pairs)
         if self.plan.is_routed:
             host = self.plan.host
@@ -271,7 +281,7 @@ class Lab:
 
     @contextlib.contextmanager
     def _alone(self) -> Iterator[None]:
-        """Only one process builds or removes this lab. The lock ends with its owner, so it cannot go stale."""
+        """Hold the lock for building or removing this lab, or raise LAB_BUSY. The lock ends with its process."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
             try:
                 lock.bind(f"\0farmd-lab/{self.plan.directory}")
@@ -280,6 +290,7 @@ class Lab:
             yield
 
     def _build(self, progress: Callable[[str], None]) -> None:
+        """Create the lab's namespaces, cables, packet filters and files, and mark the lab as complete."""
         plan = self.plan
         make_folder(plan.directory)
         _write_plan(plan)
@@ -313,7 +324,7 @@ class Lab:
         (plan.directory / "whole").touch()
 
     def _prepare_native(self) -> None:
-        """What a cable between network cards does by itself, and veth only when told.
+        """Set the offloads of all veth pairs so that native XDP works on them as it does on real network cards.
 
         The switch's end takes what native XDP sends (it does so with GRO on), and hosts compute their checksums: veth
         leaves that undone, which XDP cannot know.
@@ -324,6 +335,7 @@ class Lab:
                 netns.in_namespace(host.namespace, partial(ethtool.switch, link.device, ethtool.TX_CHECKSUM, False))
 
     def _make_servers(self, progress: Callable[[str], None]) -> None:
+        """Give each member a disk with Debian, its network setup and the lab's nginx site."""
         from farmd.lab import serverdisk
 
         with ThreadPoolExecutor() as pool:  # Copying a disk takes seconds.
@@ -338,6 +350,7 @@ class Lab:
             copy.result()
 
     def _write_files(self) -> None:
+        """Write each member's farm.toml, keys and nginx files into its folder."""
         from farmd.joining import founding  # Slow to import, and only `up` needs it.
         from farmd.revisions.files import ClusterFiles
 
@@ -356,6 +369,7 @@ class Lab:
                 folder.chmod(0o755)
 
     def _start_missing(self, host: Host, progress: Callable[[str], None]) -> None:
+        """Start those of nginx, the pool application, farmd and farm-web that `host` lacks; or boot a whole server."""
         if self.plan.servers:
             progress(f"{host.name} boots")
             self.server(host.name).power_on()
@@ -375,33 +389,37 @@ class Lab:
             netns.start_detached(host.namespace, argv, log=home / "web.log")
 
     def _start_daemon(self, host: Host, progress: Callable[[str], None]) -> None:
+        """Start farmd in the namespace of `host`."""
         progress(f"farmd on {host.name}")
         home = self.plan.home(host)
         argv = [sys.executable, "-P", "-m", "farmd.daemon", "--config", str(home / "farm.toml")]
         netns.start_detached(host.namespace, argv, log=home / "farmd.log", environment=isolation.environment(home))
 
     def _start_pool(self, host: Host) -> None:
+        """Start the worker-pool application on `host`, with a new certificate."""
         home = self.plan.home(host)
         replace_file(home / pool.CERTIFICATE, pool.new_certificate(str(VIP)).encode(), mode=0o600)
         argv = [sys.executable, "-P", "-m", "farmd.lab.pool", host.name, str(home), str(POOL_PORT), str(POOL_TLS_PORT)]
         netns.start_detached(host.namespace, argv, log=home / "pool.log")
 
     def _start_balancer(self, host: Host) -> None:
+        """Start HAProxy on `host`, unless it runs."""
         home = self.plan.home(host)
         if ProcessRole.HAPROXY not in {process.part for process in netns.processes(host.namespace)}:
             argv = ["haproxy", "-db", "-f", str(home / "haproxy.cfg")]
             netns.start_detached(host.namespace, argv, log=home / "haproxy.log")
 
     def _remove(self) -> None:
-        mine = [name for name in netns.namespaces() if self.plan.owns_namespace(name)]
-        for namespace in mine:
+        """Kill the lab's processes, and delete its pins, namespaces, mirrors and files."""
+        namespaces = [name for name in netns.namespaces() if self.plan.owns_namespace(name)]
+        for namespace in namespaces:
             kill_server(namespace)
             netns.clear(namespace)
         # A pin keeps its program attached, so pins go before the interfaces they hold on to.
         shutil.rmtree(self.plan.pins, ignore_errors=True)
         for disk in self.plan.directory.glob("*/disk.img"):
             wait_free(disk)
-        for namespace in mine:
+        for namespace in namespaces:
             forget(namespace)
             netns.delete_namespace(namespace)
         isolation.remove_mount_points(self.plan.name)
@@ -412,18 +430,21 @@ class Lab:
             self.plan.pin_dir.rmdir()
 
     def _member(self, name: str) -> Host:
+        """Return the host called `name`. Raises FarmError unless it is a member of the cluster."""
         host = self.plan.host(name)
         if not host.is_member:
             raise HOST_WITHOUT_FARMD.error(host=host.name)
         return host
 
     def _link(self, name: str, network: int, *, up: bool) -> None:
+        """Plug in (`up`) or pull the cable of the host `name` to `network`."""
         host = self.plan.host(name)
         if not 0 <= network < len(host.links):
             raise HOST_WITHOUT_LINK.error(host=host.name, network=network, links=len(host.links))
         netns.ip_batch(self.plan.switch, render.link_command(host.links[network], up=up))
 
     def _host_status(self, host: Host) -> HostStatus:
+        """Return the processes and pulled cables of `host`, or that its namespace is gone."""
         if host.namespace not in netns.namespaces():
             return HostStatus(host, False, (), ())
         links = json.loads(netns.tool(["ip", "-n", self.plan.switch, "-json", "link"], subject=self.plan.switch))
@@ -432,6 +453,7 @@ class Lab:
         return HostStatus(host, True, tuple(netns.processes(host.namespace)), down)
 
     def _cuts(self) -> tuple[tuple[str, str], ...]:
+        """Return the pairs of switch ports (from, to) between which the switch drops traffic."""
         if self.plan.switch not in netns.namespaces():
             return ()
         argv = netns.enter(self.plan.switch, ["nft", "-j", "list", "set", *render.TABLE.split(), "cuts"])
@@ -442,7 +464,7 @@ class Lab:
 
 
 def make_folder(path: Path) -> None:
-    """With its parent, which the last lab that goes removes: it may do so between our two steps."""
+    """Create the folder `path` with its parents, retrying if another lab's removal deletes the parent meanwhile."""
     for _ in range(100):
         with contextlib.suppress(FileNotFoundError):
             path.mkdir(parents=True, exist_ok=True)
@@ -451,20 +473,23 @@ def make_folder(path: Path) -> None:
 
 
 def _stream(host: Host) -> str:
+    """Return the text of the long file that nginx on `host` sends slowly, to hold connections open."""
     return f"{host.name} holds this connection open\n" * _STREAM_LINES
 
 
 def _state_file(plan: LabPlan) -> Path:
+    """Return the path of the file in which the lab stores its plan."""
     return plan.directory / "lab.json"
 
 
 def _write_plan(plan: LabPlan) -> None:
+    """Store `plan` in the lab's folder, so that other processes can open and remove the lab."""
     fields = {key: value for key, value in asdict(plan).items() if key not in ("run_dir", "pin_dir")}
     replace_file(_state_file(plan), f"{json.dumps(fields, indent=2)}\n".encode(), mode=0o644)
 
 
 def _read_plan(like: LabPlan) -> LabPlan | None:
-    """The plan written down in the place where `like` would be."""
+    """Return the stored plan of the lab that has the name and folder of `like`, or None if there is none."""
     try:
         fields = json.loads(_state_file(like).read_text())
         kinds = {"profile": Profile, "delivery": Delivery, "attach_mode": AttachMode, "routing": Routing}

@@ -27,7 +27,7 @@ class LoadResult:
 
     @property
     def text(self) -> str:
-        """One line for people."""
+        """The result in one line: the requests that succeeded and failed, and their rate."""
         return f"{self.succeeded} requests succeeded, {self.failed} failed ({self.per_second:.0f} a second)"
 
 
@@ -53,7 +53,7 @@ class Load:
         self._running: list[subprocess.Popen[str]] = []
 
     def start(self) -> None:
-        """Begin. It keeps its connections open and asks as fast as it is answered."""
+        """Start wrk on each client. It keeps its connections open, and asks as fast as it is answered."""
         url = f"http://{VIP}:{PORT_BY_CONNECTION}/"
         argv = ["nice", "wrk", "-t1", f"-c{self._connections}", f"-d{_LONGEST_S}s", "--timeout", "2s", url]
         for host in self._plan.client_hosts:
@@ -69,7 +69,7 @@ class Load:
             )
 
     def stop(self) -> LoadResult:
-        """End it and add up what the clients counted."""
+        """Stop wrk on all clients, and return the sum of their counts."""
         running, self._running = self._running, []
         for process in running:
             process.send_signal(signal.SIGINT)
@@ -81,7 +81,7 @@ class Load:
         )
 
     def close(self) -> None:
-        """End it without asking for numbers. Safe to repeat."""
+        """Kill wrk on all clients without reading its results. Safe to repeat."""
         for process in self._running:
             process.kill()
             process.communicate()

@@ -11,7 +11,7 @@ from farmd.findings.catalogue.lab import LAB_NOT_REMOVED
 
 
 def forget_mirrors(lab: Path) -> None:
-    """Through a mirror's folder its directory can be reached: deleting the folder would delete the person's files.
+    """Remove every mirror in the lab's folder `lab`, so that deleting that folder cannot delete mirrored files.
 
     Raises FarmError, and nothing may be deleted.
     """

@@ -40,7 +40,7 @@ _PACKAGES = {"ip": "iproute2", "nft": "nftables", "nginx": "nginx", "nsenter": "
 
 
 class ProcessRole(StrEnum):
-    """What a process of a lab is."""
+    """The role of a process in a lab."""
 
     DAEMON = "daemon"
     ENGINE = "engine"
@@ -73,17 +73,17 @@ def require_tools(extra: Mapping[str, str] | None = None) -> None:
 
 
 def namespaces() -> list[str]:
-    """The names of all network namespaces of this machine."""
+    """Return the sorted names of this machine's network namespaces."""
     return sorted(os.listdir(NETNS_DIR)) if NETNS_DIR.is_dir() else []
 
 
 def enter(namespace: str, argv: Sequence[str]) -> list[str]:
-    """The command line that runs `argv` in a namespace. Only the network changes: the caller's bpffs stays visible."""
+    """Return the command line that runs `argv` in the network `namespace`. The caller's mounts, such as bpffs, stay."""
     return ["nsenter", f"--net={NETNS_DIR / namespace}", "--", *argv]
 
 
 def tool(argv: Sequence[str], *, subject: str, text: str | None = None) -> str:
-    """Run a tool with `text` as its input; its output. KernelError with the tool's own words if it fails."""
+    """Run `argv` with `text` as its input, and return its output. Raises KernelError about `subject` if it fails."""
     done = programs.run(argv, stdin=(text or "").encode())
     if done.failure:
         raise LAB_TOOL_FAILED.error(subject=subject, program=" ".join(argv), cause=done.failure)
@@ -112,6 +112,7 @@ def in_namespace(namespace: str, action: Callable[[], T]) -> T:
     failures: list[BaseException] = []
 
     def work() -> None:
+        """Enter the namespace and run `action`, keeping its result or exception for the caller."""
         try:
             _set_namespace(namespace)
             results.append(action())
@@ -130,6 +131,7 @@ def write_sysctls(namespace: str, values: Mapping[str, str]) -> None:
     """Write settings (paths below /proc/sys) of a namespace, in order."""
 
     def work() -> None:
+        """Write each value to its file below /proc/sys."""
         for path, value in values.items():
             Path("/proc/sys", path).write_text(value)
 
@@ -165,20 +167,23 @@ def start_detached(
 
 
 def processes(namespace: str) -> list[Process]:
-    """What runs in a namespace now, by pid; not ourselves."""
+    """Return the processes that run in the network `namespace`, sorted by pid, without this process."""
     try:
         inode = (NETNS_DIR / namespace).stat().st_ino
     except FileNotFoundError:
         return []
     return [
-        found
+        process
         for pid in _pids()
-        if pid != os.getpid() and _inode(pid) == inode and (found := _describe(pid)) is not None
+        if pid != os.getpid() and _inode(pid) == inode and (process := _describe(pid)) is not None
     ]
 
 
 def send_signal(namespace: str, process: Process, number: signal.Signals) -> bool:
-    """Signal a process if it still lives in that namespace; whether it did. The pid cannot be another's by now."""
+    """Send the signal `number` to `process` if it still lives in `namespace`, and return whether it did.
+
+    A pidfd makes sure that the signal cannot hit another process with the same pid.
+    """
     with contextlib.suppress(ProcessLookupError), scoped(os.pidfd_open(process.pid)) as handle:
         # The handle pins the process; only now is it safe to ask whose namespace it is in.
         if _inode(process.pid) != (NETNS_DIR / namespace).stat().st_ino:
@@ -193,11 +198,11 @@ def send_signal(namespace: str, process: Process, number: signal.Signals) -> boo
 def clear(namespace: str, *, seconds: float = 10) -> None:
     """Kill everything in a namespace; returns when nothing is left. FarmError if that takes longer than `seconds`."""
     deadline = time.monotonic() + seconds
-    while found := processes(namespace):
-        for process in found:
+    while running := processes(namespace):
+        for process in running:
             send_signal(namespace, process, signal.SIGKILL)
         if time.monotonic() > deadline:
-            raise LAB_PROCESSES_HANG.error(namespace=namespace, pids=[process.pid for process in found])
+            raise LAB_PROCESSES_HANG.error(namespace=namespace, pids=[process.pid for process in running])
 
 
 def delete_namespace(namespace: str) -> None:
@@ -207,6 +212,7 @@ def delete_namespace(namespace: str) -> None:
 
 
 def _set_namespace(namespace: str) -> None:
+    """Move the calling thread into the network `namespace`. Raises KernelError."""
     with (NETNS_DIR / namespace).open("rb") as handle:
         try:
             libc.call("setns", handle.fileno(), _CLONE_NEWNET)
@@ -215,17 +221,19 @@ def _set_namespace(namespace: str) -> None:
 
 
 def _pids() -> list[int]:
+    """Return the ids of all processes of this machine, ascending."""
     return sorted(int(name) for name in os.listdir("/proc") if name.isdigit())
 
 
 def _inode(pid: int) -> int | None:
-    """The number of a process's network namespace; None if the process is gone."""
+    """Return the inode number of the network namespace of `pid`, or None if the process is gone."""
     with contextlib.suppress(OSError):
         return os.stat(f"/proc/{pid}/ns/net").st_ino
     return None
 
 
 def _describe(pid: int) -> Process | None:
+    """Return the process `pid` with its role in the lab, judged by its command line; None if it has ended."""
     try:
         words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What makes a server configure its own network: the packages, units and files of each network manager. Pure."""
+"""The packages, units and files with which each network manager configures a lab's server. Pure."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class NetworkSetup:
 
 
 def setup(manager: NetworkManager | None, host: Host) -> NetworkSetup:
-    """With this, `manager` gives the server its addresses and its default route. None: the lab sets addresses."""
+    """Return the packages, units and files with which `manager` sets up the network of `host`; none for None."""
     match manager:
         case None:
             return NetworkSetup()
@@ -53,7 +53,9 @@ def setup(manager: NetworkManager | None, host: Host) -> NetworkSetup:
 
 
 def networkd_files(host: Host) -> dict[str, str]:
-    """The files for systemd-networkd. They go by the cards' MACs, so one disk may have those of several hosts."""
+    """Return the systemd-networkd files of `host`, by path. They match by MAC, so one disk may have those of several
+    hosts.
+    """
     return {
         f"etc/systemd/network/50-{host.name}-{link.device}.network": (
             f"[Match]\nMACAddress={link.mac_text}\n\n[Network]\nIPv6AcceptRA=no\n"
@@ -65,6 +67,7 @@ def networkd_files(host: Host) -> dict[str, str]:
 
 
 def _keyfile(link: Cable) -> str:
+    """Return NetworkManager's connection file for the addresses and gateway of `link`."""
     sections = {4: "method=disabled", 6: "method=link-local"}
     for address in link.addresses:
         gateway = f",{GATEWAY}" if GATEWAY in address.network else ""
@@ -74,6 +77,7 @@ def _keyfile(link: Cable) -> str:
 
 
 def _stanzas(link: Cable) -> str:
+    """Return ifupdown's stanzas for the addresses and gateway of `link`."""
     text = f"auto {link.device}\n"
     for address in link.addresses:
         text += f"iface {link.device} {'inet' if address.version == 4 else 'inet6'} static\n    address {address}\n"

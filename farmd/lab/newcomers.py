@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""New clients, one every few milliseconds, and what each of them lived through. Nobody notices a failure sooner."""
+"""Opens a new connection every few milliseconds, and records the outcome of each. Nobody notices a failure sooner."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _NODE = re.compile(rb"\r\nFarm-Connection: ([^/]+)/", re.IGNORECASE)
 
 
 class Fate(StrEnum):
-    """What became of a new client."""
+    """The outcome of a new client's connection."""
 
     ANSWERED = "answered"
     REFUSED = "refused"
@@ -68,14 +68,18 @@ class Newcomers:
         self._thread.join()
 
     def since(self, at_ns: int) -> list[Newcomer]:
-        """Clients that came at `at_ns` or later and whose fate is known, by the time of their coming."""
-        return sorted((one for one in list(self._found) if one.at_ns >= at_ns), key=lambda one: one.at_ns)
+        """Return the finished clients that came at `at_ns` or later, in the order of their arrival."""
+        return sorted(
+            (newcomer for newcomer in list(self._found) if newcomer.at_ns >= at_ns), key=lambda newcomer: newcomer.at_ns
+        )
 
     def _live(self) -> None:
+        """Run the clients' event loop in the client host's namespace, until the block ends."""
         in_namespace(self._namespace, lambda: self._loop.run_until_complete(self._arrive()))
         self._loop.close()
 
     async def _arrive(self) -> None:
+        """Start a new client every `every_s` until the block ends, then wait for the last ones."""
         clients: set[asyncio.Task[None]] = set()
         count, next_s = 0, time.monotonic()
         while not self._closing:
@@ -89,8 +93,9 @@ class Newcomers:
         await asyncio.gather(*clients)
 
     async def _one(self, *, ipv6: bool) -> None:
+        """Connect to the VIP once, make one request, and record the outcome, the wait and the answering node."""
         at_ns, began = time.time_ns(), time.monotonic()
-        fate, node, resent, connected = Fate.SILENT, "", 0, 0.0
+        outcome, node, resent, connected = Fate.SILENT, "", 0, 0.0
         with socket.socket(socket.AF_INET6 if ipv6 else socket.AF_INET) as client:
             client.setblocking(False)
             try:
@@ -98,17 +103,17 @@ class Newcomers:
                     await self._loop.sock_connect(client, (str(VIP6 if ipv6 else VIP), self._port))
                     connected = time.monotonic()
                     await self._loop.sock_sendall(client, b"GET / HTTP/1.1\r\nHost: farm\r\n\r\n")
-                    found, answer = None, b""
-                    while found is None and (more := await self._loop.sock_recv(client, 4096)):
+                    header, answer = None, b""
+                    while header is None and (more := await self._loop.sock_recv(client, 4096)):
                         answer += more
-                        found = _NODE.search(answer)
-                    fate, node = (Fate.ANSWERED, found[1].decode()) if found else (Fate.RESET, "")
+                        header = _NODE.search(answer)
+                    outcome, node = (Fate.ANSWERED, header[1].decode()) if header else (Fate.RESET, "")
                     info = client.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS + 4)
                     (resent,) = struct.unpack_from("=I", info, _TOTAL_RETRANS)
             except TimeoutError:
-                fate = Fate.SILENT
+                outcome = Fate.SILENT
             except OSError as error:
                 # `connect` itself reports a reset that came after the handshake, if this thread woke up late.
-                fate = Fate.RESET if connected or isinstance(error, ConnectionResetError) else Fate.REFUSED
+                outcome = Fate.RESET if connected or isinstance(error, ConnectionResetError) else Fate.REFUSED
         wait_ms = ((connected or time.monotonic()) - began) * 1000
-        self._found.append(Newcomer(at_ns, round(wait_ms, 3), fate, node, resent))
+        self._found.append(Newcomer(at_ns, round(wait_ms, 3), outcome, node, resent))

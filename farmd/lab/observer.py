@@ -39,13 +39,13 @@ class Asked:
 
     @property
     def answered_by(self) -> frozenset[bytes]:
-        """The MACs that answered; more than one is what must never be."""
+        """The MACs of the nodes that answered this SYN. More than one breaks the cluster's guarantee."""
         return frozenset(mac for _, mac in self.answers)
 
 
 @dataclass(frozen=True, slots=True)
 class Observation:
-    """What the wire says about a span of time."""
+    """The summary of the packets captured in a span of time."""
 
     syns: int
     answered: int
@@ -71,7 +71,7 @@ class Observer:
     """A capture on every client's port of a lab's switch, from `start` (or `with`) until `stop`."""
 
     def __init__(self, plan: LabPlan, *, moves: bool = False, other_macs: Collection[bytes] = ()) -> None:
-        """`moves`: the farm's delivery changes, so VIPs are where any of them puts them.
+        """Prepare a capture. `moves` says that the delivery may change, so a VIP may be announced in any mode's way.
 
         `other_macs`: virtual MACs that the farm may get meanwhile, beside the lab's own.
         """
@@ -87,7 +87,7 @@ class Observer:
         self._thread: threading.Thread | None = None
 
     def start(self) -> None:
-        """Begin to listen. The lab must be up."""
+        """Start capturing on the clients' switch ports, in a thread. The lab must be up."""
         ports = [host.links[0].port for host in self.plan.client_hosts]
         self._sockets = in_namespace(self.plan.switch, lambda: [open_capture(port) for port in ports])
         self._thread = threading.Thread(target=self._listen, name="observer", daemon=True)
@@ -111,20 +111,25 @@ class Observer:
         self.stop()
 
     def asked(self, since_ns: int = 0, until_ns: int | None = None) -> list[Asked]:
-        """The SYNs of a span of time, in order."""
+        """Return the SYNs captured from `since_ns` to `until_ns` (None: now), in order, each with its answers."""
         seen = list(self._asked.values())
         return [asked for asked in seen if since_ns <= asked.at_ns and (until_ns is None or asked.at_ns < until_ns)]
 
     def observation(self, since_ns: int = 0, until_ns: int | None = None) -> Observation:
-        """The verdict over a span of time."""
+        """Summarize the capture from `since_ns` to `until_ns`: who answered, double answers and wrong announcements."""
         self._lost += sum(lost_frames(capture) for capture in self._sockets)
-        announced = [said for at, said in self.announcements if since_ns <= at and (until_ns is None or at < until_ns)]
-        announced = [said for said in announced if said.announced_mac not in self._other_macs]
+        announced = [
+            announcement
+            for at, announcement in self.announcements
+            if since_ns <= at and (until_ns is None or at < until_ns)
+        ]
+        announced = [announcement for announcement in announced if announcement.announced_mac not in self._other_macs]
         return classify(
             self.plan, self.asked(since_ns, until_ns), announced, self._from_virtual_mac, self._lost, moves=self._moves
         )
 
     def _listen(self) -> None:
+        """Read frames from all capture sockets until `stop`. Runs in its own thread."""
         poller = select.poll()
         by_number = {capture.fileno(): capture for capture in self._sockets}
         for number in by_number:
@@ -134,6 +139,7 @@ class Observer:
                 self._drain(by_number[number])
 
     def _drain(self, capture: socket.socket) -> None:
+        """Process up to 256 frames that wait on the socket `capture`."""
         for _ in range(_BURST):
             try:
                 frame, extra, _, address = capture.recvmsg(256, 64)
@@ -142,6 +148,7 @@ class Observer:
             self._note(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
 
     def _note(self, frame: bytes, at_ns: int, *, outgoing: bool) -> None:
+        """Record `frame` if it is a client's SYN, a node's answer to one, or an ARP or neighbour announcement."""
         if outgoing and frame[6:12] in (self.plan.virtual_mac, *self._other_macs):
             self._from_virtual_mac += 1
         segment = read_syn(frame)
@@ -152,8 +159,8 @@ class Observer:
             asked = self._asked.get((segment.flow, segment.sequence))
             if asked is not None:
                 asked.answers.append((at_ns, segment.source_mac))
-        elif outgoing and (said := read_announcement(frame)) is not None:
-            self.announcements.append((at_ns, said))
+        elif outgoing and (announcement := read_announcement(frame)) is not None:
+            self.announcements.append((at_ns, announcement))
 
 
 def classify(
@@ -165,31 +172,32 @@ def classify(
     *,
     moves: bool = False,
 ) -> Observation:
-    """Say what a list of SYNs and announcements amounts to. Pure."""
+    """Summarize the SYNs `asked` and the announcements: count answers by node, double answers and wrong MACs. Pure."""
     syns = answered = 0
     by_node: Counter[str] = Counter()
     doubles: list[Asked] = []
-    for one in asked:
+    for syn in asked:
         syns += 1
-        names = sorted(plan.node_of_mac(mac) or mac.hex(":") for mac in one.answered_by)
+        names = sorted(plan.node_of_mac(mac) or mac.hex(":") for mac in syn.answered_by)
         answered += bool(names)
         by_node.update(names)
         if len(names) > 1:
-            doubles.append(one)
+            doubles.append(syn)
     at_nodes = {host.links[0].mac for host in plan.serving}
     right = {VIRTUAL_MAC, GROUP_MAC, *at_nodes} if moves else {plan.virtual_mac} if plan.virtual_mac else at_nodes
     wrong = [
-        f"{said.address} was announced at {said.announced_mac.hex(':')} by {said.source_mac.hex(':')}"
-        for said in announced
-        if said.address in (VIP, VIP6)
-        and said.announced_mac not in right
-        and not (said.announced_mac == said.source_mac and (moves or not plan.virtual_mac))
+        f"{announcement.address} was announced at {announcement.announced_mac.hex(':')} by {announcement.source_mac.hex(':')}"
+        for announcement in announced
+        if announcement.address in (VIP, VIP6)
+        and announcement.announced_mac not in right
+        and not (announcement.announced_mac == announcement.source_mac and (moves or not plan.virtual_mac))
     ]
-    examples = tuple(_in_words(plan, one) for one in doubles[:_EXAMPLES])
+    examples = tuple(_in_words(plan, syn) for syn in doubles[:_EXAMPLES])
     return Observation(syns, answered, dict(by_node), len(doubles), examples, from_virtual_mac, tuple(wrong), lost)
 
 
 def _in_words(plan: LabPlan, one: Asked) -> str:
+    """Describe which nodes answered `syn`, and how many milliseconds after it."""
     answers = ", ".join(
         f"{plan.node_of_mac(mac) or mac.hex(':')} after {(at - one.at_ns) / 1e6:.1f} ms" for at, mac in one.answers
     )
@@ -197,7 +205,7 @@ def _in_words(plan: LabPlan, one: Asked) -> str:
 
 
 def open_capture(device: str) -> socket.socket:
-    """A non-blocking packet socket on `device` of the calling thread's namespace, for `capture_filter` frames."""
+    """Open a non-blocking packet socket on `device` that captures SYNs, ARP and Neighbour Discovery with timestamps."""
     capture = PacketSocket()
     attach(capture, list(struct.iter_unpack("HBBI", capture_filter())))
     capture.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _RECEIVE_BUFFER)
@@ -207,7 +215,7 @@ def open_capture(device: str) -> socket.socket:
 
 
 def received_at(extra: list[tuple[int, int, bytes]]) -> int:
-    """The kernel's receive time from a message's ancillary data, in nanoseconds of CLOCK_REALTIME."""
+    """Return the kernel's receive time from a message's ancillary data `extra`, in nanoseconds of CLOCK_REALTIME."""
     for level, kind, data in extra:
         if level == socket.SOL_SOCKET and kind == _SO_TIMESTAMPNS:
             seconds, nanoseconds = struct.unpack("qq", data[:16])
@@ -216,6 +224,6 @@ def received_at(extra: list[tuple[int, int, bytes]]) -> int:
 
 
 def lost_frames(capture: socket.socket) -> int:
-    """Frames dropped by the kernel for want of room since the last call."""
+    """Return how many frames the kernel has dropped from `capture` for lack of room since the last call."""
     _, dropped = struct.unpack("II", capture.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8))
     return int(dropped)

@@ -20,7 +20,7 @@ _TCP_BYTES = 20 + len(_MSS_OPTION)
 
 @dataclass(frozen=True, slots=True)
 class Flow:
-    """A client's connection by its four names."""
+    """A client's TCP connection, identified by its two addresses and ports."""
 
     client: Address
     port: int
@@ -44,14 +44,16 @@ class Segment:
 
 
 def syn_frame(flow: Flow, sequence: int, source_mac: bytes, target_mac: bytes) -> bytes:
-    """A whole Ethernet frame with a SYN of `flow`."""
+    """Build an Ethernet frame with a TCP SYN of `flow` that has the number `sequence`."""
     head = struct.pack("!HHIIBBHHH", flow.port, flow.vport, sequence, 0, _TCP_BYTES // 4 << 4, SYN, 64240, 0, 0)
     packet = ip_packet(flow.client, flow.vip, _TCP, head + _MSS_OPTION, flags=DONT_FRAGMENT)
     return target_mac + source_mac + struct.pack("!H", _ETHERTYPE[flow.vip.version]) + packet
 
 
 def read_syn(frame: bytes) -> Segment | None:
-    """The segment in `frame` if it is TCP with the SYN flag, without fragments, tags or extension headers."""
+    """Parse `frame` as a TCP SYN or SYN-ACK. Return None for anything else, also with VLAN tags or
+    extension headers.
+    """
     ethertype = int.from_bytes(frame[12:14], "big")
     if ethertype == _ETHERTYPE[4] and len(frame) >= 54 and frame[23] == _TCP:
         source, target, at = frame[26:30], frame[30:34], 14 + (frame[14] & 0xF) * 4
@@ -78,7 +80,7 @@ class Announcement:
 
 
 def read_announcement(frame: bytes) -> Announcement | None:
-    """The announcement in `frame` if it is one. An advertisement must carry its MAC first."""
+    """Parse `frame` as an ARP reply, or a Neighbour Advertisement whose first option is its MAC; else return None."""
     ethertype = int.from_bytes(frame[12:14], "big")
     if ethertype == 0x0806 and len(frame) >= 42 and frame[20:22] == b"\0\2":
         return Announcement(IPv4Address(frame[28:32]), frame[22:28], frame[6:12])
@@ -89,6 +91,7 @@ def read_announcement(frame: bytes) -> Announcement | None:
 
 @lru_cache(maxsize=1024)
 def _address(packed: bytes) -> Address:
+    """Return the IP address with the bytes `packed`. Cached, because a capture sees few addresses very often."""
     return ip_address(packed)
 
 
@@ -116,7 +119,7 @@ _WANTED = (
 
 
 def capture_filter() -> bytes:
-    """A classic BPF program (array of `struct sock_filter`) that keeps SYNs, ARP and Neighbour Discovery."""
+    """Return a classic BPF program (array of `struct sock_filter`) that keeps SYNs, ARP and Neighbour Discovery."""
     lines = {label: line for line, (label, *_) in enumerate(_WANTED) if label}
     program = b""
     for line, (_, operation, operand, yes, no) in enumerate(_WANTED):

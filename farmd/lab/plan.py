@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a lab consists of: hosts, namespaces, links, addresses. Pure: nothing here touches the machine."""
+"""The plan of a lab: hosts, namespaces, links, addresses. Pure: nothing here touches the machine."""
 
 from __future__ import annotations
 
@@ -130,12 +130,12 @@ class Host:
 
     @property
     def is_member(self) -> bool:
-        """Whether it runs farmd."""
+        """Whether this host runs farmd, as a node or a witness."""
         return self.kind in (HostKind.NODE, HostKind.WITNESS)
 
     @property
     def addresses(self) -> tuple[Interface, ...]:
-        """Its addresses on the service network."""
+        """The host's addresses on the service network."""
         return self.links[0].addresses
 
 
@@ -182,6 +182,7 @@ class LabPlan:
     edge: bool = False
 
     def __post_init__(self) -> None:
+        """Raise FarmError if the plan's name, sizes or combination of options is invalid."""
         if not re.fullmatch(r"[a-z0-9]{1,8}", self.name):
             raise LAB_PLAN_INVALID.error(lab=self.name)
         if not 1 <= self.nodes <= MAX_LAB_NODES:
@@ -211,7 +212,7 @@ class LabPlan:
 
     @property
     def directory(self) -> Path:
-        """Where the lab keeps its files; removed with the lab."""
+        """The folder in which the lab keeps its files. It is removed with the lab."""
         return self.run_dir / self.name
 
     @property
@@ -225,7 +226,7 @@ class LabPlan:
         return self.namespace("sw")
 
     def namespace(self, short: str) -> str:
-        """The namespace of the host abbreviated `short`."""
+        """Return the name of the network namespace for the host abbreviated `short`, such as `n1`."""
         return f"fl-{self.name}-{short}"
 
     def owns_namespace(self, namespace: str) -> bool:
@@ -239,7 +240,7 @@ class LabPlan:
 
     @cached_property
     def members(self) -> tuple[Host, ...]:
-        """Nodes, then the witness, by number."""
+        """The hosts that run farmd: the nodes by number, then the witness."""
         hosts = [self._host(f"node{n + 1}", f"n{n + 1}", HostKind.NODE, n, (11 + n,)) for n in range(self.nodes)]
         if self.witness:
             hosts.append(self._host("witness", "w1", HostKind.WITNESS, self.nodes, (11 + self.nodes,)))
@@ -262,7 +263,7 @@ class LabPlan:
 
     @cached_property
     def balancers(self) -> tuple[Host, ...]:
-        """The load balancer in front, if the delivery wants one."""
+        """The host with HAProxy in front of the nodes; empty unless the lab has delivery `external` and a balancer."""
         if self.delivery is not Delivery.EXTERNAL or not self.balancer:
             return ()
         return (self._host("balancer", "b1", HostKind.BALANCER, 0, (_BALANCER_ADDRESS,)),)
@@ -274,7 +275,7 @@ class LabPlan:
 
     @cached_property
     def far_hosts(self) -> tuple[Host, ...]:
-        """The host behind that router. It has no cable to the switch."""
+        """The host `internet` behind the edge's router, or nothing without an edge. It has no cable to the switch."""
         return (Host("internet", HostKind.CLIENT, 0, self.namespace("i1"), ()),) if self.edge else ()
 
     @property
@@ -283,7 +284,7 @@ class LabPlan:
         return (*self.members, *self.client_hosts, *self.balancers, *self.routers)
 
     def host(self, name: str) -> Host:
-        """The host called `name`, in full or short (`node1` or `n1`). FarmError if there is none."""
+        """Return the host called `name`, in full or short (`node1` or `n1`). Raises FarmError if there is none."""
         for host in (*self.hosts, *self.far_hosts):
             if name == host.name or self.namespace(name) == host.namespace:
                 return host
@@ -291,26 +292,27 @@ class LabPlan:
 
     @property
     def virtual_mac(self) -> bytes | None:
-        """What VIPs resolve to; None: to the node that answers (delivery `directed`)."""
+        """The MAC that the VIPs resolve to; None in the deliveries without one, such as `directed`."""
         return {Delivery.FLOOD: VIRTUAL_MAC, Delivery.MULTICAST: GROUP_MAC}.get(self.delivery)
 
     def node_of_mac(self, mac: bytes) -> str | None:
-        """The host that has `mac`, by name."""
+        """Return the name of the host that has `mac`, or None."""
         return next((host.name for host in self.hosts for link in host.links if link.mac == mac), None)
 
     def debian_of(self, host: Host) -> int:
-        """The release of Debian that a server starts with."""
+        """Return the number of the Debian release that the server `host` starts with."""
         return self.debian[host.number % len(self.debian)]
 
     def network_manager_of(self, host: Host) -> NetworkManager | None:
-        """What configures a server's network, if the lab does not."""
+        """Return the network manager of the server `host`, or None if the lab sets its addresses."""
         return self.network_managers[host.number % len(self.network_managers)] if self.network_managers else None
 
     def home(self, host: Host) -> Path:
-        """Where a member keeps its files."""
+        """Return the folder in which `host` keeps its files."""
         return self.directory / host.name
 
     def _host(self, name: str, short: str, kind: HostKind, number: int, last: tuple[int, ...]) -> Host:
+        """Build a host with its cables, MACs and addresses. `last` are the last numbers of its addresses."""
         tag = {HostKind.NODE: 1, HostKind.WITNESS: 2, HostKind.CLIENT: 3, HostKind.BALANCER: 4, HostKind.ROUTER: 5}[
             kind
         ]
@@ -327,6 +329,7 @@ class LabPlan:
         return Host(name, kind, number, self.namespace(short), tuple(links))
 
     def _routed(self, link: Cable, short: str, last: tuple[int, ...]) -> Cable:
+        """Return `link` as a routed lab has it: on a bridge of its own, with routed addresses and gateways."""
         if self.routing is Routing.SUBNETS:
             net = last[0]
             texts = [f"10.77.{net}.{n}/24" for n in last] + [f"fd77:{net}::{n}/64" for n in last]

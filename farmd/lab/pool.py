@@ -116,6 +116,7 @@ class _PoolRequest:
 
     @property
     def is_last(self) -> bool:
+        """Whether the client wants the connection closed after this request."""
         return self.line.endswith("/1.0") or self.headers.get("connection", "").lower() == "close"
 
 
@@ -147,9 +148,11 @@ class WorkerPool:
         await server.serve_forever()
 
     def _set_fault(self, fault: PoolFault | None) -> None:
+        """Make the application show `fault` from now on; None ends the fault."""
         self._fault = fault
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Answer the HTTP requests of one connection until it ends, and log those that came over TLS."""
         serial = next(self._serials)
         client = writer.get_extra_info("peername")
         log = self._log if client is not None and writer.get_extra_info("ssl_object") is not None else None
@@ -176,6 +179,7 @@ class WorkerPool:
         return None
 
     async def _work(self, asked: _PoolRequest, reader: asyncio.StreamReader) -> HTTPStatus:
+        """Occupy a worker if the request needs one, and return its HTTP status under the current fault."""
         if self._fault is PoolFault.MAINTENANCE:
             return HTTPStatus.SERVICE_UNAVAILABLE
         if asked.path in (PAGE, ARTICLE, FORM):
@@ -190,6 +194,7 @@ class WorkerPool:
     async def _hold_websocket(
         self, asked: _PoolRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
+        """Accept a WebSocket, send the node's name, and ping the client until it closes."""
         every_s = float(asked.query.get("every_s", HEARTBEAT_S))
         key = asked.headers.get("sec-websocket-key", "") + _WEBSOCKET_GUID
         accept = base64.b64encode(hashlib.sha1(key.encode(), usedforsecurity=False).digest()).decode()
@@ -197,6 +202,7 @@ class WorkerPool:
         writer.write(self._head(HTTPStatus.SWITCHING_PROTOCOLS, headers) + frame(Opcode.TEXT, self._name.encode()))
 
         async def ping() -> None:
+            """Send a ping every `every_s`, until cancelled."""
             while True:
                 await asyncio.sleep(every_s)
                 writer.write(frame(Opcode.PING))
@@ -212,6 +218,7 @@ class WorkerPool:
     async def _send_events(
         self, asked: _PoolRequest, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
+        """Send the node's name as a server-sent event at intervals, until the client leaves."""
         every_s = float(asked.query.get("every_s", EVENT_PAUSE_S))
         headers = {"Content-Type": "text/event-stream", "X-Accel-Buffering": "no", "Connection": "close"}
         writer.write(self._head(HTTPStatus.OK, headers))
@@ -220,13 +227,14 @@ class WorkerPool:
             await asyncio.sleep(every_s)
 
     def _head(self, status: HTTPStatus, headers: dict[str, str]) -> bytes:
+        """Return the head of an HTTP answer with `status` and `headers`, which also names node and release."""
         headers = headers | {"Farm-Node": self._name, "Farm-Release": self._release, "Cache-Control": "no-store"}
         lines = [f"HTTP/1.1 {status} {status.phrase}", *(f"{name}: {value}" for name, value in headers.items())]
         return ("\r\n".join(lines) + "\r\n\r\n").encode()
 
 
 async def _read_request(reader: asyncio.StreamReader) -> _PoolRequest:
-    """Raises ValueError if it is no HTTP."""
+    """Read and parse one HTTP request, discarding its body. Raises ValueError if it is no HTTP."""
     line, headers = await read_head(reader)
     _, target, _ = line.split()
     path, _, query = target.partition("?")
@@ -242,7 +250,7 @@ def new_certificate(address: str) -> str:
 
 
 def main() -> None:
-    """Serve until the lab is removed."""
+    """Run the application with the command line's name, folder and ports, until the process is killed."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("name")
     parser.add_argument("folder", type=Path)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bounded SYN probes from client namespaces, and takeover as the observer's records tell it.
+"""Sends bounded SYN probes from client namespaces, and measures takeovers from the observer's records.
 
 A probe is a bare SYN with a sequence number of its own. A node answers it from its stack; the client's kernel, which
 knows nothing of it, resets what the answer opened. So every probe is a full test of the path and leaves nothing behind.
@@ -47,7 +47,9 @@ class Prober:
     """Sends SYNs of a set of flows in turn, `rate` a second in all, in a thread, between `start` and `stop`."""
 
     def __init__(self, plan: LabPlan, flows: Sequence[Flow], rate: int, *, moves: bool = False) -> None:
-        """`moves`: the farm's delivery or virtual MAC changes, so probes go where the client's kernel sends them."""
+        """Prepare probes for `flows`. With `moves`, the delivery or virtual MAC may change, so the client's kernel
+        routes them.
+        """
         if not flows or not 0 < rate <= MAX_RATE:
             raise ValueError(f"a prober needs flows and a rate of 1..{MAX_RATE} a second")
         self._rate = rate
@@ -60,12 +62,12 @@ class Prober:
         self.sent = 0
 
     def start(self) -> None:
-        """Begin to send."""
+        """Start sending probes in a thread."""
         self._thread = threading.Thread(target=self._send, name="prober", daemon=True)
         self._thread.start()
 
     def stop(self) -> None:
-        """Stop sending and close. Safe to repeat."""
+        """Stop sending probes, and close the sockets. Safe to repeat."""
         self._stopping.set()
         if self._thread is not None:
             self._thread.join()
@@ -80,6 +82,7 @@ class Prober:
         self.stop()
 
     def _send(self) -> None:
+        """Send SYNs of the flows in turn at the set rate, until `stop`. Runs in its own thread."""
         began, randomness = time.monotonic(), random.Random()
         while not self._stopping.wait(_STEP_S):
             due = int((time.monotonic() - began) * self._rate)
@@ -93,7 +96,9 @@ class Prober:
 
 
 def flows_of(plan: LabPlan, each: int, *, vport: int = PORT_BY_CONNECTION, ipv6: bool = False) -> list[Flow]:
-    """`each` flows from every client address; with affinity `client-ip-port` each is a bucket of its own."""
+    """Return `each` flows to the VIP from every client address. With affinity `client-ip-port` each is placed on its
+    own.
+    """
     vip = VIP6 if ipv6 else VIP
     return [
         Flow(address.ip, _FIRST_PORT + number, vip, vport)
@@ -105,12 +110,12 @@ def flows_of(plan: LabPlan, each: int, *, vport: int = PORT_BY_CONNECTION, ipv6:
 
 
 def owners(asked: Iterable[Asked]) -> dict[Flow, bytes]:
-    """Who last answered each probed flow, by MAC. Real connections are left out: nobody asks for them again."""
-    return {one.flow: one.answers[-1][1] for one in asked if one.answers and one.flow.port < FIRST_CLIENT_PORT}
+    """Return the MAC that last answered each probed flow. Real connections are left out: nobody asks for them again."""
+    return {syn.flow: syn.answers[-1][1] for syn in asked if syn.answers and syn.flow.port < FIRST_CLIENT_PORT}
 
 
 def takeover(asked: Iterable[Asked], victims: Iterable[Flow], fault_ns: int) -> Takeover:
-    """The takeover of the flows `victims` after a fault at `fault_ns`. Pure.
+    """Measure how long after the fault at `fault_ns` the flows `victims` were answered again. Pure.
 
     Only SYNs sent after the fault count, so an answer that was under way when the link went down is none.
     """
@@ -118,10 +123,10 @@ def takeover(asked: Iterable[Asked], victims: Iterable[Flow], fault_ns: int) -> 
     sampled = len(waiting)
     first: int | None = None
     last: int | None = None
-    for one in sorted(asked, key=lambda one: one.answers[0][0] if one.answers else 0):
-        if one.answers and one.at_ns > fault_ns and one.flow in waiting:
-            waiting.discard(one.flow)
-            last = one.answers[0][0]
+    for syn in sorted(asked, key=lambda syn: syn.answers[0][0] if syn.answers else 0):
+        if syn.answers and syn.at_ns > fault_ns and syn.flow in waiting:
+            waiting.discard(syn.flow)
+            last = syn.answers[0][0]
             first = last if first is None else first
     return Takeover(
         first_ms=None if first is None else (first - fault_ns) / 1e6,
@@ -132,22 +137,24 @@ def takeover(asked: Iterable[Asked], victims: Iterable[Flow], fault_ns: int) -> 
 
 
 def takeover_of(observer: Observer, node: str, fault_ns: int) -> Takeover:
-    """The takeover of the buckets that `node` served in the second before the fault. Its own answers don't count."""
+    """Measure the takeover of the flows that `node` served in the second before `fault_ns`,
+    ignoring its own answers.
+    """
     mac = observer.plan.host(node).links[0].mac
     before = owners(observer.asked(fault_ns - 1_000_000_000, fault_ns))
     victims = [flow for flow, owner in before.items() if owner == mac]
-    return takeover([one for one in observer.asked(fault_ns) if mac not in one.answered_by], victims, fault_ns)
+    return takeover([syn for syn in observer.asked(fault_ns) if mac not in syn.answered_by], victims, fault_ns)
 
 
 def last_answer_ms(observer: Observer, node: str, fault_ns: int) -> float:
-    """How long after the fault `node` last answered a new SYN, so far; 0 if it answered none.
+    """Return how many milliseconds after `fault_ns` the `node` last answered a new SYN; 0 if it answered none.
 
     A repeated answer does not count. If the filter closes in the middle of a handshake, the kernel sends its SYN-ACK
     again a second later, with no packet let in.
     """
     mac = observer.plan.host(node).links[0].mac
-    answered = [one for one in observer.asked(fault_ns) if mac in one.answered_by]
-    times = [min(at for at, by in one.answers if by == mac) for one in answered]
+    answered = [syn for syn in observer.asked(fault_ns) if mac in syn.answered_by]
+    times = [min(at for at, by in syn.answers if by == mac) for syn in answered]
     return max(0.0, (max(times, default=fault_ns) - fault_ns) / 1e6)
 
 
@@ -160,7 +167,9 @@ class _Sender:
         self._sockets = in_namespace(host.namespace, partial(self._open, host.links[0].device))
 
     def _open(self, device: str) -> dict[int, socket.socket]:
-        """By IP version. Where VIPs have no MAC of their own, the client's kernel finds out where to send."""
+        """Open the sockets for sending probes, by IP version: a packet socket on `device`, or raw IP without a virtual
+        MAC.
+        """
         if self._target is not None:
             wire = PacketSocket()
             wire.bind((device, 0))
@@ -171,6 +180,7 @@ class _Sender:
         }
 
     def send(self, flow: Flow, sequence: int) -> None:
+        """Send one SYN of `flow` with the number `sequence`."""
         wire = self._sockets[flow.vip.version]
         if self._target is not None:
             wire.send(syn_frame(flow, sequence, self._mac, self._target))
@@ -183,6 +193,7 @@ class _Sender:
 
 
 def _home_of(plan: LabPlan, flow: Flow) -> Host:
+    """Return the client host that has the source address of `flow`. Raises ValueError if there is none."""
     for host in plan.client_hosts:
         if any(address.ip == flow.client for address in host.addresses):
             return host

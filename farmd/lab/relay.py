@@ -14,6 +14,7 @@ LOOPBACK = "127.0.0.1"
 
 
 def _copy(source: socket.socket, target: socket.socket) -> None:
+    """Copy bytes from `source` to `target` until either ends, then shut down the writing side of `target`."""
     with suppress(OSError):
         target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while data := source.recv(1 << 16):
@@ -23,6 +24,7 @@ def _copy(source: socket.socket, target: socket.socket) -> None:
 
 
 def _pass_on(outer: socket.socket, namespace: str, port: int) -> None:
+    """Relay the connection `outer`, in both directions, to `port` on the loopback of `namespace`."""
     # By the node's own loopback, so that no pulled cable is in the way.
     with outer, suppress(OSError), netns.in_namespace(namespace, socket.socket) as inner:
         inner.connect((LOOPBACK, port))
@@ -33,13 +35,14 @@ def _pass_on(outer: socket.socket, namespace: str, port: int) -> None:
 
 
 def _serve(listener: socket.socket, namespace: str, port: int) -> None:
+    """Accept connections on `listener` forever, and relay each to `port` in `namespace`, in a thread."""
     while True:
         outer, _ = listener.accept()
         Thread(target=_pass_on, args=(outer, namespace, port)).start()
 
 
 def main() -> None:
-    """Serve until the lab is removed."""
+    """Relay the connections of each listener named on the command line, until the process is killed."""
     threads = []
     for word in sys.argv[2:]:
         number, _, namespace = word.partition("=")

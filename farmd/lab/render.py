@@ -45,7 +45,7 @@ group = "{POOL_GROUP}"
 
 
 def farm_toml(plan: LabPlan, host: Host) -> str:
-    """The farm.toml of one member. Only its [node] part differs between members."""
+    """Return the text of farm.toml for the member `host`. Only its [node] part differs between members."""
     home = plan.home(host)
     lines = [
         "[farm]",
@@ -91,7 +91,7 @@ def farm_toml(plan: LabPlan, host: Host) -> str:
 
 
 def pool_module_toml(home: Path) -> str:
-    """The module for the worker-pool application's TLS port, on the node whose files are in `home`."""
+    """Return the module.toml for the worker-pool application's TLS port, on the node whose files are in `home`."""
     return f"""balance = "load"
 access_log = {_quote(str(home / ACCESS_LOG))}
 
@@ -105,7 +105,7 @@ affinity = "client-ip-port"
 
 
 def nginx_conf(host: Host) -> str:
-    """The whole configuration of a node's nginx."""
+    """Return the whole nginx.conf of the node `host`."""
     temporary = "\n".join(
         f"    {kind}_temp_path tmp/{kind};" for kind in ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     )
@@ -121,7 +121,7 @@ http {{
 
 
 def nginx_site(host: Host, stream: str) -> str:
-    """A site that says which node it is, keeps connections open, and drips the file `stream` for long-held ones."""
+    """Return an nginx `server` block that answers with the name of `host`, and sends the file `stream` very slowly."""
     listens = "\n".join(f"    listen {port};\n    listen [::]:{port};" for port in SERVICE_PORTS)
     return f"""server {{
 {listens}
@@ -142,7 +142,9 @@ def nginx_site(host: Host, stream: str) -> str:
 
 
 def haproxy_cfg(plan: LabPlan) -> str:
-    """A load balancer that asks the health URL of each rule twice a second and believes what it hears twice."""
+    """Return the lab's haproxy.cfg, which checks each rule's health URL twice a second and acts on
+    two equal results.
+    """
     home = plan.home(plan.balancers[0])
     lines = [
         "global",
@@ -171,7 +173,7 @@ def haproxy_cfg(plan: LabPlan) -> str:
 
 
 def switch_batch(plan: LabPlan) -> str:
-    """For `ip -batch` in the switch's namespace: bridges and one cable for each link of each host.
+    """Return the `ip -batch` commands that create the switch's bridges, and a veth cable for each link of each host.
 
     In delivery `multicast` the switch snoops IGMP and asks, as switches do where multicast is used.
     """
@@ -198,14 +200,14 @@ def switch_batch(plan: LabPlan) -> str:
 
 
 def port_batch(plan: LabPlan) -> str:
-    """For `bridge -batch` in the switch's namespace: no unknown unicast where nobody needs it, but in `flood`."""
+    """Return the `bridge -batch` commands that stop the flooding of unknown unicast; "" if the lab needs flooding."""
     if plan.delivery is Delivery.FLOOD and not plan.strict_switch:
         return ""
     return "".join(f"link set dev {link.port} flood off\n" for host in plan.hosts for link in host.links)
 
 
 def host_batch(host: Host) -> str:
-    """For `ip -batch` in a host's namespace: its own addresses. VIPs are farmd's to set."""
+    """Return the `ip -batch` commands that give `host` its own addresses and routes. farmd sets the nodes' VIPs."""
     lines = ["link set lo up"]
     for link in host.links:
         lines.append(f"link set {link.device} up")
@@ -222,7 +224,7 @@ def host_batch(host: Host) -> str:
 
 
 def sysctls(host: Host | None) -> dict[str, str]:
-    """Settings of a host's namespace (None: the switch's), by path below /proc/sys."""
+    """Return the sysctl values for the namespace of `host` (None: the switch's), by path below /proc/sys."""
     if host is None:
         return {"net/ipv6/conf/all/disable_ipv6": "1", "net/ipv6/conf/default/disable_ipv6": "1"}
     common = {"net/ipv6/conf/all/accept_ra": "0", "net/ipv6/conf/default/accept_ra": "0"}
@@ -233,7 +235,7 @@ def sysctls(host: Host | None) -> dict[str, str]:
 
 
 def switch_rules() -> str:
-    """The switch's filter, at first empty: (from, to) pairs of ports that are cut, and ports cut from the gateway."""
+    """Return the switch's nft table, whose sets of cut port pairs and of ports cut from the gateway begin empty."""
     return f"""table {TABLE} {{
     set cuts {{ type ifname . ifname; }}
     set to_gateway {{ type ifname; }}
@@ -246,7 +248,7 @@ def switch_rules() -> str:
 
 
 def cut_rules(plan: LabPlan, pairs: Iterable[tuple[str, str]]) -> str:
-    """nft commands that drop everything from the first host of each pair to the second, on every network."""
+    """Return the nft commands that drop everything from the first host of each pair to the second, on every network."""
     elements: dict[str, list[str]] = {"cuts": [], "to_gateway": [], "from_gateway": []}
     for source, target in pairs:
         if GATEWAY_NAME in (source, target):
@@ -254,15 +256,15 @@ def cut_rules(plan: LabPlan, pairs: Iterable[tuple[str, str]]) -> str:
             other = plan.host(target if source == GATEWAY_NAME else source)
             elements[name] += [f'"{link.port}"' for link in other.links[:1]]
             continue
-        for one, other_link in zip(plan.host(source).links, plan.host(target).links, strict=False):
-            elements["cuts"].append(f'"{one.port}" . "{other_link.port}"')
+        for link, other_link in zip(plan.host(source).links, plan.host(target).links, strict=False):
+            elements["cuts"].append(f'"{link.port}" . "{other_link.port}"')
     return "".join(
         f"add element {TABLE} {name} {{ {', '.join(items)} }}\n" for name, items in elements.items() if items
     )
 
 
 def split_pairs(plan: LabPlan, groups: Sequence[Sequence[str]]) -> list[tuple[str, str]]:
-    """Every directed pair between different groups; hosts (and the gateway) that no group names belong to the first.
+    """Return every directed pair of hosts from different `groups`. Unnamed hosts and the gateway belong to the first.
 
     The router of a routed lab serves all groups, unless one names it.
     """
@@ -282,11 +284,12 @@ HEAL_RULES = "".join(f"flush set {TABLE} {name}\n" for name in ("cuts", "to_gate
 
 
 def link_command(link: Cable, *, up: bool) -> str:
-    """For `ip -batch` in the switch's namespace: plug or pull a cable. The host sees its carrier come or go."""
+    """Return the `ip -batch` command that plugs in (`up`) or pulls the cable `link` at the switch."""
     return f"link set {link.port} {'up' if up else 'down'}\n"
 
 
 def _member(member: Host) -> list[str]:
+    """Return the lines of the `[[member]]` table of `member` in farm.toml."""
     addresses = ", ".join(_quote(str(link.addresses[0].ip)) for link in member.links)
     lines = [
         "",
@@ -301,4 +304,5 @@ def _member(member: Host) -> list[str]:
 
 
 def _quote(text: str) -> str:
+    """Return `text` as a quoted TOML string."""
     return json.dumps(text)

@@ -27,7 +27,7 @@ SYSCTLS = {
 
 
 def router_batch(plan: LabPlan) -> str:
-    """For `ip -batch` in the router's namespace: its address on each link, and the routes to the hosts."""
+    """Return the `ip -batch` commands that give the router its address on each link, and its routes to the hosts."""
     lines = []
     for link in (host.links[0] for host in plan.hosts):
         for gateway in link.gateways:
@@ -42,21 +42,21 @@ def router_batch(plan: LabPlan) -> str:
 
 
 def route_command(vip: Address, hosts: Sequence[Host]) -> str:
-    """For `ip -batch` in the router's namespace: send `vip` to these hosts, by ECMP if several; to nobody if none.
+    """Return the `ip -batch` command that routes `vip` to `hosts`: by ECMP if several, to a blackhole if none.
 
     The next hop is the host's own address, so the router never asks who has the VIP.
     """
     if not hosts:
         return f"route replace blackhole {vip}/{vip.max_prefixlen}\n"
     hops = (
-        f"nexthop via {next(one.ip for one in host.addresses if one.version == vip.version)} dev {host.links[0].bridge}"
+        f"nexthop via {next(address.ip for address in host.addresses if address.version == vip.version)} dev {host.links[0].bridge}"
         for host in hosts
     )
     return f"route replace {vip}/{vip.max_prefixlen} {' '.join(hops)}\n"
 
 
 def router_rules() -> str:
-    """The router's filter, at first empty: pairs of links that are cut."""
+    """Return the router's nft table, whose set of cut pairs of links begins empty."""
     return f"""table {_TABLE} {{
     set cuts {{ type ifname . ifname; }}
     chain forward {{ type filter hook forward priority 0; iifname . oifname @cuts drop; }}
@@ -65,7 +65,7 @@ def router_rules() -> str:
 
 
 def guard_rules(plan: LabPlan) -> str:
-    """Drops and counts each host's frames under a foreign MAC. Only a router also looks into ARP."""
+    """Return the nft table that drops and counts each host's frames under a foreign MAC. A router also checks ARP."""
     counters = "".join(f"    counter {host.name} {{}}\n" for host in plan.hosts)
     guards = "".join(
         f'        iifname "{link.port}" {field} != {link.mac_text} counter name {host.name} drop\n'
@@ -82,7 +82,7 @@ def guard_rules(plan: LabPlan) -> str:
 
 
 def cut_rules(pairs: Iterable[tuple[Host, Host]]) -> str:
-    """nft commands that have the router drop everything from the first host of each pair to the second."""
+    """Return the nft commands that make the router drop everything from the first host of each pair to the second."""
     return "".join(
         f'add element {_TABLE} cuts {{ "{source.links[0].bridge}" . "{target.links[0].bridge}" }}\n'
         for source, target in pairs

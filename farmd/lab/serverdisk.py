@@ -58,7 +58,7 @@ rm -rf "$root"/var/lib/apt/lists/*
 
 
 def disk(extra: Sequence[str], progress: Callable[[str], None], debian: int = DEFAULT_DEBIAN) -> Path:
-    """The disk image of that release of Debian with `extra` packages beside the usual ones, built if it is not there.
+    """Return the path of a disk image of the release `debian` with the `extra` packages, building it if needed.
 
     Raises:
         FarmError: a package cannot be had; the message names the log.
@@ -79,23 +79,25 @@ def disk(extra: Sequence[str], progress: Callable[[str], None], debian: int = DE
 
 
 def sources_for(debian: int, sources: str) -> str:
-    """apt's `sources` of one release of Debian, rewritten for another: the same mirrors."""
+    """Rewrite apt's `sources` for the release `debian`, keeping the same mirrors."""
     rewritten = re.sub(r"(?m)^Suites:.*", lambda line: re.sub(r"(?<=\s)[a-z]+", SUITES[debian], line[0]), sources)
     # Debian 13 calls the keyring .pgp, and keeps the name that Debian 12 knows.
     return rewritten.replace("debian-archive-keyring.pgp", "debian-archive-keyring.gpg")
 
 
 def _folder() -> Path:
-    """Where a clone of the repository keeps what it builds; for an installed farmd, the system's cache."""
+    """Return the folder for disk images: `.build/servers` in a clone of the repository, else the system's cache."""
     clone = Path(__file__).parents[2]
     return clone / ".build" / "servers" if (clone / "pyproject.toml").exists() else Path("/var/cache/farmd/servers")
 
 
 def _digest(*parts: str) -> str:
+    """Return a short hash of `parts`, for the name of a disk image."""
     return hashlib.sha256("\n".join(parts).encode()).hexdigest()[:12]
 
 
 def _build(debian: int, scratch: Path) -> Path:
+    """Build a base disk image of the release `debian` in `scratch` with mmdebstrap, and return its path."""
     root, image = scratch / "root", scratch / "disk.img"
     options = [f"--dpkgopt=path-exclude={path}" for path in _SMALLER]
     options += [f"--dpkgopt={_QUICK}", '--aptopt=Acquire::Languages "none"']
@@ -117,6 +119,7 @@ def _build(debian: int, scratch: Path) -> Path:
 
 
 def _add(base: Path, packages: Sequence[str], scratch: Path) -> Path:
+    """Copy the disk image `base` into `scratch`, install `packages` on the copy, and return its path."""
     image = scratch / "disk.img"
     copy(base, image)
     change(image, _ADD, packages)
@@ -137,6 +140,7 @@ def copy(image: Path, target: Path) -> None:
 
 
 def _run(argv: list[str]) -> None:
+    """Run `argv`. If it fails, save its output in a log file, and raise LAB_DISK_NOT_BUILT."""
     done = programs.run(argv)
     if done.status:
         log = Path(tempfile.gettempdir()) / "farmd-lab-disk.log"

@@ -107,7 +107,9 @@ class Server:
         self.own_links = own_links
 
     def prepare(self, image: Path, files: dict[str, str], units: Sequence[str] = ()) -> None:
-        """Give it a new disk: a copy of `image`, with `files` by their path on the server, and `units` enabled."""
+        """Give the server a new disk: a copy of `image`, with `files` by their path on the server,
+        and `units` enabled.
+        """
         from farmd.lab import serverdisk
 
         (self.home / "root").mkdir(parents=True)
@@ -125,7 +127,7 @@ class Server:
     # -- power ----------------------------------------------------------------------------------------------------
 
     def power_on(self) -> None:
-        """Start it if it is off. Returns at once: see `wait_up`."""
+        """Boot the server if it is off. Returns at once: see `wait_up`."""
         if self.pid() is not None:
             return
         wait_free(self.home / "disk.img")
@@ -136,41 +138,41 @@ class Server:
         netns.start_detached(self.namespace, supervisor, log=log, environment=_ENVIRONMENT, folder=self.home)
 
     def wait_up(self, *, seconds: float = _BOOT_S) -> str:
-        """Wait until every unit has started or failed; systemd's word for the result: `running` or `degraded`."""
+        """Wait until every unit has started or failed, and return systemd's state: `running` or `degraded`."""
         self._wait("every unit has started", lambda: self._state() in _UP, seconds)
         return self._state()
 
     def power_off(self, *, seconds: float = _BOOT_S) -> None:
-        """Shut it down as an administrator does, and wait for the end."""
+        """Shut the server down with `systemctl poweroff`, and wait until it is off."""
         self._must(["systemctl", "poweroff"])
         self._wait("it is off", lambda: self.pid() is None, seconds)
 
     def reboot(self, *, seconds: float = _BOOT_S) -> str:
-        """Reboot it as an administrator does, and wait until it is up again; as `wait_up`."""
+        """Reboot the server with `systemctl reboot`, wait until it is up again, and return systemd's state."""
         before = self.pid()
         self._must(["systemctl", "reboot"])
         self._wait("it starts again", lambda: self.pid() not in (None, before), seconds)
         return self.wait_up(seconds=seconds)
 
     def power_cut(self) -> None:
-        """Take its power away: every process ends at once, and what was not flushed to the disk is lost."""
+        """Cut the server's power: every process ends at once, and what was not flushed to the disk is lost."""
         netns.nft(self.namespace, _SILENCE)  # Else a mirror may notice its dead disk in time, and hand over.
         self.lose_disk()
         kill_server(self.namespace)
 
     def lose_disk(self) -> None:
-        """Its disk answers with errors until its next boot, and what was not flushed is lost. Its processes go on."""
+        """Make the server's disk fail until its next boot, losing what was not flushed. Its processes go on."""
         with scoped(os.open(f"/proc/{self._running()}/root", os.O_RDONLY)) as root:
             fcntl.ioctl(root, _EXT4_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
 
     # -- in it ----------------------------------------------------------------------------------------------------
 
     def pid(self) -> int | None:
-        """Its process 1 as this machine numbers it; None while it is off or does not run its own systemd yet."""
+        """Return the pid of the server's systemd on this machine; None while it is off, or systemd does not run yet."""
         return _first_process(self.namespace)
 
     def command(self, argv: Sequence[str], *, outer_network: bool = False) -> list[str]:
-        """The command line that runs `argv` on the server; with `outer_network` in this machine's network."""
+        """Return the command line that runs `argv` on the server; with `outer_network` in this machine's network."""
         spaces = ["--mount", "--uts", "--ipc", "--pid", "--cgroup"] + ([] if outer_network else ["--net"])
         environment = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8"]
         terminal = [f"TERM={os.environ['TERM']}"] if "TERM" in os.environ else []
@@ -182,13 +184,13 @@ class Server:
     def run(
         self, argv: Sequence[str], *, text: str | None = None, timeout: float | None = None, outer_network: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run a command as its root, with `text` as input, and wait; the exit status is the caller's to judge."""
+        """Run `argv` as root on the server with `text` as input, and return the result without checking its status."""
         command = self.command(argv, outer_network=outer_network)
         given = {"stdin": subprocess.DEVNULL} if text is None else {"input": text}
         return subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout, **given)
 
     def path(self, path: str) -> Path:
-        """A file of the running server as this machine can open it; sockets too."""
+        """Return the path by which this machine reaches the file or socket `path` of the running server."""
         return Path(f"/proc/{self._running()}/root") / path.lstrip("/")
 
     def install(self, package: Path) -> None:
@@ -201,7 +203,8 @@ class Server:
     # -- how it is done -------------------------------------------------------------------------------------------
 
     def _reset_network(self) -> None:
-        """Remove what a real server does not have at its boot. The namespace outlives its server.
+        """Remove the firewall rules, bridges, addresses and tracked connections that the last boot left in the
+        namespace.
 
         That includes bridges. Otherwise: 1. Unsent data keeps the network of a dead container alive. 2. The next
         container gets the same address, and the dead one answers in its place.
@@ -214,24 +217,30 @@ class Server:
         netns.in_namespace(self.namespace, conntrack.forget_all)
 
     def _running(self) -> int:
+        """Return the pid of the server's systemd. Raises LAB_SERVER_OFF if the server is off."""
         pid = self.pid()
         if pid is None:
             raise LAB_SERVER_OFF.error(host=self.name)
         return pid
 
     def _must(self, argv: Sequence[str]) -> None:
+        """Run `argv` on the server, and raise FarmError with its output if it fails."""
         done = self.run(argv)
         if done.returncode != 0:
             words = (done.stderr or done.stdout).strip()
             raise LAB_SERVER_COMMAND_FAILED.error(subject=self.name, program=" ".join(argv), cause=words)
 
     def _state(self) -> str:
-        """systemd's word for it. Its own `--wait` gives up while the bus has not started, and hangs with a unit."""
+        """Return what `systemctl is-system-running` prints, or "" while the server is off.
+
+        Its option `--wait` is of no use: it gives up while the bus has not started, and hangs with a unit.
+        """
         if self.pid() is None:
             return ""
         return self.run(["systemctl", "is-system-running"]).stdout.strip()
 
     def _wait(self, what: str, condition: Callable[[], bool], seconds: float) -> None:
+        """Poll until `condition` is true. After `seconds`, raise a timeout that names `what` was awaited."""
         deadline = time.monotonic() + seconds
         while not condition():
             if time.monotonic() > deadline:
@@ -259,7 +268,7 @@ def kill_server(namespace: str, *, seconds: float = 20) -> None:
 
 
 def forget(namespace: str) -> None:
-    """Remove what a server that is off has left in the kernel: its control groups."""
+    """Remove the control groups that the server in `namespace` has left behind. The server must be off."""
     for top in (_CGROUPS / "unified", _CGROUPS / "systemd", _CGROUPS):
         for folder, _, _ in os.walk(top / _cgroup(namespace), topdown=False):
             os.rmdir(folder)
@@ -278,6 +287,7 @@ def wait_free(disk: Path, *, seconds: float = 60) -> None:
 
 
 def _first_process(namespace: str) -> int | None:
+    """Return the pid of the systemd that is process 1 of the server in `namespace`, or None if none runs."""
     for process in netns.processes(namespace):
         try:
             status = Path(f"/proc/{process.pid}/status").read_text()
@@ -291,4 +301,5 @@ def _first_process(namespace: str) -> int | None:
 
 
 def _cgroup(namespace: str) -> str:
+    """Return the name of the control group for the server in `namespace`."""
     return f"farmd-lab-{namespace}"

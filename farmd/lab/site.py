@@ -135,9 +135,9 @@ class ReferenceSite:
     def form(self) -> None:
         """Type the README's commands, and wait until all nodes serve the site."""
         first, *others = self.nodes
-        said = self.type_in(first, INIT)
+        output = self.type_in(first, INIT)
         for node in others:
-            self.type_in(node, _join_line(said if node == others[0] else self.type_in(first, INVITE)))
+            self.type_in(node, _join_line(output if node == others[0] else self.type_in(first, INVITE)))
         self.type_in(first, ADD_MODULE)
         self.type_in(first, SYNC)
         self.wait_healthy()
@@ -160,7 +160,9 @@ class ReferenceSite:
         )
 
     def forget_faults(self) -> None:
-        """Restart farmd on all nodes. Else a node that has failed stays on trial until it has served visitors."""
+        """Restart farmd on all nodes, and wait for health. A node that has failed is otherwise doubted until it serves
+        visitors.
+        """
         self.run_on_all("systemctl restart farmd")
         self.wait_healthy()
 
@@ -204,15 +206,18 @@ class ReferenceSite:
         return self._must(node, script, ["sh", "-ec", script])
 
     def run_on_all(self, script: str) -> None:
-        """As `run`, on all servers at once."""
+        """Run the shell `script` on all servers at once. Raises FarmError if it fails on any."""
         with ThreadPoolExecutor() as threads:
             list(threads.map(lambda node: self.run(node, script), self.nodes))
 
     def type_in(self, node: str, command: str) -> str:
-        """As `run`, but at a terminal, where each question gets its default answer."""
+        """Run `command` on `node` at a terminal, giving each question its default answer, and return the output."""
         return self._must(node, command, ["script", "-qec", command, "/dev/null"], "\n" * _MOST_QUESTIONS)
 
     def _must(self, node: str, shown: str, argv: list[str], typed: str | None = None) -> str:
+        """Run `argv` on `node` with the input `typed`, and return its output. Raises FarmError, naming `shown`, if it
+        fails.
+        """
         done = self.lab.server(node).run(argv, text=typed, timeout=_COMMAND_S)
         if done.returncode != 0:
             raise LAB_SERVER_COMMAND_FAILED.error(

@@ -162,15 +162,19 @@ def until(end_s: float, plan: Iterable[PlannedVisit]) -> Iterator[PlannedVisit]:
 
 
 def _with_assets(rate: float, form_share: float, seed: int) -> Iterator[PlannedVisit]:
-    """A browser's first page needs all assets. Later ones find them in its cache, but ask for the favicon again."""
+    """Yield the visits of browsers that load `rate` pages a second, of which `form_share` of the later ones post the
+    form.
+
+    A browser's first page needs all assets. Later ones find them in its cache, but ask for the favicon again.
+    """
     draw = random.Random(f"assets {seed}")
-    known: set[str] = set()
+    returning: set[str] = set()
     for visit in browsers(rate, (), present=len(CROWD_ADDRESSES), stay_s=_ORDINARY_STAY_S, seed=seed):
         requests: tuple[SiteRequest, ...]
-        if visit.visitor in known:
+        if visit.visitor in returning:
             requests = (_ORDER if draw.random() < form_share else _ARTICLE, _FAVICON)
         else:
-            known.add(visit.visitor)
+            returning.add(visit.visitor)
             requests = (_ARTICLE, *_ASSETS, _FAVICON)
             if draw.random() < _REDIRECTED_SHARE:
                 requests = (_REDIRECT, *requests)
@@ -178,6 +182,7 @@ def _with_assets(rate: float, form_share: float, seed: int) -> Iterator[PlannedV
 
 
 def _arrivals(rate: float, draw: random.Random) -> Iterator[float]:
+    """Yield endless arrival times in seconds from 0, as a Poisson process of `rate` a second."""
     at_s = 0.0
     while True:
         yield at_s

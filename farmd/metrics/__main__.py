@@ -25,7 +25,7 @@ from farmd.model.nodes import Role
 
 
 def main() -> None:
-    """Serve until SIGTERM or SIGINT."""
+    """Run the standalone Prometheus exporter until SIGTERM or SIGINT. A FarmError becomes the exit message."""
     try:
         asyncio.run(_serve(_parse()))
     except FarmError as error:
@@ -33,6 +33,7 @@ def main() -> None:
 
 
 async def _serve(arguments: argparse.Namespace) -> None:
+    """Serve the metrics of the farmd at `arguments.socket` over HTTP, until SIGTERM or SIGINT."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -49,6 +50,7 @@ async def _serve(arguments: argparse.Namespace) -> None:
 
 
 def _parse() -> argparse.Namespace:
+    """Parse the exporter's command line. Exits if the state folder is not writable."""
     parser = argparse.ArgumentParser(prog="python -m farmd.metrics", description="Prometheus exporter of a farmd.")
     parser.add_argument("--socket", type=Path, default=DEFAULT_SOCKET, help="farmd's API (default: %(default)s)")
     words = "IP address to listen on (default: %(default)s)"

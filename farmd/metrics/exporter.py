@@ -32,7 +32,7 @@ _T = TypeVar("_T")
 
 
 def registry_of(client: Client, facts: ExporterFacts, state_dir: Path | None) -> CollectorRegistry:
-    """A registry of our own with the farm's metrics and this process's; totals are kept in `state_dir`, if given."""
+    """Return a new Prometheus registry with the cluster's and this process's metrics. `state_dir` keeps the totals."""
     memory = Memory(None if state_dir is None else state_dir / MEMORY_FILE)
     # auto_describe would scrape once at registration, before there is anything to scrape.
     registry = CollectorRegistry(auto_describe=False)
@@ -42,7 +42,7 @@ def registry_of(client: Client, facts: ExporterFacts, state_dir: Path | None) ->
 
 
 class FarmCollector:
-    """Reads everything again on each scrape. Scrapes at the same time wait for each other."""
+    """A Prometheus collector that asks farmd afresh on each scrape. Concurrent scrapes wait for each other."""
 
     def __init__(self, client: Client, facts: ExporterFacts, memory: Memory) -> None:
         self._client = client
@@ -53,7 +53,7 @@ class FarmCollector:
         self._lock = threading.Lock()
 
     def collect(self) -> Iterator[Metric]:
-        """The metrics of this moment."""
+        """Read farmd's status, counters and events, and return the current metric families."""
         readings: list[Reading] = []
         with self._lock:
             status = self._measured(readings, "status", lambda: self._client.status().data)
@@ -63,7 +63,7 @@ class FarmCollector:
         return families(Scrape(status, counters, totals, tuple(readings), others), self._facts)
 
     def _count(self) -> Totals:
-        """The totals with what happened since the last scrape."""
+        """Add the events since the last scrape to the totals, save those if they changed, and return them."""
         before = self._totals
         while (totals := self._totals.fold(self._events(self._totals.last_id))) is not self._totals:
             self._totals = totals
@@ -73,18 +73,22 @@ class FarmCollector:
         return self._totals
 
     def _events(self, after: int) -> Sequence[EventData]:
+        """Return the next page of farmd's events with an id above `after`."""
         return self._client.events(after, _PAGE).data["events"]
 
     def _measured(self, readings: list[Reading], collector: str, read: Callable[[], _T]) -> _T | None:
-        """What `read` returns, or None if it fails: the rest of a scrape is worth having without it."""
+        """Return the result of `read`, or None if it fails, and append its success and duration to `readings`.
+
+        The rest of a scrape is worth having without that part.
+        """
         begin = time.perf_counter()
-        found: _T | None = None
+        result: _T | None = None
         try:
-            found = read()
+            result = read()
             self._failing.discard(collector)
         except Exception as error:
             if collector not in self._failing:  # Once is enough: a scrape comes every few seconds.
                 _log.warning("metrics: %s: %s", collector, error, exc_info=not isinstance(error, FarmError))
             self._failing.add(collector)
-        readings.append(Reading(collector, found is not None, time.perf_counter() - begin))
-        return found
+        readings.append(Reading(collector, result is not None, time.perf_counter() - begin))
+        return result

@@ -51,7 +51,7 @@ Samples = Iterator[tuple[str, tuple[str, ...], float | None]]
 
 @dataclass(frozen=True, slots=True)
 class ExporterFacts:
-    """What does not change while an exporter runs."""
+    """The labels that stay the same while an exporter runs: cluster, node, role and versions."""
 
     farm: str
     node: str
@@ -71,7 +71,7 @@ class Reading:
 
 @dataclass(frozen=True, slots=True)
 class Scrape:
-    """What one scrape found; None for what could not be read."""
+    """The data that one scrape has read; None for what could not be read."""
 
     status: FarmStatus | None
     counters: Counters | None
@@ -81,33 +81,34 @@ class Scrape:
 
     @property
     def traffic(self) -> Sequence[ServiceTrafficData]:
-        """The totals of each service."""
+        """The traffic totals of each service; empty if the counters could not be read."""
         return self.counters.get("services", ()) if self.counters else ()
 
 
 def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
-    """Every metric that `snapshot` knows something about."""
+    """Yield a Prometheus metric family for every metric that `snapshot` has a value for."""
     common = (facts.farm, facts.node)
-    found: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
+    by_name: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
     for name, labels, value in _everything(snapshot, facts):
-        if name not in found:
+        if name not in by_name:
             spec = CATALOGUE[name]
             family = CounterMetricFamily if spec.kind is MetricType.COUNTER else GaugeMetricFamily
-            found[name] = family(name, spec.help, labels=(*COMMON_LABELS, *spec.labels))
+            by_name[name] = family(name, spec.help, labels=(*COMMON_LABELS, *spec.labels))
         if value is not None:
-            found[name].add_metric((*common, *labels), value)
-    yield from (one for one in found.values() if one.samples)
+            by_name[name].add_metric((*common, *labels), value)
+    yield from (metric for metric in by_name.values() if metric.samples)
     if snapshot.totals is not None:
         yield _histogram("farm_failover_duration_seconds", common, BOUNDS_MS, snapshot.totals.failovers)
     if snapshot.traffic:
         responses = {
-            one["service"]: Durations(tuple(one["answers_by_time"]), round(1e9 * one["response_seconds"]))
-            for one in snapshot.traffic
+            service["service"]: Durations(tuple(service["answers_by_time"]), round(1e9 * service["response_seconds"]))
+            for service in snapshot.traffic
         }
         yield _histogram("farm_service_response_duration_seconds", common, WAITS_MS, responses)
 
 
 def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
+    """Yield the samples of all gauges and counters that `snapshot` has data for."""
     status = snapshot.status
     yield "farm_up", (facts.role,), status is not None and _does_its_part(status, facts.role)
     yield "farm_build_info", (facts.version, facts.python), 1
@@ -120,8 +121,12 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
         for member in status["members"]:
             yield from _member(member)
         yield from _applications(status)
-    for one in snapshot.counters["counters"] if snapshot.counters else ():
-        yield "farm_filter_packets_total", (one["rule"] or "", one["verdict"], one["reason"]), one["packets"]
+    for counter in snapshot.counters["counters"] if snapshot.counters else ():
+        yield (
+            "farm_filter_packets_total",
+            (counter["rule"] or "", counter["verdict"], counter["reason"]),
+            counter["packets"],
+        )
     if snapshot.counters:
         yield from _refusals(snapshot.counters)
     for service in snapshot.traffic:
@@ -131,6 +136,7 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
 
 
 def _refusals(counters: Counters) -> Samples:
+    """Yield the samples about refused clients: blocked networks, and attempts beyond connection limits."""
     if "blocked_networks" in counters:
         yield "farm_blocked_networks", (), counters["blocked_networks"]
     for limit in counters.get("limits", ()):
@@ -144,13 +150,14 @@ def _refusals(counters: Counters) -> Samples:
 
 
 def _verdict(health: ClusterDiagnosis) -> Samples:
+    """Yield the samples of the cluster's verdict: its health, each service's state, and the causes of problems."""
     yield "farm_healthy", (), health.is_healthy
-    sources = sum(one["phase"] == "serving" for one in health.statuses.values())
+    sources = sum(status["phase"] == "serving" for status in health.statuses.values())
     yield "farm_verdict_sources", (), sources if health.view["lease"]["valid"] else 0
     for service in health.services:
         yield from _one_of("farm_service_state", (service.name,), ServiceState, service.state)
         if service.state is not ServiceState.STOPPED:
-            survives = bool(service.nodes) and all(fate.goes_on for fate in service.if_fails.values())
+            survives = bool(service.nodes) and all(outcome.goes_on for outcome in service.if_fails.values())
             yield "farm_service_survives_failure", (service.name,), survives and not health.needed_voters
     yield from (("farm_cause", labels, 1) for labels in sorted(set(_cause_labels(health.causes))))
     for cause in health.causes:
@@ -179,6 +186,7 @@ def _pages() -> dict[str, str]:
 
 
 def _traffic(total: ServiceTrafficData) -> Samples:
+    """Yield the samples of one service's traffic: connections, bytes, errors, resets and waiting requests."""
     labels = (total["service"],)
     yield "farm_service_connections_total", labels, total["connections"]
     yield "farm_service_received_bytes_total", labels, total["bytes_in"]
@@ -189,12 +197,14 @@ def _traffic(total: ServiceTrafficData) -> Samples:
 
 
 def _does_its_part(status: FarmStatus, role: Role) -> bool:
+    """Return whether the node is up in its `role`: a witness takes part, and a node also has a lease and a filter."""
     if status["phase"] != "serving":
         return False
     return role is Role.WITNESS or (status["lease"]["valid"] and bool(status["filter"]))
 
 
 def _node(status: FarmStatus, role: Role) -> Samples:
+    """Yield the samples about this node: its settings, phase, lease, problems, filter, view and engine."""
     yield "farm_config_info", (status["profile"], status["delivery"]), 1
     if "config_hash" in status:
         yield "farm_config_hash_info", (status["config_hash"],), 1
@@ -203,8 +213,10 @@ def _node(status: FarmStatus, role: Role) -> Samples:
     if role is Role.NODE:
         yield "farm_lease_left_seconds", (), status["lease"]["left_seconds"]
     for severity in SEVERITIES:
-        yield "farm_problems", (severity,), sum(one["severity"] == severity for one in status["problems"])
-    for labels, count in Counter((one["code"], one["severity"]) for one in status["problems"] if "code" in one).items():
+        yield "farm_problems", (severity,), sum(problem["severity"] == severity for problem in status["problems"])
+    for labels, count in Counter(
+        (problem["code"], problem["severity"]) for problem in status["problems"] if "code" in problem
+    ).items():
         yield "farm_problem", labels, count
     for attached in status["filter"]:
         yield from _one_of("farm_filter_attached", (attached["interface"],), ATTACH_MODES, attached["mode"])
@@ -221,6 +233,7 @@ def _node(status: FarmStatus, role: Role) -> Samples:
 
 
 def _member(member: MemberData) -> Samples:
+    """Yield the samples about `member`: its state, heartbeat silence, weights, buckets and connections."""
     name = member["name"]
     yield "farm_member_info", (name, str(member["number"]), member["role"], "yes" if member["voter"] else "no"), 1
     yield from _one_of("farm_member_state", (name,), MemberState, member["state"])
@@ -240,7 +253,7 @@ def _member(member: MemberData) -> Samples:
 
 def _applications(status: FarmStatus) -> Samples:
     """Yield the samples of shared paths, and of modules and mirrors that should run or have stopped by themselves."""
-    for module in (one for one in status.get("modules", ()) if one["wanted"] or one["trouble"]):
+    for module in (candidate for candidate in status.get("modules", ()) if candidate["wanted"] or candidate["trouble"]):
         name = module["name"]
         yield "farm_module_serving", (name,), module["serving"]
         yield "farm_module_standby", (name,), module["state"] == "SECOND"
@@ -252,16 +265,17 @@ def _applications(status: FarmStatus) -> Samples:
         for check in module["checks"]:
             if check["state"] in (ResourceState.UP, ResourceState.DOWN):
                 yield "farm_check_up", (name, check["resource"]), check["state"] == ResourceState.UP
-    for path in (path for one in status.get("sync", ()) for path in one["paths"]):
+    for path in (path for sync in status.get("sync", ()) for path in sync["paths"]):
         yield "farm_sync_version", (path["path"],), path["version"]
         yield "farm_sync_current", (path["path"],), path["state"] in FIT_STATES
         yield "farm_sync_local_changes", (path["path"],), path["change_count"]
-    for mirror in (one for one in status.get("mirrors", ()) if one["wanted"]):
+    for mirror in (candidate for candidate in status.get("mirrors", ()) if candidate["wanted"]):
         yield "farm_mirror_serving", (mirror["name"],), mirror["serving"]
         yield "farm_mirror_in_sync", (mirror["name"],), mirror["in_sync"]
 
 
 def _happened(counts: Counter[str]) -> Samples:
+    """Yield the samples of the counters that are made from events, given the `counts` by event type."""
     yield "farm_views_started_total", (), counts[EventType.VIEW_STARTED]
     for reason, kind in CHANGES.items():
         yield "farm_membership_changes_total", (reason,), counts[kind]
@@ -281,6 +295,7 @@ def _happened(counts: Counter[str]) -> Samples:
 
 
 def _histogram(name: str, common: tuple[str, str], bounds_ms: Sequence[int], series: Mapping[str, Durations]) -> Metric:
+    """Build the histogram family `name`, with one series for each label in `series`, and buckets up to `bounds_ms`."""
     spec = CATALOGUE[name]
     family = HistogramMetricFamily(spec.name, spec.help, labels=(*COMMON_LABELS, *spec.labels))
     bounds = [*(f"{bound / 1000:g}" for bound in bounds_ms), "+Inf"]
@@ -291,8 +306,10 @@ def _histogram(name: str, common: tuple[str, str], bounds_ms: Sequence[int], ser
 
 
 def _one_of(name: str, labels: tuple[str, ...], choices: Iterable[str], current: str) -> Samples:
+    """Return a sample of the metric `name` for each of `choices`: 1 for the `current` one, and 0 for the others."""
     return ((name, (*labels, str(choice)), choice == current) for choice in choices)
 
 
 def _timestamp(rfc3339: str | None) -> float | None:
+    """Convert the time `rfc3339` to Unix seconds; None stays None."""
     return datetime.fromisoformat(rfc3339).timestamp() if rfc3339 else None

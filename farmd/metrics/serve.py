@@ -14,7 +14,9 @@ _PATIENCE_S = 2.0
 
 
 async def serve(config: FarmConfig) -> MetricsServer | None:
-    """Serve /metrics as `[metrics]` says, None if it says nothing. Reads this daemon's own API, as any exporter does.
+    """Start serving /metrics as `[metrics]` says, and return the server; None if the section is missing.
+
+    The exporter reads this daemon's own API, as any exporter does.
 
     Raises:
         KernelError: the address cannot be listened on.

@@ -34,6 +34,7 @@ class _Scrape(Collector):
         """By media type. Unauthenticated clients may ask a hundred times a second, on the daemon's own loop."""
 
     def collect(self) -> Iterable[Metric]:
+        """Return the metrics that were collected when this scrape was made."""
         return self._metrics
 
 
@@ -56,7 +57,7 @@ class MetricsServer:
         self._server = HttpServer(app, self._socket, LIMITS)
 
     async def start(self) -> None:
-        """Answer from now on."""
+        """Start answering HTTP requests for /metrics."""
         await self._server.start()
 
     async def stop(self) -> None:
@@ -65,6 +66,7 @@ class MetricsServer:
         self._socket.close()
 
     async def _scrape(self, request: Request) -> Response:
+        """Answer a request for /metrics in the format that it accepts. Requests within 0.3 s share one scrape."""
         encode, kind = choose_encoder(request.headers.get("accept", ""))
         scrape = await self._metrics.get()
         if kind not in scrape.encoded:
@@ -73,4 +75,5 @@ class MetricsServer:
 
 
 def _not_found(_: Request, __: Exception) -> Response:
+    """Answer 404 with a hint that the metrics are at /metrics."""
     return PlainTextResponse("Metrics of farmd are at /metrics\n", 404)

@@ -37,7 +37,7 @@ class Durations:
     sum_ns: int = 0
 
     def observe(self, duration_ns: int) -> Durations:
-        """With one more observation."""
+        """Return this histogram with the observation `duration_ns` added."""
         place = next((n for n, bound in enumerate(BOUNDS_MS) if duration_ns <= bound * 1_000_000), len(BOUNDS_MS))
         counts = tuple(count + (n == place) for n, count in enumerate(self.counts))
         return Durations(counts, self.sum_ns + duration_ns)
@@ -55,7 +55,10 @@ class Totals:
     """The modules that would count as `MOVED_HERE`."""
 
     def fold(self, events: Iterable[EventData]) -> Totals:
-        """With the events that are not in yet. Ids that begin again are a new log: there, later events are new."""
+        """Return these totals with the `events` added that they do not count yet; the same object if there is none.
+
+        Ids that begin again mean a new log. Its events count if they are later than the last one counted.
+        """
         new = [event for event in events if event["id"] > self.last_id or event["at"] > self.last_at]
         if not new:
             return self
@@ -84,25 +87,31 @@ class Memory:
         self._path = path
 
     def load(self) -> Totals:
-        """What was saved last; nothing if there is no file or it cannot be understood: the event log is then all."""
+        """Return the saved totals, or empty ones if the file is missing or unreadable. The event log is then counted
+        anew.
+        """
         try:
             return _decode(json.loads(self._path.read_bytes())) if self._path else Totals()
         except (OSError, ValueError, KeyError, TypeError, AttributeError):
             return Totals()
 
     def save(self, totals: Totals) -> None:
-        """Replace the file as a whole. Raises OSError when the disk refuses; the file is then as it was."""
+        """Write `totals` to the file atomically, if there is one. Raises OSError; the file is then as it was."""
         if self._path is not None:
             data = {"version": _VERSION, "bounds_ms": BOUNDS_MS, **asdict(totals)}
             replace_file(self._path, json.dumps(data).encode())
 
 
 def _decode(data: dict[str, Any]) -> Totals:
+    """Rebuild the totals from the saved JSON `data`. Raises ValueError for another version of the file."""
     if data["version"] != _VERSION:
         raise ValueError(f"version {data['version']}")
     totals = Totals(int(data["last_id"]), str(data["last_at"]), {k: int(n) for k, n in data["counts"].items()})
     totals = replace(totals, standbys=tuple(data.get("standbys", ())))
     if data["bounds_ms"] != list(BOUNDS_MS):
         return totals  # Written with other buckets: what was counted in them cannot be told apart any more.
-    read = {name: Durations(tuple(one["counts"]), one["sum_ns"]) for name, one in data["failovers"].items()}
+    read = {
+        name: Durations(tuple(histogram["counts"]), histogram["sum_ns"])
+        for name, histogram in data["failovers"].items()
+    }
     return replace(totals, failovers={**totals.failovers, **read})
