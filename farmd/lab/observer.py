@@ -196,12 +196,12 @@ def classify(
     return Observation(syns, answered, dict(by_node), len(doubles), examples, from_virtual_mac, tuple(wrong), lost)
 
 
-def _in_words(plan: LabPlan, one: Asked) -> str:
+def _in_words(plan: LabPlan, syn: Asked) -> str:
     """Describe which nodes answered `syn`, and how many milliseconds after it."""
     answers = ", ".join(
-        f"{plan.node_of_mac(mac) or mac.hex(':')} after {(at - one.at_ns) / 1e6:.1f} ms" for at, mac in one.answers
+        f"{plan.node_of_mac(mac) or mac.hex(':')} after {(at - syn.at_ns) / 1e6:.1f} ms" for at, mac in syn.answers
     )
-    return f"{one.flow} at {one.at_ns / 1e9:.3f} was answered by {answers}"
+    return f"{syn.flow} at {syn.at_ns / 1e9:.3f} was answered by {answers}"
 
 
 def open_capture(device: str) -> socket.socket:

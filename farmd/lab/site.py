@@ -226,6 +226,6 @@ class ReferenceSite:
         return done.stdout
 
 
-def _join_line(said: str) -> str:
+def _join_line(output: str) -> str:
     """Return the command that a person copies from what `init` or `invite` has printed."""
-    return str(re.findall(r"farmctl join [\w.:-]+ [\w.:=+/-]+", said)[-1])
+    return str(re.findall(r"farmctl join [\w.:-]+ [\w.:=+/-]+", output)[-1])
