@@ -63,6 +63,8 @@ class ProxiedNodeData(TypedDict):
     gets_requests: bool
     waiting: int
     """Requests under way now, without WebSockets and event streams."""
+    answering: NotRequired[int]
+    """Those of `waiting` whose answer has begun. Only in a ProxyList, and only if the node gets no requests."""
     response_mean_seconds: float
     """Of its last 1,024 requests."""
     recent: dict[str, int]

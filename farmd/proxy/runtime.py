@@ -19,6 +19,7 @@ _COMMANDS_AT_ONCE = 50
 """A line of commands must fit into one of HAProxy's buffers."""
 _MOST_STREAMS = 500
 _GOOD_STATUSES = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx")
+_HAS_STATUS = re.compile(r" meth=\d+ status=[2-5]\d\d ")
 _FIRST_GET = re.compile(
     r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? nice=0 .*? meth=[012] status=-1 ", re.DOTALL
 )
@@ -131,10 +132,20 @@ def commands_for(
 
 async def repeatable_ports(site: ProxySite, node: NodeId) -> set[int]:
     """Return the local ports of the requests that wait for a node's answer, and that HAProxy would repeat."""
+    return {int(first_get[1]) for stream in await _requests_at(site, node) if (first_get := _FIRST_GET.search(stream))}
+
+
+async def count_answering(site: ProxySite, node: NodeId) -> int:
+    """Return how many requests at a node have an answer that has begun: downloads, and streams of unknown kinds."""
+    return sum(bool(_HAS_STATUS.search(stream)) for stream in await _requests_at(site, node))
+
+
+async def _requests_at(site: ProxySite, node: NodeId) -> list[str]:
+    """Return HAProxy's description of each request that is under way at a node."""
     at_node = f" be={REQUESTS} srv={template.server_name(node)} "
     streams = [line.partition(":")[0] for line in (await ask(site, ["show sess"])).splitlines() if at_node in line]
     details = await ask(site, [f"show sess {stream}" for stream in streams[:_MOST_STREAMS]])
-    return {int(found[1]) for stream in details.split("\n\n") if (found := _FIRST_GET.search(stream))}
+    return details.split("\n\n")
 
 
 async def ask(site: ProxySite, commands: Sequence[str]) -> str:

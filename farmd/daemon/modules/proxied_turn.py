@@ -3,11 +3,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterator, Mapping
 from math import inf
 from time import monotonic
 
 from farmd.balancing.canary import judge_canary
+from farmd.balancing.leaving import is_at_rest
 from farmd.balancing.tallies import Symptom, Votes
 from farmd.base.errors import FarmError
 from farmd.cluster.engine.report import EngineReport
@@ -17,8 +19,10 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.rolling import CANARY_UNMEASURED
 from farmd.host.net import sockets
+from farmd.host.net.socket_activity import activities
 from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxyList, RequestCounts
 from farmd.model.rolling import CanaryData
+from farmd.model.traffic import ClientWait
 
 _PEERS_S = 2.0
 
@@ -36,33 +40,55 @@ class ProxiedTurn:
         self._nodes = nodes
         self.measure = proxies.measure
         self._drain_ends_s = inf
+        self._streams: set[bytes] = set()
+        """The cookies of the application's sockets in which an answer has paused during this drain."""
 
     async def count_for_drain(self, report: EngineReport) -> int:
         """Return for how many requests of the proxies this node's drain has to wait. The filter sees none of them."""
         view, me = report.view, self._config.me.id
         if view is None or me not in view.drained:
             self._drain_ends_s = inf
+            self._streams = set()
             return 0
         self._drain_ends_s = min(self._drain_ends_s, monotonic() + self._config.drain_deadline_s)
         groups = [group for group in self._config.proxied if not view.weight(group, me)]
         if not groups or monotonic() >= self._drain_ends_s:
             return 0
-        count = await self.waiting(Snapshot(self._config, report), groups)
+        count, answering = await self._count_requests(Snapshot(self._config, report), groups)
+        if answering:  # As without a proxy, a drain waits for a download, but not for a stream, which may never end.
+            count -= max(0, answering - await asyncio.to_thread(self._count_flowing, groups))
         if not count:  # No proxy sends more, so a peer whose farmd restarts later is no reason to wait again.
             self._drain_ends_s = -inf
+        return count
+
+    def _count_flowing(self, groups: Collection[int]) -> int:
+        """Return in how many of the application's sockets data flows, and has never paused. Blocks."""
+        ports = {port for group in groups for port in self._config.proxied[group]}
+        count = 0
+        for connection, activity in activities(self._config.me.addresses[:1]).items():
+            if connection.vport not in ports or connection.cookie in self._streams:
+                continue
+            if not is_at_rest(activity, ClientWait.UNKNOWN):
+                count += 1
+            elif activity.sent_ms <= activity.received_ms:
+                self._streams.add(connection.cookie)
         return count
 
     async def waiting(self, now: Snapshot, groups: Collection[int]) -> int:
         """Return how many proxied requests of `groups` this node still has. A proxy that may send
         more counts as one.
         """
+        return (await self._count_requests(now, groups))[0]
+
+    async def _count_requests(self, now: Snapshot, groups: Collection[int]) -> tuple[int, int]:
+        """Return the number of `waiting`, and for how many of those requests the answer has begun."""
         if not (names := self._names(groups)):
-            return 0
+            return 0, 0
         config = self._config
         asked = {node.id: node.name for node in config.nodes if node.id in now.report.heard}
         answers = await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S, only=asked)
         fronts = {module.name for module in config.modules if module.proxy and module.proxy.module in names}
-        count = 0
+        count = answering = 0
         for node, name in asked.items():
             answer = answers[name]
             if isinstance(answer, FarmError):
@@ -71,7 +97,8 @@ class ProxiedTurn:
             for _, data in _about(answer.data, names):
                 if data["node"] == config.me.name:
                     count += max(data["waiting"], data["gets_requests"])
-        return count
+                    answering += data.get("answering", 0)
+        return count, answering
 
     def end_all(self, groups: Collection[int]) -> None:
         """Reset the proxies' connections to this node, so that streams go on at another one. Blocks."""

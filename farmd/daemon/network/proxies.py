@@ -179,6 +179,17 @@ class ModuleProxy:
         seconds = round(max(now_s - from_s, 1.0), 3)
         return ProxyData(module=self.site.module, application=self.site.settings.module, seconds=seconds, nodes=nodes)
 
+    async def data_with_answers(self) -> ProxyData | None:
+        """Return `data`, and for each node that is being emptied, how many of its answers have begun."""
+        data = self.data()
+        ids = {name: node for node, name in self._names.items()}
+        for node_data in data["nodes"] if data else ():
+            if node_data["waiting"] and not node_data["gets_requests"]:
+                with suppress(OSError):  # Then all count as unanswered.
+                    answering = await runtime.count_answering(self.site, ids[node_data["node"]])
+                    node_data["answering"] = min(answering, node_data["waiting"])
+        return data
+
     async def _is_frozen(self, node: NodeId) -> bool:
         """Return whether `node` says that one of its services cannot run. False if it does not answer."""
         with suppress(FarmError):
@@ -385,7 +396,8 @@ class NodeProxies(Controller):
         """Return the current servers and request counts of each proxy on this node."""
         self._view_due_s = -inf
         await self.poll()
-        return ProxyList(proxies=self._data())
+        listed = [await proxy.data_with_answers() for proxy in self._proxies.values()]
+        return ProxyList(proxies=[data for data in listed if data])
 
     async def _stalls(self) -> StalledGroups:
         """List the services that cannot run. Any may be the application, or stand behind its web server."""

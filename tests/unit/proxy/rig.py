@@ -76,6 +76,13 @@ class Application:
                 await self.runs.wait()
                 if path.startswith("/slow"):
                     await self.slow_may_end.wait()
+                if path.startswith("/endless"):
+                    writer.write(b"HTTP/1.1 200 X\r\nContent-Length: 9999999999\r\n\r\n")
+                    while path == "/endless-download" and not self.slow_may_end.is_set():
+                        writer.write(bytes(1 << 16))
+                        await writer.drain()
+                    await self.slow_may_end.wait()
+                    return
                 status = 500 if path == "/broken" else self.status
                 head = f"HTTP/1.1 {status} X\r\nNode: {self.name}\r\n{self.more_headers}Content-Length: 0\r\n\r\n"
                 writer.write(head.encode())

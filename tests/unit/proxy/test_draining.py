@@ -2,12 +2,13 @@
 """A drain waits for the requests that a real HAProxy has sent to the node."""
 
 import asyncio
+from contextlib import ExitStack
 from dataclasses import replace
 from types import SimpleNamespace
 
 from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from tests.unit import farms
-from tests.unit.proxy.rig import proxy_config, proxy_rig
+from tests.unit.proxy.rig import PORT, VIP, proxy_config, proxy_rig
 from tests.unit.waiting import until
 
 SERVING = farms.report(farms.view())
@@ -39,3 +40,20 @@ async def test_a_drain_counts_the_nodes_requests_until_they_end_or_its_deadline_
         rig.applications["node1"].slow_may_end.set()
         assert [reply.status for reply in await asyncio.gather(*slow)] == [200, 200]
         assert await turn.count_for_drain(DRAINED) == 0
+
+
+async def test_a_drain_waits_for_a_download_but_not_for_a_stream_that_no_header_announces():
+    async with proxy_rig() as rig, rig.farmd():
+        turn = turn_of(rig)
+        with ExitStack() as clients:
+            for path in ("/endless-stream", "/endless-download"):
+                reader, writer = await asyncio.open_connection(VIP, PORT)
+                clients.callback(writer.close)
+                writer.write(f"GET {path} HTTP/1.1\r\nHost: shop\r\n\r\n".encode())
+                assert b" 200 " in await reader.readline()
+            await rig.give((0, 100, 100))
+
+            async with asyncio.timeout(60):
+                while (count := await turn.count_for_drain(DRAINED)) == 2:  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+            assert (count, (await rig.of("node1"))["waiting"]) == (1, 2)
