@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The reference site for tests and benches, and how they judge it."""
 
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -8,7 +9,9 @@ from pathlib import Path
 from farmd.config import edit
 from farmd.lab.crowd import PageView
 from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan
+from farmd.lab.pool import PoolFault
 from farmd.lab.site import MODULE, ReferenceSite
+from farmd.lab.visits import RequestKind
 from tests.lab.conftest import lab_name
 from tests.servers import database
 from tests.servers.bytecode import install_on_all
@@ -16,6 +19,8 @@ from tests.servers.cloning import Servers
 from tests.servers.conftest import newest_package
 
 MODULE_FILE = f"/etc/farmd/modules/{MODULE}/module.toml"
+WITHIN_S = 5
+GOOD_PAGES = 12
 
 
 @contextmanager
@@ -77,3 +82,35 @@ def share_changes(site: ReferenceSite) -> Iterator[list[str]]:
                 f"{event['at']} {node}: {event['data']}" for event in events if event["type"] == "share.adjusted"
             ]
             after = events[-1]["id"]
+
+
+def assert_chromium_leaves_a_failing_node(site: ReferenceSite, *, is_proxied: bool = False) -> None:
+    """Let a browser's node answer 500 while its checks pass. The browser must get good pages again in `WITHIN_S`."""
+    with site.crowd() as crowd, site.chromium() as tab:
+        site.farm.wait("visitors ask for everything", lambda: {view.kind for view in crowd.views()} == set(RequestKind))
+        assert {view.node for view in crowd.next_views(200)} >= set(site.nodes)
+        assert (tab.protocol(), failed(crowd.views() + tab.views())) == ("h2", []), failed(crowd.views() + tab.views())
+        node = tab.node()
+
+        fault_s = time.monotonic()
+        with site.fault(PoolFault.ERRORS, node):
+            site.farm.wait("it has gone on", lambda: len(tab.pages(fault_s + WITHIN_S)) >= GOOD_PAGES, seconds=60)
+            pages = tab.pages(fault_s)
+            # The proxies' counts are judged together, so only `farmctl status` has that finding.
+            told = site.run(node, "farmctl --json status || :") if is_proxied else site.farm.problems(node)
+            print(site.run(node, "farmctl events | tail -20"))
+            print([(round(view.began_s - fault_s, 1), view.status, view.node) for view in pages])
+
+    assert "node-fails-clients" in told
+    if is_proxied:  # It hides the errors by retries, and after a while it tries the node again, also with a form.
+        assert [view for view in failed(pages) if view.kind is RequestKind.PAGE] == []
+        assert {view.node for view in pages if view.is_served and view.began_s > fault_s + WITHIN_S} - {node}
+        return
+    errors = failed(pages)
+    assert (500, node) in {(view.status, view.node) for view in errors}
+    good_again = pages[pages.index(errors[-1]) + 1 :]
+    assert good_again, "its last page has failed"
+    waited_s = good_again[0].began_s + good_again[0].took_s - fault_s
+    print(f"good pages again after {waited_s:.1f} s")
+    assert waited_s <= WITHIN_S
+    assert node not in {view.node for view in good_again}
