@@ -186,7 +186,8 @@ def classify(
     at_nodes = {host.links[0].mac for host in plan.serving}
     right = {VIRTUAL_MAC, GROUP_MAC, *at_nodes} if moves else {plan.virtual_mac} if plan.virtual_mac else at_nodes
     wrong = [
-        f"{announcement.address} was announced at {announcement.announced_mac.hex(':')} by {announcement.source_mac.hex(':')}"
+        f"{announcement.address} was announced at {announcement.announced_mac.hex(':')} "
+        f"by {announcement.source_mac.hex(':')}"
         for announcement in announced
         if announcement.address in (VIP, VIP6)
         and announcement.announced_mac not in right

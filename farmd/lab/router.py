@@ -49,7 +49,8 @@ def route_command(vip: Address, hosts: Sequence[Host]) -> str:
     if not hosts:
         return f"route replace blackhole {vip}/{vip.max_prefixlen}\n"
     hops = (
-        f"nexthop via {next(address.ip for address in host.addresses if address.version == vip.version)} dev {host.links[0].bridge}"
+        f"nexthop via {next(address.ip for address in host.addresses if address.version == vip.version)} "
+        f"dev {host.links[0].bridge}"
         for host in hosts
     )
     return f"route replace {vip}/{vip.max_prefixlen} {' '.join(hops)}\n"
