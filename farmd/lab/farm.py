@@ -61,7 +61,7 @@ class Farm:
         return {member["name"]: member["connections"] or 0 for member in self.status(node)["members"]}
 
     def serves(self, node: str) -> bool:
-        """Whether `node` says that it serves: a started view and a valid lease."""
+        """Return whether `node` says that it serves: a started view and a valid lease."""
         return _serves(self.status(node))
 
     def wait_serving(self, nodes: Collection[str], *, seconds: float = 30) -> float:

@@ -230,12 +230,12 @@ class LabPlan:
         return f"fl-{self.name}-{short}"
 
     def owns_namespace(self, namespace: str) -> bool:
-        """Whether a namespace of that name belongs to this lab, whatever shape the lab had."""
+        """Return whether a namespace of that name belongs to this lab, whatever shape the lab had."""
         return re.fullmatch(rf"fl-{self.name}-(sw|[nwcbri]\d+)", namespace) is not None
 
     @property
     def bridges(self) -> tuple[str, ...]:
-        """One bridge a network, all in the switch's namespace. In a routed lab each host's link is a network."""
+        """The names of the switch's bridges, one for each network. In a routed lab each host's link is a network."""
         return tuple(dict.fromkeys(link.bridge for host in self.hosts for link in host.links))
 
     @cached_property

@@ -188,6 +188,7 @@ class _Sender:
             wire.sendto(syn_frame(flow, sequence, self._mac, self._mac)[_ETHERNET_BYTES:], (str(flow.vip), 0))
 
     def close(self) -> None:
+        """Close the sockets that send the probes."""
         for wire in self._sockets.values():
             wire.close()
 

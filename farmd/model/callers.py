@@ -22,7 +22,7 @@ class AccessRole(StrEnum):
     """Change the configuration and the accounts."""
 
     def may(self, least: AccessRole) -> bool:
-        """Whether this role includes `least`."""
+        """Return whether this role has at least the rights of the role `least`."""
         order = list(AccessRole)
         return order.index(self) >= order.index(least)
 

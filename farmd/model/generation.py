@@ -106,7 +106,7 @@ def newer(mine: Generation | None, theirs: Generation | None) -> str:
 
 
 def knows(history: History, generation: Generation) -> bool:
-    """Whether `history` contains `generation`."""
+    """Return whether `history` contains `generation`."""
     return any(entry.generation == generation for entry in history)
 
 

@@ -204,7 +204,9 @@ class RuleBook:
 
 
 def may_be_site(services: Sequence[ServicePorts]) -> bool:
-    """Whether these ports may be a website's. A range is for a protocol like FTP, whose connections belong together."""
+    """Return whether `services` may be a website: some TCP, and no port range, which would suggest
+    a protocol like FTP.
+    """
     return any(service.protocol is Protocol.TCP for service in services) and all(
         len(service.ports) == 1 for service in services
     )

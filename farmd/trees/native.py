@@ -34,7 +34,9 @@ def checked(result: int) -> int:
 
 
 def excludes(patterns: tuple[str, ...], path: bytes) -> bool:
-    """Whether `patterns` exclude `path` or a directory above it. `path` begins below the replicated directory."""
+    """Return whether `patterns` exclude `path` or a directory above it. `path` begins below the
+    replicated directory.
+    """
     if not patterns:
         return False
     return bool(library()[1].mirror_excludes(pattern_lines(patterns), path))
@@ -55,7 +57,9 @@ def digest_blocks(fd: int, offset: int, count: int, block_bytes: int) -> bytes:
 
 
 def lost_a_write(fd: int) -> bool:
-    """Whether the disk has failed a write to this file that no fsync has reported yet. Linux reports that only once."""
+    """Return whether the disk has failed a write to this file that no fsync has reported yet. Linux reports that only
+    once.
+    """
     return bool(library()[1].mirror_lost_a_write(fd))
 
 

@@ -164,7 +164,7 @@ def note_bypass(folder: Path, path: Path | str = "") -> None:
 
 
 def note_unmounted_guard_mounts(config: MirrorConfig, folder: Path) -> None:
-    """Before guarding a replica: set the flag BYPASSED if somebody has unmounted a guard mount since the server booted.
+    """Set the flag BYPASSED if somebody has unmounted a guard mount since boot. Call before guarding a replica.
 
     A disk that was mounted over a guard mount does not count: with `nofail` in fstab, that can happen at every boot.
     """
@@ -210,7 +210,7 @@ def close_replicas_on_failure(folder: Path) -> Iterator[None]:
 
 
 def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
-    """While the agent runs: raise Refused if a directory's path no longer leads to this node's replica.
+    """Raise Refused if a directory's path no longer leads to this node's replica. Use while the agent runs.
 
     Somebody has renamed a folder above it, or has mounted something else over it or over such a folder. The files at
     the path are then not the mirror's. The agent must not guard them, and must not report that programs use its
@@ -228,7 +228,7 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
 
 
 def refuse_if_guard_mount_moved(folder: Path, directory: Directory) -> None:
-    """While the agent does not run: raise Refused if the directory's path no longer leads to this node's replica.
+    """Raise Refused if the directory's path no longer leads to this node's replica. Use while no agent runs.
 
     `refuse_if_moved` finds the replica at `backing`, which is not mounted now. So this looks below the path's guard
     mount.

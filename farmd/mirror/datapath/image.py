@@ -171,7 +171,7 @@ class Image:
             yield fd
 
     def is_mounted(self) -> bool:
-        """Whether this image is mounted at the directory, even if the mirror's file system below it is dead."""
+        """Return whether this image is mounted at the directory, even if the mirror's file system below it is dead."""
         return bool(self._mounted_device())
 
     def _mounted_device(self) -> str:
@@ -203,7 +203,9 @@ class Image:
         return None
 
     def is_read_only(self) -> bool:
-        """Whether the ext4 has become read-only, as after a failed write to its journal. Mounting it again helps."""
+        """Return whether the ext4 has become read-only, as after a failed write to its journal. Mounting it again
+        helps.
+        """
         if not self.is_mounted():
             return False
         return any(_READ_ONLY.intersection(entry.options) for entry in MountTable().layers(self._directory)[-1:])

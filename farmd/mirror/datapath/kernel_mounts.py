@@ -105,13 +105,15 @@ def unmount_fuse(directory: Path) -> None:
 
 
 def abort(directory: Path) -> None:
-    """If a mirror is mounted at `directory`, unmount it and abort its FUSE connection: pending requests fail, too."""
+    """Unmount the mirror at `directory`, if there is one, and abort its FUSE connection so that
+    pending requests fail.
+    """
     if is_ours(directory):
         _unmount(directory, _FORCE | _DETACH)
 
 
 def is_ours(directory: Path) -> bool:
-    """Whether the uppermost mount at `directory` is a mirror's."""
+    """Return whether the uppermost mount at `directory` is a mirror's."""
     return top(directory).kind == FUSE_TYPE
 
 
@@ -217,7 +219,10 @@ def _move(fd: int, directory: Path) -> None:
 
 
 def _copy_hidden_mount(source: Path, count: int) -> int:
-    """In a new mount namespace for this thread, unmount `count` mounts at `source`, and copy the mount below them."""
+    """Return a detached copy of the mount that lies `count` mounts below the top at `source`.
+
+    The calling thread moves into a new mount namespace, and unmounts the upper mounts only there.
+    """
     libc.call("unshare", _CLONE_NEWNS)
     _mount(None, Path("/"), None, _PRIVATE | _RECURSIVE)
     for _ in range(count):

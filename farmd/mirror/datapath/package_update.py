@@ -51,7 +51,7 @@ def _identity(pid: int) -> str:
 
 
 def is_scratch(path: Path) -> bool:
-    """Whether programs see a scratch directory at `path`. A guard mount shows only a folder of its tmpfs."""
+    """Return whether programs see a scratch directory at `path`. A guard mount shows only a folder of its tmpfs."""
     uppermost = MountTable().layers(path)[-1:]
     return any(
         entry.mount.source == GUARD_MOUNT and entry.root == Path("/") and entry.is_writable for entry in uppermost

@@ -73,7 +73,9 @@ def pack(backing: Path, size_bytes: int, folder: Path) -> None:
 
 
 def unpack(backing: Path, folder: Path) -> None:
-    """If `backing` has an image, replace it by its files. Raises FarmError or OSError; then the image stays."""
+    """Replace the image in `backing`, if there is one, by its files. Raises FarmError or OSError;
+    the image then stays.
+    """
     if not os.path.lexists(backing / IMAGE_FILE):
         return
     os.close(open_image(backing, os.O_RDONLY))  # Files beside the image are deleted only if root owns the image.
@@ -136,7 +138,7 @@ def _remove_copies(backing: Path, folder: Path) -> None:
 
 
 def _is_fsck_folder(path: Path) -> bool:
-    """Whether `path` is a lost+found of root, and not something that another user has named so."""
+    """Return whether `path` is a lost+found of root, and not something that another user has named so."""
     return path.name == _FSCK_FOLDER and path.lstat().st_uid == 0
 
 

@@ -96,7 +96,7 @@ class AgentCalls:
         raise UNKNOWN_CALL.error(what=repr(what))
 
     async def _is_replaced(self) -> bool:
-        """Whether this node is not primary any more, or the register says that the peer has taken over.
+        """Return whether this node is not primary any more, or the register says that the peer has taken over.
 
         In the second case this node disconnects the peer. A primary then claims the register, is denied, and steps
         down.
@@ -109,7 +109,7 @@ class AgentCalls:
         return self._agent.core.phase is not MirrorPhase.PRIMARY
 
     async def _has_peer_claimed(self) -> bool:
-        """Whether the register names a generation of the peer that is newer than this replica."""
+        """Return whether the register names a generation of the peer that is newer than this replica."""
         agent = self._agent
         register = await agent.arbiter.read()
         return register.generation.epoch > agent.core.record.generation.epoch and register.holder != agent.config.node
@@ -307,7 +307,7 @@ class AgentCalls:
             await asyncio.sleep(_POLL_S)
 
     async def _wait_for_peer_or_its_loss(self) -> None:
-        """If the peer's last Hello said "primary", wait for its next message or heartbeat, or for its loss.
+        """Wait for the next message of a peer that claims to be primary, or for its loss, to learn whether it is alive.
 
         The core refuses a promotion while the peer is primary, but the peer may have died a moment ago.
         """

@@ -46,7 +46,10 @@ def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None
 
 
 def ask_arbiter(state: MirrorState, now_ns: int) -> None:
-    """If a claim is open, send it or read the register. `MirrorCore.tick` repeats that after `claim_retry_ns`."""
+    """Send the open claim to the arbiter, or only read the register if this node no longer wants to be primary.
+
+    Does nothing without an open claim. `MirrorCore.tick` repeats the call after `claim_retry_ns`.
+    """
     if state.record.claim is None:
         state.claim_at_ns = FAR_NS
         return
@@ -59,7 +62,7 @@ def ask_arbiter(state: MirrorState, now_ns: int) -> None:
 
 
 def _wants_register(state: MirrorState) -> bool:
-    """Whether this node is being promoted, or is primary and has not begun to resign."""
+    """Return whether this node is being promoted, or is primary and has not begun to resign."""
     return state.phase in {MirrorPhase.CLAIMING, MirrorPhase.PRIMARY}
 
 
@@ -116,7 +119,7 @@ def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
 
 
 def _is_overruled(state: MirrorState, register: Register) -> bool:
-    """Whether this primary goes on alone although the peer was promoted, as with `--accept stale`.
+    """Return whether this primary goes on alone although the peer was promoted, as with `--accept stale`.
 
     Such a primary makes no claim, so no denial shows it that the peer has taken over.
     """

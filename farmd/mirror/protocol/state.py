@@ -372,5 +372,5 @@ class MirrorState:
         self.phase, self.promotion = MirrorPhase.WAITING, None
 
     def accepts(self, loss: Accept) -> bool:
-        """Whether the promotion under way accepts this loss."""
+        """Return whether a promotion is under way whose `--accept` covers the data `loss`."""
         return self.promotion is not None and self.promotion.accept >= loss

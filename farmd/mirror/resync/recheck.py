@@ -34,7 +34,7 @@ def paths_to_recheck(findings: Iterable[Difference], root_fd: int) -> tuple[byte
 
 
 def is_unchanged_since(root_fd: int, path: bytes, since_ns: int) -> bool:
-    """Whether the source's inode at `path` last changed before `since_ns`.
+    """Return whether the source's inode at `path` last changed before `since_ns`.
 
     If `path` does not exist, check the nearest directory above it that exists.
     """

@@ -114,9 +114,7 @@ class UndoFile:
         return bool(self._tree == _identity(root))
 
     def entries(self) -> Iterator[UndoEntry]:
-        """Yield all entries, oldest first, and set `end` behind the last. Raises OSError if a
-        synced entry is damaged.
-        """
+        """Return whether the log was begun for this very directory. In a copy of it the inodes have other numbers."""
         position = _FIRST_ENTRY
         while entry := self._entry_at(position):
             yield entry

@@ -76,7 +76,7 @@ class RecordFile:
 
     @property
     def written_ns(self) -> int:
-        """When a new record was last written, by the wall clock."""
+        """The Unix time in nanoseconds at which a new record was last written."""
         return os.fstat(self._fd).st_mtime_ns
 
     def write(self, record: MirrorRecord) -> None:

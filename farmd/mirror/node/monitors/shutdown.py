@@ -50,7 +50,7 @@ async def wait_for_other_services(serves: Callable[[], bool]) -> None:
 
 
 def server_stays_up() -> bool:
-    """Whether systemd says that this is not a shutdown; False if there is no systemd, or it does not answer."""
+    """Return whether systemd says that this is not a shutdown; False if there is no systemd, or it does not answer."""
     with suppress(OSError):
         return "shutdown.target" not in _jobs()
     return False
