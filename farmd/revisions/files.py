@@ -51,23 +51,27 @@ class ClusterFiles:
     """By path below `modules/`, such as `nginx/module.toml`."""
 
     def with_those_of(self, earlier: ClusterFiles) -> ClusterFiles:
-        """The `earlier` files with the present keys, because a removed server knows the old keys."""
+        """Return the `earlier` files with the present keys, because a removed node knows the old keys."""
         return replace(earlier, keys=self.keys)
 
     def with_parts_of(self, earlier: ClusterFiles, parts: Collection[str]) -> ClusterFiles:
-        """These files, with the `earlier` ones of `parts`. See `changed_parts`."""
+        """Return these files with `parts` reverted to their `earlier` version. See `changed_parts`."""
         kept = {path: file for path, file in self.modules.items() if _part(path) not in parts}
         back = {path: file for path, file in earlier.modules.items() if _part(path) in parts}
         return replace(self, farm_toml=(earlier if FARM_TOML in parts else self).farm_toml, modules=kept | back)
 
     def undone_to(self, earlier: ClusterFiles) -> ClusterFiles:
-        """As `with_those_of`, and members keep their present addresses and names.
+        """Return the `earlier` files with the present keys, and the members' present addresses and names.
 
         A person may have deleted the old addresses. A name is also in `[node]`, which no revision changes.
         """
         pairs = same_members(earlier.farm_toml, self.farm_toml)
         text, modules = _with_addresses(earlier.farm_toml, pairs), dict(earlier.modules)
-        for old, new in ((was["name"], now["name"]) for was, now in pairs if was["name"] != now["name"]):
+        for old, new in (
+            (old_member["name"], new_member["name"])
+            for old_member, new_member in pairs
+            if old_member["name"] != new_member["name"]
+        ):
             text = _with_name(text, old, new)
             for path, file in modules.items():
                 if path.partition("/")[2] == "module.toml":
@@ -75,13 +79,16 @@ class ClusterFiles:
         return replace(self.with_those_of(earlier), farm_toml=text, modules=modules)
 
     def encode(self) -> dict[str, Any]:
-        """As plain JSON values, secrets included."""
+        """Return the files as plain JSON values, secrets included. The inverse of `decode`."""
         modules = {path: _encoded(file) for path, file in sorted(self.modules.items())}
         return {"farm_toml": self.farm_toml, "keys": dict(self.keys), "modules": modules}
 
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> ClusterFiles:
-        """The inverse of `encode`. KeyError, TypeError or ValueError: bad data, or a path outside `modules/`."""
+        """Build the files from the JSON values of `encode`.
+
+        Raises KeyError, TypeError or ValueError for bad data, or for a path outside `modules/`.
+        """
         modules = {_inside(path): _decoded(file) for path, file in data["modules"].items()}
         return cls(
             str(data["farm_toml"]), {name: str(data["keys"][name]) for name in KEYS if name in data["keys"]}, modules
@@ -89,81 +96,88 @@ class ClusterFiles:
 
 
 def shared(farm_toml: str) -> str:
-    """`farm_toml` as all servers get it: with plain spellings, and without `[node]`, which is each server's own."""
+    """Return the text `farm_toml` as all nodes get it: with plain spellings, and without the node's own `[node]`."""
     return plain_farm(_split(farm_toml)[0].rstrip() + "\n")
 
 
 def with_own(farm_toml: str, here: str) -> str:
-    """`farm_toml` with the `[node]` table of the text `here`."""
-    own = _split(here)[1]
-    return f"{shared(farm_toml)}\n{own}" if own else shared(farm_toml)
+    """Return the text `farm_toml` with its `[node]` table replaced by that of the farm.toml text `here`."""
+    node_table = _split(here)[1]
+    return f"{shared(farm_toml)}\n{node_table}" if node_table else shared(farm_toml)
 
 
 def _split(text: str) -> tuple[str, str]:
     """Return a farm.toml without its `[node]`, and that table. The text may have errors."""
     rest = _OWN_TABLE.sub("", f"{text}\n")
-    own = "".join(found[0].rstrip() + "\n" for found in _OWN_TABLE.finditer(f"{text}\n"))
+    node_table = "".join(match[0].rstrip() + "\n" for match in _OWN_TABLE.finditer(f"{text}\n"))
     try:
         values = values_of(text)
     except ConfigError:  # A server keeps its own table also when another line is wrong.
-        return rest, own
+        return rest, node_table
     node = values.pop("node", {})
     if means(rest, values) or not isinstance(node, dict):
-        return rest, own
-    own = section_text(text, ("node",))
-    if not means(own, {"node": node}):  # Dotted keys or an inline table cannot follow the other tables.
-        own = edit("", *(Set(("node", key), value) for key, value in node.items()))
-    return edit(text, Remove(("node",))), own
+        return rest, node_table
+    node_table = section_text(text, ("node",))
+    if not means(node_table, {"node": node}):  # Dotted keys or an inline table cannot follow the other tables.
+        node_table = edit("", *(Set(("node", key), value) for key, value in node.items()))
+    return edit(text, Remove(("node",))), node_table
 
 
 def same_members(older: str, newer: str) -> MemberPairs:
-    """The servers that two farm.toml both have. A server is known by its name, else its number, else its addresses."""
+    """Return the `[[member]]` tables of each node that is in both farm.toml texts, as pairs of old and new.
+
+    A node is recognized by its name, else its number, else its addresses.
+    """
     old, new = (list(tables(text).get("member", ())) for text in (older, newer))
     pairs: MemberPairs = []
     for key in ("name", "number", "addresses"):
-        for was in list(old):
-            if now := next((one for one in new if key in was and one.get(key) == was[key]), None):
-                pairs.append((was, now))
-                old.remove(was)
-                new.remove(now)
+        for old_member in list(old):
+            if new_member := next(
+                (member for member in new if key in old_member and member.get(key) == old_member[key]), None
+            ):
+                pairs.append((old_member, new_member))
+                old.remove(old_member)
+                new.remove(new_member)
     return pairs
 
 
 def edited(old: ClusterFiles, new: ClusterFiles) -> list[str]:
-    """The names of the files that have changed."""
-    found = ["farm.toml"] if old.farm_toml != new.farm_toml else []
-    found += [name for name in KEYS if old.keys.get(name) != new.keys.get(name)]
-    return found + sorted({f"modules/{path}" for path, _ in old.modules.items() ^ new.modules.items()})
+    """Return the names of the cluster's files that differ between `old` and `new`."""
+    names = ["farm.toml"] if old.farm_toml != new.farm_toml else []
+    names += [name for name in KEYS if old.keys.get(name) != new.keys.get(name)]
+    return names + sorted({f"modules/{path}" for path, _ in old.modules.items() ^ new.modules.items()})
 
 
 def changed_parts(old: ClusterFiles, new: ClusterFiles) -> list[str]:
-    """What has changed and can be undone by itself: `farm.toml`, and `modules/NAME` for each module."""
+    """Return the changed parts that can be undone separately: `farm.toml`, and `modules/NAME` for each module."""
     modules = {_part(path) for path, _ in old.modules.items() ^ new.modules.items()}
     return [FARM_TOML] * (old.farm_toml != new.farm_toml) + sorted(modules)
 
 
 def _part(path: str) -> str:
+    """Return `modules/NAME` for the `path` of a file of the module NAME."""
     return f"modules/{path.partition('/')[0]}"
 
 
 def difference(old: ClusterFiles, new: ClusterFiles) -> str:
-    """What has changed, as people read it (`diff -u`); "" if nothing has. Keys are named, not shown."""
+    """Return the unified diff from the `old` to the `new` files; "" if they are equal. Keys are named, not shown."""
     return "\n".join(_difference(old, new))
 
 
 def summary(old: ClusterFiles, new: ClusterFiles) -> str:
-    """The same in a few words, for a list; "" if nothing has changed."""
+    """Return a short phrase on which files and modules differ between `old` and `new`; "" if none does."""
     changed = {path.split("/")[0] for path, _ in old.modules.items() ^ new.modules.items()}
     before, after = ({path.split("/")[0] for path in files.modules} for files in (old, new))
-    what = ["farm.toml is changed"] if old.farm_toml != new.farm_toml else []
-    what += [f"{name} is changed" for name in KEYS if old.keys.get(name) != new.keys.get(name)]
+    phrases = ["farm.toml is changed"] if old.farm_toml != new.farm_toml else []
+    phrases += [f"{name} is changed" for name in KEYS if old.keys.get(name) != new.keys.get(name)]
     for name in sorted(changed):
         done = "changed" if name in before & after else "added" if name in after else "removed"
-        what.append(f"module {name} is {done}")
-    return ", ".join(what)
+        phrases.append(f"module {name} is {done}")
+    return ", ".join(phrases)
 
 
 def _difference(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
+    """Yield the lines of the diff between two sets of cluster files. Keys and binary files are only named."""
     yield from _lines("farm.toml", old.farm_toml, new.farm_toml)
     yield from (f"{name}: changed" for name in KEYS if old.keys.get(name) != new.keys.get(name))
     for path in sorted(old.modules.keys() | new.modules.keys()):
@@ -178,11 +192,12 @@ def _difference(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
 
 
 def _lines(name: str, old: str, new: str) -> Iterator[str]:
+    """Return the lines of a unified diff between the `old` and `new` text of the file `name`."""
     return difflib.unified_diff(old.splitlines(), new.splitlines(), f"{name} (old)", f"{name} (new)", "", "", 2, "")
 
 
 def _text(file: StoredFile | None) -> str | None:
-    """None if it is not text."""
+    """Return the content of `file` as text: "" for a missing file, and None if it is not UTF-8."""
     try:
         return "" if file is None else file.data.decode()
     except UnicodeDecodeError:
@@ -190,14 +205,17 @@ def _text(file: StoredFile | None) -> str | None:
 
 
 def _encoded(file: StoredFile) -> dict[str, Any]:
+    """Return `file` as JSON values, with its content in base64."""
     return {"data": base64.b64encode(file.data).decode(), "is_program": file.is_program}
 
 
 def _decoded(data: Mapping[str, Any]) -> StoredFile:
+    """Build a `StoredFile` from the JSON values of `_encoded`."""
     return StoredFile(base64.b64decode(data["data"], validate=True), bool(data["is_program"]))
 
 
 def _inside(path: str) -> str:
+    """Return `path` if it names a file inside a module's folder; otherwise raise ValueError."""
     parts = PurePosixPath(path).parts
     if len(parts) < 2 or path.startswith(("/", ".")) or ".." in parts or "\0" in path:
         raise ValueError(f"{path!r} is not a path of a module's file")
@@ -209,10 +227,11 @@ def _with_addresses(text: str, pairs: MemberPairs) -> str:
     moved = {old["addresses"][0]: new["addresses"] for old, new in pairs if old["addresses"] != new["addresses"]}
 
     def move(found: re.Match[str]) -> str:
+        """Return the matched `addresses` setting with the member's new addresses, or unchanged if it has not moved."""
         new = next((moved[word] for word in re.split("[\"']", found[2]) if word in moved), None)
         return found[0] if new is None else found[1] + json.dumps(new)
 
-    members = enumerate(one["addresses"][0] for one in values_of(text).get("member", ()))
+    members = enumerate(member["addresses"][0] for member in values_of(text).get("member", ()))
     meant = edit(text, *(Set(("member", i, "addresses"), moved[first]) for i, first in members if first in moved))
     released = _ADDRESSES.sub(move, text)
     return released if means(released, values_of(meant)) else meant

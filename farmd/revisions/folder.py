@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The cluster's files where farmd reads them, beside farm.toml: read, checked in a folder apart, put in place."""
+"""Reads the cluster's files beside farm.toml, checks new ones in a staging folder, and puts them in place."""
 
 from __future__ import annotations
 
@@ -45,7 +45,10 @@ _STATE_DIR = re.compile(r"""(?m)^\s*state_dir\s*=\s*["'](.+?)["']""")
 
 
 def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFiles:
-    """The files of `config` as they are now. FarmError if they cannot be read. `if_lost` may give a lost farm.key."""
+    """Read the cluster files of `config` from disk. Raises FarmError if they cannot be read.
+
+    If farm.key is missing, it is taken from `if_lost`.
+    """
     folder = config.path.absolute().parent / MODULES
     try:
         key = if_lost.keys[FARM_KEY] if if_lost and not config.key_file.exists() else _text_of(config.key_file)
@@ -60,16 +63,17 @@ def read(config: FarmConfig, if_lost: ClusterFiles | None = None) -> ClusterFile
 
 
 def text_here(farm_toml: Path) -> str:
-    """The text of this server's farm.toml, whatever is wrong with it; "" if there is no such file. Raises OSError."""
+    """Return the text of this node's `farm_toml`, even if it is invalid; "" if it is missing. Raises OSError."""
     return _text_of(farm_toml) if farm_toml.exists() else ""
 
 
 def _text_of(path: Path) -> str:
+    """Return the text of the file `path` with Unix line ends, whatever its encoding."""
     return decode_anyhow(path.read_bytes()).replace("\r\n", "\n")
 
 
 def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, StoredFile]]:
-    """The files of all modules in `folder` as all servers get them, by their path there.
+    """Yield the relative path and content of each module file in `folder`, normalized as all nodes get it.
 
     Raises Refused if they have more than `left` bytes.
     """
@@ -78,6 +82,7 @@ def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, St
 
 
 def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
+    """Yield the relative path and raw content of each module file in `folder`. Raises Refused beyond `left` bytes."""
     for path in sorted(folder.glob("[!.]*/**/*")):  # Earlier versions lie in a folder that begins with a dot.
         if not path.is_file():
             continue
@@ -88,14 +93,20 @@ def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
 
 
 def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmConfig:
-    """Could this server go by `files`? Raises ConfigError with the place of every error. `own`: see `put`."""
+    """Validate `files` as this node's configuration, and return it. Raises ConfigError with each error's place.
+
+    For `own`, see `put`.
+    """
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
     with _staged(files, farm_toml, own) as staged:
         return reader.load(staged)
 
 
 def review_changes(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
-    """Raises as `review` if a module that is new or changed could not run. The others stay, however they are."""
+    """Raise the error of `review` if a module that is new or changed in `new` could not run.
+
+    Unchanged modules are not reviewed.
+    """
     with _staged(new, farm_toml) as staged:
         for module in sorted((staged.parent / MODULES).iterdir()):
             if _of(old.modules, module.name) != _of(new.modules, module.name):
@@ -103,7 +114,7 @@ def review_changes(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
 
 
 def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
-    """Put `files` in their place, farm.toml last. Unchanged modules are not touched.
+    """Install the cluster's `files` beside `farm_toml`, farm.toml last. Unchanged modules are not touched.
 
     `own`: a farm.toml whose `[node]` table replaces this server's present one. May be repeated after a crash. Raises
     ConfigError before anything is changed, or FarmError if the disk refuses a write.
@@ -111,10 +122,10 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
     folder = farm_toml.absolute().parent
     with _staged(files, farm_toml, own) as staged:
         (folder / MODULES).mkdir(mode=0o755, exist_ok=True)
-        here = dict(_as_saved(folder / MODULES, math.inf))
+        installed = dict(_as_saved(folder / MODULES, math.inf))
         key_file = reader.load(staged).key_file
-        for name in sorted({path.split("/")[0] for path in here.keys() | files.modules.keys()}):
-            if _of(here, name) != _of(files.modules, name):
+        for name in sorted({path.split("/")[0] for path in installed.keys() | files.modules.keys()}):
+            if _of(installed, name) != _of(files.modules, name):
                 if (new := staged.parent / MODULES / name).exists():
                     sync_tree(new)
                 keep(folder / MODULES, name)
@@ -131,10 +142,10 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
 
 
 def archive_of(farm_toml: Path) -> RevisionArchive:
-    """This server's archive. It is found even if farm.toml has an error."""
+    """Return the archive of revisions of the node with this `farm_toml`, even if that file has an error."""
     with suppress(OSError):
-        if found := _STATE_DIR.search(text_here(farm_toml)):
-            return RevisionArchive(farm_toml.absolute().parent / found[1])
+        if match := _STATE_DIR.search(text_here(farm_toml)):
+            return RevisionArchive(farm_toml.absolute().parent / match[1])
     return RevisionArchive(DEFAULT_STATE_DIR)
 
 
@@ -145,7 +156,9 @@ def finish(
     own: str | None = None,
     reloaded: Iterable[ClusterFiles] = (),
 ) -> bool:
-    """Install the newest revision if that is still to do, as after a power cut. Returns whether it was.
+    """Install the archive's newest revision if it is not installed yet, as after a power cut.
+
+    Return whether anything was installed.
 
     An unapplied edit is saved first, and `emit` reports where. Files that a reload has put in force
     (`reloaded`) are no such edit. `own` and errors: see `put`.
@@ -153,16 +166,21 @@ def finish(
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
         return False
-    here = None
+    on_disk = None
     with suppress(FarmError):  # Files that do not parse count as an edit, too. A lost key does not.
-        here = read(reader.load(farm_toml), archive.used())
-    known = [*reloaded, *(one.revision.files for one in archive.all())]
-    known += [replace(one, keys=newest.revision.files.keys) for one in known]  # A store's credentials come first.
+        on_disk = read(reader.load(farm_toml), archive.used())
+    known_files = [*reloaded, *(entry.revision.files for entry in archive.all())]
+    known_files += [
+        replace(files, keys=newest.revision.files.keys) for files in known_files
+    ]  # A store's credentials come first.
     saved = []
-    if (own or here not in known) and farm_toml.exists():
-        saved, text = _save_modules(farm_toml, known), farm_toml.read_bytes()
-        now = decode_anyhow(text)
-        is_unedited = shared(now) in (one.farm_toml for one in known) and _with_good_table(farm_toml) == now
+    if (own or on_disk not in known_files) and farm_toml.exists():
+        saved, text = _save_modules(farm_toml, known_files), farm_toml.read_bytes()
+        current_text = decode_anyhow(text)
+        is_unedited = (
+            shared(current_text) in (files.farm_toml for files in known_files)
+            and _with_good_table(farm_toml) == current_text
+        )
         if own or not (saved and is_unedited):
             saved.append(_save(farm_toml.with_name(EDITED), text))
     for kept in saved:
@@ -175,7 +193,7 @@ def finish(
 
 
 def snapshot(config: FarmConfig) -> ClusterFiles | None:
-    """As `read`, but farm.toml keeps its `[node]` table. None if the files cannot be read."""
+    """Read the cluster files like `read`, but keep `[node]` in farm.toml. Return None if they cannot be read."""
     with suppress(FarmError, OSError):
         return replace(read(config), farm_toml=read_text(config.path))
     return None
@@ -201,16 +219,16 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
         return ""
     known = [replace(used, farm_toml=shared(used.farm_toml)), *([newest.revision.files] if newest else [])]
     text = farm_toml.read_bytes() if farm_toml.exists() else b""
-    here = None
+    on_disk = None
     with suppress(FarmError):
-        here = read(reader.parse(used.farm_toml, farm_toml))
-    is_known = here in known
+        on_disk = read(reader.parse(used.farm_toml, farm_toml))
+    is_known = on_disk in known
     if is_known and with_own("", decode_anyhow(text)) == with_own("", used.farm_toml):
         return ""
-    back = here if here is not None and is_known else known[0]
+    back = on_disk if on_disk is not None and is_known else known[0]
     edits = {} if text == used.farm_toml.encode() else {EDITED: text}
-    if here is not None and here.keys[FARM_KEY] != back.keys[FARM_KEY]:
-        edits[EDITED_KEY] = here.keys[FARM_KEY].encode()
+    if on_disk is not None and on_disk.keys[FARM_KEY] != back.keys[FARM_KEY]:
+        edits[EDITED_KEY] = on_disk.keys[FARM_KEY].encode()
     saved = [_save(farm_toml.with_name(name), data) for name, data in edits.items()] + _save_modules(farm_toml, known)
     put(back, farm_toml, own=used.farm_toml)
     _mark(saved)
@@ -219,33 +237,40 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
 
 
 def _shown(kept: Path, article: str = "") -> str:
+    """Return what messages call the original of the saved edit `kept`: its file name, or `article` plus "module"."""
     return f"{article}module" if kept.name == EDITED_MODULES else kept.stem
 
 
 def _save(kept: Path, edited: bytes) -> Path:
-    """Write `edited` to `kept`. Another edit that lies there gets a number at the end of its name. Raises FarmError."""
+    """Write `edited` to the file `kept`, and return that path. Raises FarmError.
+
+    A different edit that lies there already gets a number at the end of its name.
+    """
     with writing(kept, "See `df`"):
         kept.parent.mkdir(parents=True, exist_ok=True)
         if kept.is_file() and kept.read_bytes() != edited:
             numbered = (kept.with_name(f"{kept.name}.{number}") for number in itertools.count(1))
-            kept.rename(next(one for one in numbered if not one.exists()))
+            kept.rename(next(path for path in numbered if not path.exists()))
         replace_file(kept, edited, mode=0o600)
     return kept
 
 
 def _save_modules(farm_toml: Path, known: Sequence[ClusterFiles]) -> list[Path]:
-    """Save the modules' files that none of `known` has. Returns their folder, if there are any."""
+    """Set aside the module files that none of the `known` revisions has. Return their folder in a list, or []."""
     kept, edited = farm_toml.with_name(EDITED_MODULES), False
     with suppress(OSError, Refused):  # `put` also keeps the last versions of each module, however large.
         for path, file in modules_in(farm_toml.with_name(MODULES)):
-            if all(one.modules.get(path) != file for one in known):
+            if all(files.modules.get(path) != file for files in known):
                 _save(kept / path, file.data)
                 edited = True
     return [kept] if edited else []
 
 
 def saved_edit_advice(verb: str) -> str:
-    """The next step for an edit that was put aside. Copying the whole file back could undo a colleague's change."""
+    """Return advice on reusing an edit that farmd has set aside, ending with "and `verb` again".
+
+    Copying the whole file back could undo a colleague's change.
+    """
     return (
         "That copy may lack later changes. Copy only the lines that you still want from it, and delete it. "
         f"Then check with `farmctl apply --dry-run`, and {verb} again"
@@ -253,41 +278,54 @@ def saved_edit_advice(verb: str) -> str:
 
 
 def edits_aside(farm_toml: Path) -> list[Path]:
-    """The edits that farmd has put aside. An edit counts until somebody writes the file that has replaced it."""
-    found = []
+    """Return the paths of the edits that farmd has set aside, and that still count.
+
+    An edit counts until somebody writes the file that has replaced it.
+    """
+    edits = []
     for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY, EDITED_MODULES)):
         with suppress(OSError):
             if kept.stat().st_mtime_ns == _replaced_ns(kept):
-                found.append(kept)
-    return found
+                edits.append(kept)
+    return edits
 
 
 def _mark(saved: Iterable[Path]) -> None:
-    """For `edits_aside`: give each edit the time of what took its place. That outlasts a restart of farmd."""
+    """Give each `saved` edit the modification time of the file that replaced it, by which `edits_aside` finds it.
+
+    That mark outlasts a restart of farmd.
+    """
     for kept in saved:
         with suppress(OSError):
             os.utime(kept, ns=(_replaced_ns(kept),) * 2)
 
 
 def _replaced_ns(kept: Path) -> int:
-    """When the file, or the folder of modules, in the place of the edit `kept` was last written. Raises OSError."""
+    """Return the last modification time of the file or modules' folder that replaced the edit `kept`.
+
+    Raises OSError.
+    """
     place = kept.with_suffix("")
-    return max(one.stat().st_mtime_ns for one in (place, *place.glob("[!.]*/**/*")))
+    return max(path.stat().st_mtime_ns for path in (place, *place.glob("[!.]*/**/*")))
 
 
 @contextmanager
 def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
-    """A folder with the files that a module had before its last change. Raises NotFound, or Refused after an undo.
+    """Yield a folder with the files that the module `name` had before its last change.
+
+    Raises NotFound, or Refused after an undo.
 
     The revisions decide, if they have the module. The versions on this disk include edits that nobody applied.
     """
-    now = _of(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
-    revisions = [one.revision for one in reversed(archive_of(farm_toml).all())]
-    versions = [_of(one.files.modules, name) for one in revisions]
+    current = _of(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
+    revisions = [entry.revision for entry in reversed(archive_of(farm_toml).all())]
+    versions = [_of(revision.files.modules, name) for revision in revisions]
     if not any(versions):
         yield earlier(farm_toml, name)
         return
-    if (back := next((index for index, one in enumerate(versions) if one and one != now), None)) is None:
+    if (
+        back := next((index for index, version in enumerate(versions) if version and version != current), None)
+    ) is None:
         raise NO_EARLIER_MODULE.error(module=name)
     if back and (revisions[back - 1].is_undo or revisions[back].confirm_s):
         raise MODULE_CHANGE_UNDONE.error(module=name)
@@ -312,11 +350,12 @@ def write_modules(modules: Mapping[str, StoredFile], staging: Path, mode: int = 
 
 
 def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
+    """Return those of the files in `modules` that belong to the module `name`."""
     return {path: file for path, file in modules.items() if path.split("/")[0] == name}
 
 
 def _with_good_table(farm_toml: Path) -> str:
-    """The text from which this server's `[node]` table is taken.
+    """Return the farm.toml text from which this node's `[node]` table is to be taken.
 
     That is the present farm.toml, or, if its table has an error, the farm.toml with which farmd last came up.
     Otherwise the error would block changes made elsewhere, on this server or on all.
@@ -334,7 +373,7 @@ def _with_good_table(farm_toml: Path) -> str:
 
 
 def _following_rename(own: str, new: str, farm_toml: Path) -> str:
-    """Return the farm.toml `own`, whose `[node]` has the name that this server's number has in `new`."""
+    """Return the farm.toml text `own`, with `[node]` renamed if the text `new` has renamed this node's member."""
     with suppress(ConfigError, LookupError, TypeError, AttributeError):  # The reader says what is wrong.
         name = tables(own)["node"]["name"]
         names = {member["number"]: member["name"] for member in tables(new)["member"]}
@@ -350,7 +389,10 @@ def _following_rename(own: str, new: str, farm_toml: Path) -> str:
 
 @contextmanager
 def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Iterator[Path]:
-    """`files` as this server would have them, in a folder that is gone afterwards. Errors name `farm_toml`."""
+    """Write `files` as this node would have them into a temporary folder, and yield the path of its farm.toml.
+
+    Errors name the real `farm_toml`.
+    """
     folder = farm_toml.absolute().parent
     with (
         writing(folder, "See `df`"),

@@ -22,7 +22,7 @@ class HistoryKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ChangeEntry:
-    """One change."""
+    """One entry of the history: a revision of the configuration, or a release."""
 
     kind: HistoryKind
     number: int
@@ -42,14 +42,17 @@ class ChangeEntry:
 
     @property
     def name(self) -> str:
-        """What `farmctl rollback` calls it; "" without a number."""
+        """The name by which `farmctl rollback` takes this change, such as `config-7`; "" if it has no number."""
         return f"{self.kind}-{self.number}" if self.number else ""
 
 
 def entries_of(
     revisions: Sequence[Mapping[str, Any]], releases: SyncHistory, certbots: Collection[str] = ()
 ) -> list[ChangeEntry]:
-    """Return all changes, oldest first. `revisions` and `releases` are farmd's answers, `certbots` certbot's paths."""
+    """Merge farmd's lists of `revisions` and `releases` into one history, oldest first.
+
+    `certbots` are the shared paths that certbot publishes.
+    """
     entries = _of_revisions(revisions) + _of_versions(releases, certbots)
     for failed in reversed(releases.get("rejected", [])):
         what = ": ".join(filter(None, (failed["path"], failed["note"], failed["cause"])))
@@ -60,6 +63,7 @@ def entries_of(
 
 
 def _of_revisions(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntry]:
+    """Convert farmd's list of configuration `revisions` to history entries, without revision 0."""
     undone = {revision["number"] - 1 for revision in revisions if revision["is_undo"]}
     entries = []
     at = ""
@@ -81,6 +85,7 @@ def _of_revisions(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntry]:
 
 
 def _of_versions(releases: SyncHistory, certbots: Collection[str]) -> list[ChangeEntry]:
+    """Convert the versions of shared paths in `releases` to history entries, oldest first."""
     entries = []
     rejected_paths: set[str] = set()
     for version in reversed(releases["versions"]):
@@ -106,12 +111,12 @@ def _of_versions(releases: SyncHistory, certbots: Collection[str]) -> list[Chang
 
 def last_change(entries: Sequence[ChangeEntry], kind: HistoryKind | None = None) -> ChangeEntry | None:
     """Return the newest change that a person has made, of `kind` or of any kind. It may have been rejected."""
-    own = (entry for entry in reversed(entries) if not entry.is_automatic and not entry.is_undo)
-    return next((entry for entry in own if kind in (None, entry.kind)), None)
+    manual = (entry for entry in reversed(entries) if not entry.is_automatic and not entry.is_undo)
+    return next((entry for entry in manual if kind in (None, entry.kind)), None)
 
 
 def version_before(entries: Sequence[ChangeEntry], release: ChangeEntry) -> ChangeEntry | None:
-    """Return the release to which an undo of `release` leads. None: it is the first one that is kept."""
+    """Return the release to which an undo of `release` leads, or None if the history has no earlier one."""
     earlier = (entry for entry in reversed(entries[: entries.index(release)]) if not entry.is_rejected)
     return next((entry for entry in earlier if _overlaps(entry, release.kind, release.parts)), None)
 
@@ -125,20 +130,21 @@ def undone_with(entries: Sequence[ChangeEntry], first: ChangeEntry) -> list[Chan
     undone = [first]
     while True:
         parts = parts_of(undone) if first.kind is HistoryKind.CONFIG else first.parts
-        found = [first, *(entry for entry in later if _overlaps(entry, first.kind, parts))]
-        if found == undone:
+        affected = [first, *(entry for entry in later if _overlaps(entry, first.kind, parts))]
+        if affected == undone:
             return [entry for entry in undone if not entry.is_rejected and not entry.is_undo]
-        undone = found
+        undone = affected
 
 
 def parts_of(entries: Sequence[ChangeEntry]) -> list[str] | None:
-    """Return all that `entries` have changed. None if that is not known."""
+    """Return the paths, files and modules that `entries` have changed; None if that is not known for all."""
     if any(entry.parts is None for entry in entries):
         return None
     return sorted({part for entry in entries for part in entry.parts or ()})
 
 
 def _overlaps(entry: ChangeEntry, kind: HistoryKind, parts: Collection[str] | None) -> bool:
+    """Return whether `entry` is of `kind` and changes one of `parts`. Unknown parts count as overlapping."""
     if entry.kind is not kind:
         return False
     return parts is None or entry.parts is None or not set(parts).isdisjoint(entry.parts)

@@ -20,7 +20,7 @@ from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, ClusterFil
 
 
 class KeyStep(StrEnum):
-    """In their order."""
+    """The three steps of replacing the cluster's key, in their order."""
 
     ADD = "add"
     USE = "use"
@@ -28,7 +28,7 @@ class KeyStep(StrEnum):
 
 
 def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str], tuple[str, str]]) -> ClusterFiles:
-    """`files` after `step`. `USE` is refused unless `ADD` came before it.
+    """Return the cluster's `files` after the rekeying `step`. `USE` is refused unless `ADD` came before it.
 
     `make_authority` takes the present authority's certificate and key, and returns those of its successor.
     """
@@ -49,16 +49,18 @@ def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str
 
 
 def former_members(earlier: Iterable[ClusterFiles], now: ClusterFiles) -> list[str]:
-    """Servers that are no longer members and still know a key that is in use, by their former names."""
+    """Return the former names of the nodes that are no longer members, and still know a key that is in use."""
     members, keys = _members(now), _keys(now)
     knowing = (_members(files) for files in earlier if keys & _keys(files))
-    gone = {name for known in knowing for number, name in known.items() if number not in members}
+    gone = {name for earlier_members in knowing for number, name in earlier_members.items() if number not in members}
     return sorted(gone - set(members.values()))  # A member with another number is still that server.
 
 
 def _members(files: ClusterFiles) -> dict[int, str]:
+    """Return the names of the members in the farm.toml of `files`, by member number."""
     return {member["number"]: member["name"] for member in tables(files.farm_toml).get("member", ())}
 
 
 def _keys(files: ClusterFiles) -> set[bytes]:
+    """Return all cluster keys in the farm.key of `files`."""
     return set(KeyRing.parse(files.keys[FARM_KEY], Path(FARM_KEY)).keys.values())

@@ -33,7 +33,9 @@ class RevisionRank(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Revision:
-    """Number 0 is what a server has before anybody applied anything: each has its own, and it is never passed on."""
+    """One numbered version of the cluster's files. Number 0 is what a node has before anybody applied anything: each
+    node has its own, and it is never passed on.
+    """
 
     number: int
     made_at: str
@@ -50,18 +52,18 @@ class Revision:
 
     @property
     def rank(self) -> RevisionRank:
-        """For comparing."""
+        """The revision's rank, by which nodes decide which of two revisions is newer."""
         if self.number == 0:
             return RevisionRank("", False, "")
         text = json.dumps(self.encode(), sort_keys=True)
         return RevisionRank(self.made_at, self.is_undo, hashlib.sha256(text.encode()).hexdigest()[:12])
 
     def next(self, files: ClusterFiles, made_at: str, made_by: str, why: str, confirm_s: int = 0) -> Revision:
-        """The revision that follows this one by a person's command."""
+        """Return the revision with `files` that follows this one by an operator's command."""
         return Revision(self.number + 1, made_at, made_by, why, files, self.rank.digest, confirm_s)
 
     def taken_back(self, before: Revision) -> Revision:
-        """The undo that follows if this revision is not confirmed. Every server computes the same undo by itself.
+        """Return the undo revision that follows if this one is not confirmed. Every node computes the same one.
 
         `before` is the revision that this one `follows`.
         """
@@ -70,12 +72,12 @@ class Revision:
         return Revision(self.number + 1, self.made_at, self.made_by, why, files, follows=self.rank.digest, is_undo=True)
 
     def pack(self) -> str:
-        """For the way to another server, secrets included."""
+        """Serialize the revision, secrets included, as compressed base64 for another node. The inverse of `unpack`."""
         return base64.b64encode(zlib.compress(json.dumps(self.encode()).encode())).decode()
 
     @classmethod
     def unpack(cls, text: str) -> Revision:
-        """The inverse of `pack`. Raises KeyError, TypeError or ValueError for bad data."""
+        """Build a revision from the text of `pack`. Raises KeyError, TypeError or ValueError for bad data."""
         opened = zlib.decompressobj()
         try:
             data = opened.decompress(base64.b64decode(text, validate=True), _MOST_BYTES)
@@ -84,28 +86,28 @@ class Revision:
         return cls.decode(json.loads(data))
 
     def encode(self) -> dict[str, Any]:
-        """As plain JSON values, secrets included."""
+        """Return the revision as plain JSON values, secrets included. The inverse of `decode`."""
         about = {name: getattr(self, name) for name in _ABOUT}
         return about | {"files": self.files.encode()}
 
     @classmethod
     def decode(cls, data: Mapping[str, Any]) -> Revision:
-        """The inverse of `encode`. Raises KeyError, TypeError or ValueError for bad data."""
+        """Build a revision from the JSON values of `encode`. Raises KeyError, TypeError or ValueError for bad data."""
         about = {name: kind(data[name]) for name, kind in _ABOUT.items()}
         return cls(files=ClusterFiles.decode(data["files"]), **about)
 
     def summary(self) -> dict[str, Any]:
-        """What people may see of it in a list."""
+        """Return the revision's metadata without its files and secrets, for lists that operators see."""
         return {name: getattr(self, name) for name in _ABOUT}
 
 
 def confirmation_of(number: int) -> str:
-    """`Revision.why` of the revision that confirms revision `number`. The words are a stored format."""
+    """Return the `Revision.why` of a revision that confirms revision `number`. The words are a stored format."""
     return f"revision {number} is confirmed"
 
 
 def later(made_at: str) -> str:
-    """One millisecond after `made_at`; "" for ""."""
+    """Return the RFC 3339 time one millisecond after `made_at`; "" if `made_at` is ""."""
     return utc_text(datetime.fromisoformat(made_at) + timedelta(milliseconds=1)) if made_at else ""
 
 
@@ -121,5 +123,5 @@ _ABOUT: dict[str, type] = {
 
 
 def revision_zero(files: ClusterFiles) -> Revision:
-    """`files` as they were before anybody applied a change."""
+    """Return revision 0, which holds `files` as they were before anybody applied a change."""
     return Revision(0, "", "", "before the first change", files)

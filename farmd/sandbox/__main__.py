@@ -53,7 +53,7 @@ _DROPPED_CAPABILITIES = {
 
 
 def main() -> None:
-    """Answer the one request."""
+    """Read one drill's job from standard input, run it in the sandbox, and write the outcome to standard output."""
     if os.getpid() != 1:
         sys.exit("farmd starts the sandbox itself: see `farmctl module drill --help`")
     request = json.load(sys.stdin)
@@ -68,12 +68,16 @@ def main() -> None:
 
 
 def _try(job: SandboxJob) -> TrialOutcome:
+    """Enter the sandbox, run the drill `job`, and return its outcome.
+
+    Raises FarmError if a failure may be due to the sandbox's lack of memory or room.
+    """
     left_out = _enter(job)
     oom_kills = _oom_kills()
     began_s = time.monotonic()
     if job.application is None:
-        status, said = _run_script(job, job.request.within_s, as_owner=True)
-        outcome = TrialOutcome(status == 0, said)
+        status, message = _run_script(job, job.request.within_s, as_owner=True)
+        outcome = TrialOutcome(status == 0, message)
     else:
         outcome = _try_units(job, job.application, left_out)
     if outcome.good:
@@ -86,7 +90,7 @@ def _try(job: SandboxJob) -> TrialOutcome:
 
 
 def _enter(job: SandboxJob) -> list[Path]:
-    """Cut this process off from the server. Returns the places that the server has, and the sandbox lacks."""
+    """Isolate this process in the sandbox. Return the paths that the server has, and the sandbox lacks."""
     os.umask(0o022)
     texts = units.read(job.application.units) if job.application else {}
     sockets = [word for word in os.fsdecode(Path("/proc/net/unix").read_bytes()).split() if word[0] == "/"]
@@ -101,30 +105,33 @@ def _enter(job: SandboxJob) -> list[Path]:
         libc.call("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
     if texts:
         units.boot(texts)
-    return [*left_out, *(Path(os.path.realpath(one)) for one in (*sockets, "/dev", "/sys", "/proc/sys"))]
+    return [*left_out, *(Path(os.path.realpath(path)) for path in (*sockets, "/dev", "/sys", "/proc/sys"))]
 
 
 def _try_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[Path]) -> TrialOutcome:
+    """Start the application's units, run the job's query script if it has one, and return the drill's outcome."""
     status: int | None = 0
     try:
-        said = asyncio.run(application.start(wanted, job.request.within_s))
+        message = asyncio.run(application.start(wanted, job.request.within_s))
     except CheckFailed as error:
         status = 1
-        said = printable_line(str(error))
-    own, of_systemd = application.logged()
-    _log([*own, *of_systemd])
+        message = printable_line(str(error))
+    application_lines, of_systemd = application.logged()
+    _log([*application_lines, *of_systemd])
     if status:
-        cause = cause_in(own) or (quoted(own[-1]) if own else cause_in(of_systemd))
-        said += f": {cause}" if cause else ""
+        cause = cause_in(application_lines) or (
+            quoted(application_lines[-1]) if application_lines else cause_in(of_systemd)
+        )
+        message += f": {cause}" if cause else ""
     elif job.request.script:
-        status, said = _run_script(job, _QUERY_S, as_owner=False)
+        status, message = _run_script(job, _QUERY_S, as_owner=False)
         if status in (None, os.EX_TEMPFAIL):
-            raise QUERY_IMPOSSIBLE.error(cause=said)
-    return TrialOutcome(not status, said, doubt=_doubt(wanted, said, left_out) if status else "")
+            raise QUERY_IMPOSSIBLE.error(cause=message)
+    return TrialOutcome(not status, message, doubt=_doubt(wanted, message, left_out) if status else "")
 
 
 def _doubt(wanted: SandboxApplication, said: str, left_out: Sequence[Path]) -> str:
-    """Return why an application that failed with the words `said` might work outside the sandbox, or ""."""
+    """Return why an application that failed with `message` might work outside the sandbox, or ""."""
     for path in paths_in(said):
         if any(map(Path(os.path.realpath(path)).is_relative_to, left_out)):
             return f"a drill cannot use {path}"
@@ -134,15 +141,18 @@ def _doubt(wanted: SandboxApplication, said: str, left_out: Sequence[Path]) -> s
 
 
 def _run_script(job: SandboxJob, within_s: float, *, as_owner: bool) -> tuple[int | None, str]:
-    """Run the job's script in the first directory. Returns its last line, after its status: None if it was too slow."""
+    """Run the job's script in the first cloned directory, and return its exit status and last line of output.
+
+    The status is None after `within_s`. With `as_owner`, the script runs as the owner of that directory.
+    """
     script = files.OWN / "trial"
     script.write_text(job.request.script)
     script.chmod(0o755)
     place = next(iter(job.clones))
-    about = os.stat(place if as_owner else script)
-    groups = [about.st_gid]
+    owner_stat = os.stat(place if as_owner else script)
+    groups = [owner_stat.st_gid]
     with suppress(KeyError):
-        account = pwd.getpwuid(about.st_uid)
+        account = pwd.getpwuid(owner_stat.st_uid)
         groups = [account.pw_gid, *os.getgrouplist(account.pw_name, account.pw_gid)]
     log = files.OWN / "trial.log"
     status = None
@@ -154,7 +164,7 @@ def _run_script(job: SandboxJob, within_s: float, *, as_owner: bool) -> tuple[in
             stderr=output,
             cwd=place,
             env=job.request.environment,
-            user=about.st_uid,
+            user=owner_stat.st_uid,
             group=groups[0],
             extra_groups=groups,
             timeout=within_s,
@@ -167,10 +177,12 @@ def _run_script(job: SandboxJob, within_s: float, *, as_owner: bool) -> tuple[in
 
 
 def _log(lines: Sequence[str]) -> None:
+    """Write `lines` to standard error, which is the drill's log."""
     sys.stderr.writelines(f"{line}\n" for line in lines)
 
 
 def _oom_kills() -> int:
+    """Return how many processes the kernel has killed for lack of memory since boot."""
     counters = dict(line.split() for line in Path("/proc/vmstat").read_text().splitlines())
     return int(counters["oom_kill"])
 

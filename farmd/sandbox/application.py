@@ -32,7 +32,10 @@ _TAIL_BYTES = 64 * 1024
 
 
 async def start(application: SandboxApplication, within_s: float) -> str:
-    """Return what the application has answered, at most `within_s` after its start. Raises CheckFailed, FarmError."""
+    """Start the application's services, wait up to `within_s` until it answers, and return its answer.
+
+    Raises CheckFailed and FarmError.
+    """
     await _wait_for_systemd()
     for unit in application.services:
         try:
@@ -58,6 +61,7 @@ async def start(application: SandboxApplication, within_s: float) -> str:
 
 
 async def _wait_for_systemd() -> None:
+    """Wait until the sandbox's systemd has started its journal. Raises FarmError after `_BOOT_S`."""
     with suppress(TimeoutError):
         async with asyncio.timeout(_BOOT_S):
             while True:
@@ -69,17 +73,21 @@ async def _wait_for_systemd() -> None:
 
 
 async def _check_running(application: SandboxApplication) -> None:
-    """Raises CheckFailed if the application has ended. The unit of an init script stays active without a process."""
+    """Raise CheckFailed if a service of `application` has stopped, or if its processes and a port are gone.
+
+    The unit of an init script stays active without a process.
+    """
     states = {unit: await systemd.show(unit) for unit in application.units}
     for unit in application.services:
         if not states[unit].runs:
             raise CheckFailed(f"{unit} {states[unit].why_not_running}")
-    groups = (cgroups.mount() / one.cgroup.lstrip("/") for one in states.values() if one.cgroup)
+    groups = (cgroups.mount() / state.cgroup.lstrip("/") for state in states.values() if state.cgroup)
     if not any(map(cgroups.processes_in, groups)) and (port := _closed_port(application)):
         raise CheckFailed(f"its processes have ended, and nothing listens on {port}")
 
 
 def _closed_port(application: SandboxApplication) -> str:
+    """Return the application's first port on which nothing listens, as `address:port/protocol`; "" if none."""
     for protocol, host, port in application.ports:
         if not is_served(protocol, ip_address(host), range(port, port + 1)):
             return f"{at_port(ip_address(host), port)}/{protocol}"
@@ -87,11 +95,12 @@ def _closed_port(application: SandboxApplication) -> str:
 
 
 async def _ask(application: SandboxApplication) -> str:
+    """Run the application's checks once, and return their answers as text. Raises CheckFailed."""
     # Connect only to open ports: a refused connection would count as the application's (`has_called_in_vain`).
     if port := _closed_port(application):
         raise CheckFailed(f"nothing listens on {port}")
-    around = CheckContext(reached=lambda host: application.reached.get(host, host))
-    answers = [await poll_once(check, around) for check in application.checks]
+    context = CheckContext(reached=lambda host: application.reached.get(host, host))
+    answers = [await poll_once(check, context) for check in application.checks]
     return ", ".join(answers) or ("it listens on its ports" if application.ports else "it runs")
 
 
@@ -99,7 +108,7 @@ def logged() -> tuple[list[str], list[str]]:
     """Return the last lines that the application has logged, and systemd's own errors."""
     programs.run(["journalctl", "--sync"], _BOOT_S)
     journal = programs.run(["journalctl", "--quiet", "--all", "--output=json", "--lines=500"], _BOOT_S)
-    own: list[str] = []
+    application_lines: list[str] = []
     of_systemd: list[str] = []
     for entry in map(json.loads, filter(None, journal.output.split("\n"))):
         message = entry.get("MESSAGE") or ""
@@ -107,15 +116,15 @@ def logged() -> tuple[list[str], list[str]]:
         if entry.get("_PID") == "1":
             of_systemd += lines if entry.get("PRIORITY", "") <= "4" else []
         elif entry.get("_TRANSPORT") != "driver":
-            own += lines
+            application_lines += lines
     for folder, subfolders, names in os.walk(files.LOGS):
-        subfolders[:] = [one for one in subfolders if not os.path.ismount(Path(folder, one))]
-        own += [line for name in names for line in tail(Path(folder, name))]
-    return own, of_systemd
+        subfolders[:] = [subfolder for subfolder in subfolders if not os.path.ismount(Path(folder, subfolder))]
+        application_lines += [line for name in names for line in tail(Path(folder, name))]
+    return application_lines, of_systemd
 
 
 def tail(log: Path) -> list[str]:
-    """Return the last lines of a text file; none of any other file."""
+    """Return the last lines of the text file `log`; [] if it is binary or cannot be read."""
     with suppress(OSError), open(os.open(log, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - _TAIL_BYTES))
         if b"\0" not in (data := file.read(_TAIL_BYTES)):

@@ -35,7 +35,10 @@ _CLEAN_UP_S = 3.0
 
 
 async def run(job: SandboxJob, log: Path) -> BackupOutcome:
-    """Return how the command went. The clones must be of this moment. Raises OSError."""
+    """Run the job's backup command with its output in `log`, and return the outcome. Raises OSError.
+
+    The clones must have been made just now, because the outcome dates their data by this call.
+    """
     assert job.backup is not None
     state_s, began_s = time.time(), time.monotonic()
     argv = (sys.executable, "-P", "-m", "farmd.sandbox.backup")
@@ -53,13 +56,13 @@ async def run(job: SandboxJob, log: Path) -> BackupOutcome:
         await process.wait()
     if process.returncode and not failure:
         lines = tail(log)
-        said = cause_in(lines) or (quoted(lines[-1]) if lines else "it said nothing")
-        failure = f"its command ended with status {process.returncode}: {said}"
+        cause = cause_in(lines) or (quoted(lines[-1]) if lines else "it said nothing")
+        failure = f"its command ended with status {process.returncode}: {cause}"
     return BackupOutcome(state_s, time.monotonic() - began_s, failure)
 
 
 async def _end(group: int) -> None:
-    """End the command's processes, if any are left."""
+    """Interrupt the processes left in the process `group`, and kill those that last longer than `_CLEAN_UP_S`."""
     until_s = time.monotonic() + _CLEAN_UP_S
     with suppress(ProcessLookupError):
         os.killpg(group, signal.SIGINT)
@@ -70,7 +73,7 @@ async def _end(group: int) -> None:
 
 
 def main() -> None:
-    """Become the command. Its arguments are the directories."""
+    """Mount the clones read-only, and exec the backup command with the mirrored directories as its arguments."""
     job = from_json(SandboxJob, json.load(sys.stdin))
     assert job.backup is not None
     try:

@@ -21,11 +21,14 @@ _MOST_CHARACTERS = 300
 
 
 def cause_in(lines: Sequence[str]) -> str:
-    """Return the first grave line with the complaint next to it, else the first complaints; "" if there are none."""
-    bad = [at for at, line in enumerate(lines) if _BAD.search(line) and not _HARMLESS.search(line)]
-    grave = next((at for at, line in enumerate(lines) if _GRAVE.search(line)), None)
-    chosen = bad[:2] if grave is None else sorted({grave, *(at for at in bad if grave - 2 <= at <= grave + 1)})
-    return "; ".join(dict.fromkeys(quoted(_TIME.sub("", lines[at])) for at in chosen))
+    """Return the log `lines` that best explain a failure, joined; "" if none looks like an error.
+
+    Those are the first fatal line with the errors next to it, or else the first two errors.
+    """
+    bad = [index for index, line in enumerate(lines) if _BAD.search(line) and not _HARMLESS.search(line)]
+    grave = next((index for index, line in enumerate(lines) if _GRAVE.search(line)), None)
+    chosen = bad[:2] if grave is None else sorted({grave, *(index for index in bad if grave - 2 <= index <= grave + 1)})
+    return "; ".join(dict.fromkeys(quoted(_TIME.sub("", lines[index])) for index in chosen))
 
 
 def quoted(line: str) -> str:
@@ -34,5 +37,5 @@ def quoted(line: str) -> str:
 
 
 def paths_in(text: str) -> tuple[str, ...]:
-    """Return the absolute paths in an application's words."""
+    """Return the absolute paths that occur in `text`, each once."""
     return tuple(dict.fromkeys(_PATH.findall(text)))

@@ -45,13 +45,16 @@ _MNT_DETACH = 2
 
 
 def enter(clones: Mapping[str, CheckedPath]) -> list[Path]:
-    """Move this process into the sandbox's files. Returns the mount points that it lacks. Raises OSError, FarmError."""
+    """Move this process into the sandbox's file systems, with `clones` mounted over their directories.
+
+    Return the server's mount points that the sandbox lacks. Raises OSError and FarmError.
+    """
     libc.call("unshare", _CLONE_NEWNS)
     libc.call("mount", None, b"/", None, _MS_REC_PRIVATE, None)
     shown, left_out = _sorted_mounts(MountTable())
     with ExitStack() as held:
         # Open these first: the scratch space hides what is below it.
-        lowers = [(one, held.enter_context(scoped(open_folder(one.path)))) for one in shown]
+        lowers = [(entry, held.enter_context(scoped(open_folder(entry.path)))) for entry in shown]
         opened = {path: held.enter_context(scoped(_open(*place))) for path, place in clones.items()}
         mount("tmpfs", _SCRATCH, options=f"size={SCRATCH_BYTES},mode=700")
         for entry, lower in lowers:
@@ -83,7 +86,7 @@ def show_clones(clones: Mapping[str, CheckedPath]) -> None:
 
 
 def mount(kind: str, place: Path, flags: int = 0, options: str = "") -> None:
-    """Mount a new file system, through no symbolic link. Raises OSError."""
+    """Mount a new file system of type `kind` at `place`, following no symbolic link. Raises OSError."""
     with scoped(open_folder(place, make=True)) as fd:
         try:
             libc.call("mount", b"farmd-trial", through(fd).encode(), kind.encode(), flags, options.encode() or None)
@@ -98,12 +101,12 @@ def is_scratch_full() -> bool:
 
 def _sorted_mounts(table: MountTable) -> tuple[list[MountEntry], list[Path]]:
     """Return the mounts that get an overlay, outermost first, and the paths of the others."""
-    mirrored = {one.path for one in table.entries if one.mount.source == GUARD_MOUNT}
-    replicas = {table.location_below(one) for one in table.entries if one.mount.source == GUARD_MOUNT}
+    mirrored = {entry.path for entry in table.entries if entry.mount.source == GUARD_MOUNT}
+    replicas = {table.location_below(entry) for entry in table.entries if entry.mount.source == GUARD_MOUNT}
     shown = table.layers(Path("/"))[-1:]
     left_out: list[Path] = []
-    for path in sorted({one.path for one in table.entries} - {Path("/")}):
-        if any(path.is_relative_to(one) for one in (*_OF_KERNEL, *_EMPTY, *map(str, left_out))):
+    for path in sorted({entry.path for entry in table.entries} - {Path("/")}):
+        if any(path.is_relative_to(hidden) for hidden in (*_OF_KERNEL, *_EMPTY, *map(str, left_out))):
             continue
         for entry in table.layers(path)[-1:]:
             is_of_mirror = path in mirrored or entry.location(path) in replicas
@@ -115,16 +118,19 @@ def _sorted_mounts(table: MountTable) -> tuple[list[MountEntry], list[Path]]:
 
 
 def _inside(path: Path | str) -> Path:
+    """Return where the absolute `path` lies below the sandbox's future root."""
     return _ROOT / Path(path).relative_to("/")
 
 
 def _new_folder() -> Path:
+    """Create an empty folder in the sandbox's scratch space, and return its path."""
     folder = Path(mkdtemp(dir=_SCRATCH))
     folder.chmod(0o755)
     return folder
 
 
 def _overlay(entry: MountEntry, lower: int) -> None:
+    """Mount a writable overlay of the server's mount `entry`, open as the descriptor `lower`, in the sandbox."""
     upper = _new_folder()
     _take_owner_and_mode(upper, os.fstat(lower))
     options = f"lowerdir={through(lower)},upperdir={upper},workdir={_new_folder()},redirect_dir=on,index=off"
@@ -150,7 +156,10 @@ def _mount_kernel_files() -> None:
 
 
 def _hide_temporary_files() -> None:
-    """Logs begin empty: an overlay would copy a whole log into memory before it appends a line."""
+    """Give the sandbox empty /tmp, /var/tmp, logs and runtime folders in place of the server's.
+
+    Logs begin empty because an overlay would copy a whole log into memory before it appends a line.
+    """
     for name in ("/tmp", "/var/tmp", LOGS):
         if (folder := _inside(name)).is_dir() and not folder.is_symlink():
             bind(_empty_copy(folder, with_files=name == LOGS), folder)
@@ -163,41 +172,47 @@ def _hide_temporary_files() -> None:
 
 
 def _empty_copy(folder: Path, *, with_files: bool) -> Path:
-    """Make a folder with the subfolders of `folder`; `with_files`, with all names below it, and no contents."""
+    """Create a scratch folder with empty copies of the subfolders of `folder`, and return its path.
+
+    With `with_files`, it gets all names below `folder`, but no contents.
+    """
     copy = _new_folder()
     _take_owner_and_mode(copy, folder.stat())
-    for path, about in islice(_names(folder, is_deep=with_files), _MOST_NAMES):
+    for path, status in islice(_names(folder, is_deep=with_files), _MOST_NAMES):
         made = copy / path.relative_to(folder)
-        if stat.S_ISDIR(about.st_mode):
+        if stat.S_ISDIR(status.st_mode):
             made.mkdir()
-        elif with_files and stat.S_ISREG(about.st_mode):
+        elif with_files and stat.S_ISREG(status.st_mode):
             made.touch()
-        elif with_files and stat.S_ISLNK(about.st_mode):
+        elif with_files and stat.S_ISLNK(status.st_mode):
             made.symlink_to(path.readlink())
             continue
         else:
             continue
-        _take_owner_and_mode(made, about)
+        _take_owner_and_mode(made, status)
     return copy
 
 
 def _names(top: Path, *, is_deep: bool) -> Iterator[tuple[Path, os.stat_result]]:
+    """Yield the path and `lstat` of each entry of `top`, and with `is_deep` of all entries below it."""
     folders = [top]
     for folder in folders:
         for path in folder.glob("*"):
             with suppress(OSError):  # Programs remove their files at any time.
-                about = path.lstat()
-                yield path, about
-                if is_deep and stat.S_ISDIR(about.st_mode):
+                status = path.lstat()
+                yield path, status
+                if is_deep and stat.S_ISDIR(status.st_mode):
                     folders.append(path)
 
 
 def _take_owner_and_mode(path: Path, about: os.stat_result) -> None:
+    """Give `path` the owner, group and permissions of the stat result `about`."""
     os.chown(path, about.st_uid, about.st_gid)
     path.chmod(stat.S_IMODE(about.st_mode))
 
 
 def _mount_clone(clone: int, place: Path) -> None:
+    """Mount the open `clone`, which is a folder or an image's block device, at `place`."""
     os.close(open_folder(place, make=True))
     if stat.S_ISBLK(os.fstat(clone).st_mode):
         mount_device(os.readlink(through(clone)), place)
@@ -206,9 +221,9 @@ def _mount_clone(clone: int, place: Path) -> None:
 
 
 def _open(path: str, device: int, inode: int) -> int:
-    """Open a `CheckedPath`. Raises OSError."""
+    """Open `path` with O_PATH, and return the descriptor. Raises OSError unless it has this `device` and `inode`."""
     fd = os.open(path, os.O_PATH)
-    about = os.fstat(fd)
-    if (about.st_dev, about.st_ino) != (device, inode):
+    status = os.fstat(fd)
+    if (status.st_dev, status.st_ino) != (device, inode):
         raise OSError(errno.ESTALE, "somebody has replaced the clone", path)
     return fd

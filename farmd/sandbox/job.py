@@ -13,10 +13,10 @@ from farmd.mirror.connection.agent_calls import TrialRequest
 from farmd.model.rules import Protocol
 
 STOP_PIPE = "trial-stop"
-"""A named pipe in the mirror's folder. A byte in it ends the trial."""
+"""A named pipe in the mirror's folder. A byte in it ends the drill."""
 
 BACKUP_RESULT = "backup-result"
-"""A file in the mirror's folder, with the `BackupOutcome`. It is written at once, as the trial may yet be stopped."""
+"""A file in the mirror's folder, with the `BackupOutcome`. It is written at once, as the drill may yet be stopped."""
 
 CheckedPath = tuple[str, int, int]
 """A path, and the device and inode number of what it must lead to. A user may rename a folder on that path."""
@@ -69,7 +69,7 @@ class BackupOutcome:
 
 @dataclass(frozen=True, slots=True)
 class SandboxJob:
-    """One trial. With an `application`, the request's script only queries that; without, it also starts it."""
+    """One drill. With an `application`, the request's script only queries that; without, it also starts it."""
 
     request: Annotated[TrialRequest, FLAT]
     application: SandboxApplication | None = None
@@ -82,7 +82,7 @@ class SandboxJob:
 
 @dataclass(frozen=True, slots=True)
 class TrialOutcome:
-    """Whether the application has served."""
+    """The outcome of a drill: whether the application has served."""
 
     good: bool
     said: str

@@ -20,7 +20,10 @@ _IN_VAIN = ("Ip:OutNoRoutes", "Tcp:AttemptFails", "Udp:NoPorts", "Ip6OutNoRoutes
 
 
 def enter(*, with_addresses: bool) -> None:
-    """Move this process into a network of its own. Raises OSError."""
+    """Move this process into a new network namespace that leads nowhere. Raises OSError.
+
+    With `with_addresses`, the namespace gets the server's interface names and addresses.
+    """
     links = json.loads(programs.run(["ip", "-json", "address"]).checked()) if with_addresses else []
     files = (Path("/proc/sys/net", name) for name in _BIND_SETTINGS)
     settings = {file: file.read_text() for file in files if file.exists()}
@@ -34,18 +37,18 @@ def enter(*, with_addresses: bool) -> None:
 def _stand_in(link: dict[str, Any]) -> Iterator[str]:
     """Yield the commands of `ip` that make an interface like `link`."""
     name = link["ifname"]
-    addresses = [one for one in link.get("addr_info", ()) if one["scope"] != "link"]
+    addresses = [address for address in link.get("addr_info", ()) if address["scope"] != "link"]
     if addresses and name != "lo":
         peer = f"nowhere{link['ifindex']}"
         yield f"link add name {name} up type veth peer name {peer}"
         yield f"link set {peer} up"
-    for one in addresses:
-        at_once = " nodad" if one["family"] == "inet6" else ""
-        yield f"address replace {one['local']}/{one['prefixlen']} dev {name}{at_once}"
+    for address in addresses:
+        at_once = " nodad" if address["family"] == "inet6" else ""
+        yield f"address replace {address['local']}/{address['prefixlen']} dev {name}{at_once}"
 
 
 def has_called_in_vain() -> bool:
-    """Return whether a program has tried to reach another host, or a port at which nothing listens here."""
+    """Return whether a program in the sandbox has tried to reach another host, or a closed local port."""
     rows = [line.split() for line in Path("/proc/net/snmp").read_text().splitlines()]
     counters = {
         names[0] + name: value

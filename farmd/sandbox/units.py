@@ -45,7 +45,10 @@ def read(units: Mapping[str, SandboxUnit]) -> dict[str, str]:
 
 
 def _settings(text: str) -> Iterator[str]:
-    """Yield a file's lines. Of [Unit] only conditions stay: the rest names other units, or acts on the whole server."""
+    """Yield the lines of a unit file's `text`, keeping only the conditions of its [Unit] section.
+
+    The rest of that section names other units, or acts on the whole server.
+    """
     section = ""
     for line in map(str.strip, text.split("\n")):
         if re.fullmatch(r"\[[\w-]+\]", line):
@@ -55,7 +58,7 @@ def _settings(text: str) -> Iterator[str]:
 
 
 def enter_control_group() -> None:
-    """Move this process into a new control group below the trial's, and hide all others. Raises OSError, FarmError."""
+    """Move this process into a new control group below the drill's, and hide all others. Raises OSError, FarmError."""
     group = cgroups.mount() / cgroups.group_of("self").lstrip("/") / "sandbox"
     group.mkdir(exist_ok=True)
     (group / "cgroup.procs").write_text("0")
@@ -63,7 +66,7 @@ def enter_control_group() -> None:
 
 
 def boot(texts: Mapping[str, str]) -> None:
-    """Make systemd process 1 of the sandbox, and return in a child of it. Raises OSError."""
+    """Start systemd with the unit `texts` as process 1 of the sandbox, and return in a child of it. Raises OSError."""
     files.mount("cgroup2", Path("/sys/fs/cgroup"))
     cgroups.mount.cache_clear()
     _UNITS.mkdir()

@@ -26,7 +26,9 @@ _SERVES, _SILENCE, _UNSERVED = ("serves", "serves"), ("gone", "silent"), ("none"
 def timeline(
     draft: Draft, moments: Sequence[Moment], columns: Sequence[str], *, has_one_owner: bool = False
 ) -> list[StoryRow]:
-    """Rows in order of time; `at_ms` counts from the story's beginning, so what led to it is negative.
+    """Return the rows of a story's timeline in order of time, with a cell for each node in `columns`.
+
+    `at_ms` counts from the story's beginning, so what led to it is negative.
 
     `has_one_owner`: the story is about a module that runs on one node at a time.
     """
@@ -36,7 +38,7 @@ def timeline(
             continue
         # Not merged: both nodes may do the same in turn.
         is_own = has_one_owner and bool(moment.module or moment.mirror)
-        same = None if is_own else next((who for one, who in merged[-20:] if _is_same(one, moment)), None)
+        same = None if is_own else next((who for earlier, who in merged[-20:] if _is_same(earlier, moment)), None)
         if same is None:
             merged.append((moment, [moment.node]))
         elif moment.node not in same:
@@ -62,38 +64,53 @@ def timeline(
 
 
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
-    """The moment when the lost nodes were last heard, which the takeover measured. The draft begins no later."""
+    """Return the moment at which the lost nodes were last heard, as the failover measured it; None if unknown.
+
+    The `draft` is moved back to begin no later than that.
+    """
     since_ms = draft.began_ms - 1000
     if draft.kind == ModuleEventType.TAKES_OVER:  # The takeover may have come long after its former owner was lost.
-        taken = (one for one in moments if (one.kind, one.module) == (ModuleEventType.TAKES_OVER, draft.module))
-        owners = {owner for one in taken for owner in former_owners_of(one)}
-        failed = [one for one in moments if one.kind == EventType.MEMBER_FAILED and one.member in owners]
+        taken = (
+            moment for moment in moments if (moment.kind, moment.module) == (ModuleEventType.TAKES_OVER, draft.module)
+        )
+        owners = {owner for moment in taken for owner in former_owners_of(moment)}
+        failed = [moment for moment in moments if moment.kind == EventType.MEMBER_FAILED and moment.member in owners]
         if failed and not _has_recovered(draft, failed[-1], moments):
             since_ms = min(since_ms, failed[-1].at_ms - 1000)
-    lost = sorted({one.member for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= since_ms})
-    for one in moments if lost and draft.may_begin_earlier else ():
-        if one.kind == EventType.FAILOVER_DONE and one.node not in lost and one.at_ms >= since_ms:
-            took_ms = one.failover_ms
-            draft.began_ms = min(draft.began_ms, one.at_ms - took_ms)
+    lost = sorted(
+        {moment.member for moment in moments if moment.kind == EventType.MEMBER_FAILED and moment.at_ms >= since_ms}
+    )
+    for moment in moments if lost and draft.may_begin_earlier else ():
+        if moment.kind == EventType.FAILOVER_DONE and moment.node not in lost and moment.at_ms >= since_ms:
+            took_ms = moment.failover_ms
+            draft.began_ms = min(draft.began_ms, moment.at_ms - took_ms)
             text = "is heard for the last time"
-            return Moment(listed(lost), one.at_ms - took_ms, "node.silent", text, {"members": lost})
+            return Moment(listed(lost), moment.at_ms - took_ms, "node.silent", text, {"members": lost})
     return None
 
 
 def _has_recovered(draft: Draft, failure: Moment, moments: Sequence[Moment]) -> bool:
-    """Whether the lost node was back, and the module served after that: then the takeover has another cause."""
-    between = [one for one in moments if failure.at_ms < one.at_ms < draft.began_ms]
-    joined = [one.at_ms for one in between if (one.kind, one.member) == (EventType.MEMBER_JOINED, failure.member)]
-    shares = [one.at_ms for one in between if (one.kind, one.module) == (ModuleEventType.SHARE, draft.module)]
+    """Return whether the node lost in `failure` was back, and the module served again, before `draft` began.
+
+    The takeover then has another cause.
+    """
+    between = [moment for moment in moments if failure.at_ms < moment.at_ms < draft.began_ms]
+    joined = [
+        moment.at_ms for moment in between if (moment.kind, moment.member) == (EventType.MEMBER_JOINED, failure.member)
+    ]
+    shares = [
+        moment.at_ms for moment in between if (moment.kind, moment.module) == (ModuleEventType.SHARE, draft.module)
+    ]
     return bool(joined and shares) and joined[0] < shares[-1]
 
 
 def _is_same(one: Moment, other: Moment) -> bool:
+    """Return whether `other` reports the same as the `earlier` moment, within `_SAME_MS`."""
     return (one.kind, one.text) == (other.kind, other.text) and other.at_ms - one.at_ms <= _SAME_MS
 
 
 def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
-    """The nodes whose state this moment changes: each with the state of its slab in the console, and a word."""
+    """Return the new state of each node that `moment` changes: its style in the console, and a word."""
     if moment.kind == "node.silent":
         return dict.fromkeys(moment.data["members"], _SILENCE)
     if moment.kind == EventType.MEMBER_FAILED:
@@ -108,17 +125,19 @@ def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
 
 
 def _owner_first(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str, str]]:
-    """Who had the module's clients when its story began, and who was ready to take it over, as far as that is known."""
+    """Return the states of a module's owner and standby at the beginning of its story, as far as they are known."""
     node = draft.nodes[0]
     if draft.kind != ModuleEventType.TAKES_OVER:
         return {} if draft.kind in _NOT_YET else {node: _SERVES}
-    lost = [one.member for one in moments if one.kind == EventType.MEMBER_FAILED and one.at_ms >= draft.began_ms]
-    there = [one.node for one in moments if one.module == draft.module and one.node != node]
-    return dict.fromkeys([*lost, *there][:1], _SERVES) | {node: ("ready", "ready")}
+    lost = [
+        moment.member for moment in moments if moment.kind == EventType.MEMBER_FAILED and moment.at_ms >= draft.began_ms
+    ]
+    other_nodes = [moment.node for moment in moments if moment.module == draft.module and moment.node != node]
+    return dict.fromkeys([*lost, *other_nodes][:1], _SERVES) | {node: ("ready", "ready")}
 
 
 def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -> dict[str, tuple[str, str]]:
-    """As `_changes`, for a module that runs on one node at a time."""
+    """Return the new state of each node that `moment` changes, for a `module` that runs on one node at a time."""
     if moment.kind in ("node.silent", EventType.MEMBER_FAILED):
         return _changes(moment)
     if moment.kind == EventType.MEMBER_JOINED:
@@ -137,9 +156,9 @@ def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -
 
 
 def _cell(history: Sequence[dict[str, tuple[str, str]]], row: int, column: str) -> StoryCell | None:
-    """The slab that begins in this row, with how many rows it lasts; None if a slab from above goes on."""
-    now = history[row].get(column, ("none", ""))
-    if row and history[row - 1].get(column, ("none", "")) == now:
+    """Return the timeline's cell that begins at `row` in `column`, or None if a cell from above goes on there."""
+    state = history[row].get(column, ("none", ""))
+    if row and history[row - 1].get(column, ("none", "")) == state:
         return None
-    end = next((i for i in range(row, len(history)) if history[i].get(column, ("none", "")) != now), len(history))
-    return StoryCell(state=now[0], word=now[1], rows=end - row)
+    end = next((i for i in range(row, len(history)) if history[i].get(column, ("none", "")) != state), len(history))
+    return StoryCell(state=state[0], word=state[1], rows=end - row)

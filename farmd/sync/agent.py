@@ -82,11 +82,15 @@ class SyncAgent:
             serving.result()
 
     def _run_checks(self, within_s: float) -> Sequence[CheckOutcome]:
+        """Have farmd run the modules' checks for up to `within_s`, and return the outcomes; [] if
+        it does not answer.
+        """
         with suppress(FarmError):  # A farmd that restarts says nothing against a version.
             return Client(Path(self._settings.api_socket)).run_checks(within_s).data["checks"]
         return []
 
     def _go_back_alone(self, roll: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
+        """End this node's part in the dead rolling operation `roll`, and call `revert` while the node is drained."""
         from farmd.operations.clients import Clients  # Seldom needed, and this process stays small.
         from farmd.operations.orphan import go_back_alone
 
@@ -94,10 +98,14 @@ class SyncAgent:
 
     @contextmanager
     def _keeping_turn(self, roll: str) -> Iterator[None]:
-        """Keep clients from a half-loaded release, also if the operation dies during a long command."""
+        """Renew this node's lease in the rolling operation `roll` for the duration of the block.
+
+        That keeps clients from a half-loaded release, even if the operation dies during a long command.
+        """
         ended = threading.Event()
 
         def renew() -> None:
+            """Renew the lease periodically until the block ends."""
             while roll and not ended.wait(ROLL_RENEW_S):
                 with suppress(FarmError):
                     Client(Path(self._settings.api_socket)).steer_roll(roll, "renew")
@@ -109,14 +117,16 @@ class SyncAgent:
             ended.set()
 
     def _emit(self, kind: str, text: str, data: Mapping[str, Any]) -> None:
+        """Send farmd an event of type `kind`."""
         self._publish({"type": kind, "text": text, "data": dict(data)})
 
     def _publish(self, event: Message) -> None:
-        """An event without a type only wakes farmd."""
+        """Send `event` to farmd, from any thread. An event without a type only wakes farmd."""
         if event["type"] or self._server.is_called:
             self._loop.call_soon_threadsafe(self._server.publish, event)
 
     def _answer(self, what: str, asked: Message) -> Message | Awaitable[Message]:
+        """Decode farmd's call named `what` from the message `asked`, carry it out, and return the reply."""
         match call := calls.SyncAgentCall[Any].decode(asked, what):
             case calls.GetSyncStatus():
                 return call.reply(self._status(call))
@@ -137,9 +147,11 @@ class SyncAgent:
         return {}
 
     def _runs_job(self) -> bool:
+        """Return whether a sync job is still running."""
         return not all(job["is_over"] for job in self._jobs.values())
 
     def _status(self, call: calls.GetSyncStatus) -> SyncStatus:
+        """Store the view that farmd's `call` reports, and return the agent's status."""
         node, before = self._node, self._node.view
         node.view = ViewSeen(frozenset(call.members), max(call.away_ns, before.away_ns), time.monotonic())
         if node.view.members != before.members or not before.received_s:
@@ -149,15 +161,21 @@ class SyncAgent:
             "sure_ns": self._upkeep.sure_ns,
             "paths": self._upkeep.paths,
             "away_ns": node.view.away_ns,
-            "nodes": {name: max(one.held.values()).number for name, one in self._upkeep.heard.items() if one.held},
+            "nodes": {
+                name: max(peer_versions.held.values()).number
+                for name, peer_versions in self._upkeep.heard.items()
+                if peer_versions.held
+            },
             "lagging": self._upkeep.lagging(),
             "silent": {name: why for name, why in self._upkeep.silent.items() if name in node.view.members},
         }
 
     def _begin(self, verb: str, request: calls.SyncRequest) -> Message:
+        """Start the sync job `verb` in a thread, and return its initial state."""
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
         def on_step(step: str, node: str, values: Message) -> None:
+            """Append a step to the job, and wake the callers that wait for progress."""
             job["steps"].append({"step": step, "node": node, "values": values})
             self._loop.call_soon_threadsafe(self._progress.set)
 
@@ -172,6 +190,7 @@ class SyncAgent:
             work = publication.roll_back if verb == "rollback" else verbs[verb]
 
         def run() -> None:
+            """Do the job's work, record any failure, and mark the job as over."""
             try:
                 work()
             except FarmError as error:
@@ -194,12 +213,13 @@ class SyncAgent:
         return {**job, "steps": [], "is_over": False}
 
     def _known(self, name: str) -> SyncJob:
+        """Return the sync job `name`. Raises FarmError if there is no such job."""
         if (job := self._jobs.get(name)) is None:
             raise NO_SUCH_SYNC_JOB.error()
         return job
 
     async def _job(self, name: str, after: int) -> Message:
-        """Waits for a moment if there are no more than `after` steps yet."""
+        """Return the sync job `name` without its first `after` steps, waiting a moment if it has no newer ones."""
         job = self._known(name)
         if turns := self._turns.get(name):
             turns.asked_s = time.monotonic()
@@ -209,49 +229,52 @@ class SyncAgent:
         return {**job, "steps": job["steps"][after:]}
 
     def _history(self) -> list[VersionData]:
-        found: dict[Version, dict[str, int]] = {}
+        """Return the versions that this node keeps of all shared paths, newest first."""
+        paths_by_version: dict[Version, dict[str, int]] = {}
         rejected: set[int] = set()
         migrated: set[Version] = set()
         for path in self._node.trees:
             history = self._node.ledger[path].history
             rejected.update(rejected_in(history))
             migrated.update(version for version in history if version.has_migration)
-            for one in history:
-                found.setdefault(one, {})[path] = one.changes
+            for version in history:
+                paths_by_version.setdefault(version, {})[path] = version.changes
         return [
             VersionData(
-                number=one.number,
-                at=utc_of_s(one.at_ns / 1e9, "seconds"),
-                node=one.node,
-                by=one.by,
-                note=one.note,
-                paths=found[one],
-                is_rejected=one.at_ns in rejected,
-                has_migration=one in migrated,
+                number=version.number,
+                at=utc_of_s(version.at_ns / 1e9, "seconds"),
+                node=version.node,
+                by=version.by,
+                note=version.note,
+                paths=paths_by_version[version],
+                is_rejected=version.at_ns in rejected,
+                has_migration=version in migrated,
             )
-            for one in sorted(found, reverse=True)
+            for version in sorted(paths_by_version, reverse=True)
         ]
 
     def _rejected(self) -> list[RejectedData]:
-        found = []
+        """Return the failed releases that this node has recorded, newest first."""
+        failures = []
         for path in self._node.trees:
             for failed in self._node.ledger[path].failed:
                 version = failed.version
                 at = utc_of_s(version.at_ns / 1e9, "seconds")
-                found.append(
+                failures.append(
                     RejectedData(
                         at=at, node=version.node, by=version.by, note=version.note, path=path, cause=failed.cause
                     )
                 )
-        return sorted(found, key=lambda rejected: rejected["at"], reverse=True)
+        return sorted(failures, key=lambda rejected: rejected["at"], reverse=True)
 
 
 async def _run(settings: SyncSettings) -> None:
+    """Run a sync agent with `settings` on the current event loop, until it ends."""
     await SyncAgent(settings, asyncio.get_running_loop()).run()
 
 
 def main() -> None:
-    """Run until farmd, or a signal, ends the process. Every step survives that, as it does a power cut."""
+    """Run the sync agent until farmd or a signal ends it. Every step survives that, as it does a power cut."""
     os.umask(0o022)
     try:
         with suppress(KeyboardInterrupt):

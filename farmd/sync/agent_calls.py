@@ -17,7 +17,7 @@ STEERING = ("switch", "revert", "commit", "abort")
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """What a person has asked for."""
+    """The options of a sync job that an operator has asked for."""
 
     paths: Sequence[str] = ()
     """Shared paths, or deployed folders in them. None: all."""

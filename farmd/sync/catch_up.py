@@ -22,7 +22,10 @@ _LOCK_S = 1.0
 
 
 def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]:
-    """The answers of the view's other members, and why some gave none. They also learn what this node knows."""
+    """Exchange version numbers with the view's other members.
+
+    Return their answers by node, and for each silent node the reason.
+    """
     began_ns, members = boot_ns(), node.members
     running = {name: in_thread(partial(_ask, node, name)) for name in members - {node.me}}
     answers, silent = {}, {}
@@ -38,6 +41,7 @@ def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]
 
 
 def _ask(node: SyncNode, peer: str) -> PeerVersions:
+    """Tell `peer` the newest versions that this node knows, and return the versions that the peer knows and holds."""
     with node.dial(peer) as channel:
         return channel.ask(calls.ExchangeVersions(node.versions().newest), within_s=_ANSWER_S * node.settings.slack)
 
@@ -79,6 +83,7 @@ class _BadSource(Exception):
 
 @contextmanager
 def _asking_for(paths: list[str]) -> Iterator[None]:
+    """Turn a FarmError in the block into `_BadSource` for `paths`, unless the peer is merely busy."""
     try:
         yield
     except FarmError as error:
@@ -88,7 +93,10 @@ def _asking_for(paths: list[str]) -> Iterator[None]:
 
 
 def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
-    """Take all paths in one transaction: the settings in one may need the certificate in another."""
+    """Fetch and install the newest version of each path from the peer that `sources` maps it to.
+
+    All paths go in one transaction: the settings in one may need the certificate in another.
+    """
     with ExitStack() as stack:
         stack.enter_context(node.locked(SyncWork.CATCHING_UP, _LOCK_S))
         channels = {}
@@ -98,6 +106,7 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
                 channels[peer].ask(calls.LockNode(SyncWork.SERVING))
 
         def probe(step: str, **values: object) -> None:
+            """Check that all source peers still answer. The transaction calls this at each of its steps."""
             for channel in channels.values():  # It raises if the peer has died, and that ends the copy.
                 channel.ask(calls.ExchangeVersions({}))
 
@@ -120,20 +129,23 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
 
 
 def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel: SyncChannel) -> list[Version]:
-    """Returns the peer's history of the path."""
+    """Fetch the newest version of `tree` over `channel` into `transaction`, and return the peer's history of it."""
     record = node.ledger[tree.path]
     if record.version and tree.live.loss(record) == "unmounted":
         raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
     node.refresh(tree, scan=tree.live.is_blind)
     record = node.ledger[tree.path]
-    said = channel.ask(calls.GetChanges(tree.path, record.version, has_packs=True))
-    history = list(said.history)
+    answer = channel.ask(calls.GetChanges(tree.path, record.version, has_packs=True))
+    history = list(answer.history)
     if history and history[-1] > record.version:
-        transaction.receive(tree, channel.peer, calls.NewVersion(history[-1], said.changes, said.owners, said.root))
+        transaction.receive(
+            tree, channel.peer, calls.NewVersion(history[-1], answer.changes, answer.owners, answer.root)
+        )
     return history
 
 
 def _emit_caught_up(node: SyncNode, path: str, before: Version, history: list[Version]) -> None:
+    """Emit that this node has caught up on `path`, and also if its version `before` was bypassed in `history`."""
     number = history[-1].number
     node.emit("sync.caught_up", f"this node now has version {number} of {path}", {"path": path, "version": number})
     if before and is_bypassed(before, history):

@@ -32,74 +32,75 @@ Changes = dict[str, ChangeKind]
 
 
 def parent_of(name: str) -> str:
-    """The directory that holds it."""
+    """Return the name of the directory that holds `name`; "" for the shared path itself."""
     return name.rpartition("/")[0]
 
 
 def above(name: str) -> Iterator[str]:
-    """The directories above it, innermost first."""
+    """Yield the directories above `name`, innermost first, ending with "" for the shared path."""
     while name:
         yield (name := parent_of(name))
 
 
 def whole(changes: Changes) -> set[str]:
-    """The names that are replaced with all below them."""
+    """Return the names in `changes` that are replaced with everything below them: all but permission changes."""
     return {name for name, kind in changes.items() if kind is not ChangeKind.PERMISSIONS}
 
 
 def is_within(name: str, names: Container[str]) -> bool:
-    """Whether it is one of `names`, or lies below one."""
-    return name in names or any(each in names for each in above(name))
+    """Return whether `name` is one of `names`, or lies below one of them."""
+    return name in names or any(parent in names for parent in above(name))
 
 
 def merged(*several: Changes) -> Changes:
-    """All these changes, without those that another of them includes."""
-    found: Changes = {}
+    """Merge `several` sets of changes, without the names that lie below another replaced name."""
+    combined: Changes = {}
     for changes in several:
         for name, kind in changes.items():
-            if kind is not ChangeKind.PERMISSIONS or name not in found:
-                found[name] = kind
-    tops = whole(found)
-    return {name: kind for name, kind in found.items() if not any(each in tops for each in above(name))}
+            if kind is not ChangeKind.PERMISSIONS or name not in combined:
+                combined[name] = kind
+    tops = whole(combined)
+    return {name: kind for name, kind in combined.items() if not any(parent in tops for parent in above(name))}
 
 
 def directories_of(changes: Changes) -> list[str]:
-    """The directories that lead to the changes, and those whose permissions change. Parents come first."""
-    found = {name for name, kind in changes.items() if kind is ChangeKind.PERMISSIONS}
+    """Return the directories that lead to `changes`, and those whose permissions change. Parents come first."""
+    directories = {name for name, kind in changes.items() if kind is ChangeKind.PERMISSIONS}
     for name in changes:
-        found.update(above(name))
-    return sorted(found)
+        directories.update(above(name))
+    return sorted(directories)
 
 
 def significant(changes: Changes) -> Changes:
-    """Those that a person would miss."""
+    """Return `changes` without those that only touch a file's time."""
     return {name: kind for name, kind in changes.items() if kind is not ChangeKind.TOUCHED}
 
 
 def overwritten(local: Changes, todo: Changes) -> Changes:
-    """What is lost of a node's own changes, `local`, if `todo` is done to its directory.
+    """Return the changes in `todo` that would destroy one of a node's own changes, `local`.
 
     An own change that the new version has, too, is not in `todo`. So it is no conflict.
     """
     local = significant(local)
-    tops, holders = whole(local), {each for name in local for each in above(name)}
+    tops, holders = whole(local), {parent for name in local for parent in above(name)}
 
     def is_loss(name: str, kind: ChangeKind) -> bool:
+        """Return whether the change `kind` to `name` conflicts with a local change."""
         if kind is ChangeKind.ADDED:  # Nothing is there to lose, unless somebody has removed it.
-            return any(local.get(each) is ChangeKind.REMOVED for each in (name, *above(name)))
+            return any(local.get(part) is ChangeKind.REMOVED for part in (name, *above(name)))
         return name in local or is_within(name, tops) or (kind is not ChangeKind.PERMISSIONS and name in holders)
 
     return {name: kind for name, kind in significant(todo).items() if is_loss(name, kind)}
 
 
 def inverted(changes: Changes) -> Changes:
-    """The changes that lead back."""
+    """Return the changes that undo `changes`: additions become removals, and the reverse."""
     opposite = {ChangeKind.ADDED: ChangeKind.REMOVED, ChangeKind.REMOVED: ChangeKind.ADDED}
     return {name: opposite.get(kind, kind) for name, kind in changes.items()}
 
 
 def staying(local: Changes, published: Changes, site: str, *, keeps_additions: bool) -> Changes:
-    """Those of a node's own changes that a version leaves alone, unless they are in the way of what it has `published`.
+    """Return those of a node's `local` changes that stay when a version with the `published` changes is installed.
 
     They are all outside of `site`, and with `keeps_additions` new names, such as programs make while they run.
     """
@@ -114,7 +115,9 @@ def staying(local: Changes, published: Changes, site: str, *, keeps_additions: b
 
 
 def in_safe_order(todo: Changes, links: Mapping[str, str]) -> list[str]:
-    """The names to exchange, so that nothing refers to what is not there. `links` has the targets of the new links.
+    """Return the names of `todo` in an order of exchange in which nothing refers to what is not there yet.
+
+    `links` has the targets of the new links.
 
     New names come first, then changed ones from the deepest up, and removed ones last. A link waits for its target.
     """
@@ -125,14 +128,14 @@ def in_safe_order(todo: Changes, links: Mapping[str, str]) -> list[str]:
     order: dict[str, None] = {}
     while left:
         if target := targets.pop(left[-1], ""):
-            left += [each for each in (target, *above(target)) if each in coming]
+            left += [needed for needed in (target, *above(target)) if needed in coming]
         else:
             order[left.pop()] = None
     return list(order)
 
 
 def read_changes(data: Mapping[str, str]) -> Changes:
-    """Changes from a file or a peer. ValueError if a name could lead out of the shared path."""
+    """Parse changes from a file or a peer. Raises ValueError if a name could lead out of the shared path."""
     changes = {name: ChangeKind(kind) for name, kind in data.items()}
     for name, kind in changes.items():
         is_root = not name and kind is ChangeKind.PERMISSIONS
@@ -145,16 +148,16 @@ CheckedChanges = Annotated[Changes, WireForm(dict, read_changes)]
 
 
 def readable(name: str) -> str:
-    """A name on one line, in UTF-8, whatever bytes it has."""
+    """Return the file `name` as printable UTF-8 on one line, whatever bytes it has."""
     text = name.encode(errors="surrogateescape").decode(errors="backslashreplace")
     return printable(text.replace("\n", "\\n").replace("\r", "\\r").replace("\x1b", "\\x1b"))
 
 
 def first_of(changes: Changes, most: int) -> list[ChangeData]:
-    """For an answer."""
+    """Return the first `most` of `changes`, sorted by name, in the form of the API's answers."""
     return [ChangeData(name=readable(name), kind=changes[name].value) for name in sorted(changes)[:most]]
 
 
 def some_names(names: Iterable[str]) -> str:
-    """For a sentence."""
+    """Return a short, printable list of `names` for use in a sentence."""
     return some_of([readable(name) or "." for name in sorted(names)])

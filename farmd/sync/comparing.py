@@ -18,11 +18,13 @@ from farmd.trees.beneath import SuppressGone
 def compare(
     version: Manifest, root: Path, suspects: Changes | None, patterns: trees.Patterns, since_ns: int = 0
 ) -> Changes:
-    """How `root` differs from `version` at the names `suspects`; None: anywhere. Sockets do not count.
+    """Return how the directory `root` differs from `version` at the names `suspects`, or anywhere if that is None.
+
+    Sockets do not count.
 
     A file with equal size, time, owner and mode is not read if its inode has not changed since `since_ns`.
     """
-    found: Changes = {}
+    changes: Changes = {}
     owners = OwnerNames()
     top = str(root)
     kinds = {"": ChangeKind.CHANGED} if suspects is None else suspects
@@ -38,18 +40,19 @@ def compare(
         if not (kind or are_directories) or trees.is_excluded(patterns, name):
             continue
         if kind:
-            found[name] = kind
+            changes[name] = kind
         if are_directories and is_deep:
             listing = version.listing(old)
             with SuppressGone():  # Whoever removes it meanwhile causes another comparison.
                 entries = {*listing, *os.listdir(f"{top}/{name}")}
                 left += [(trees.joined(name, last), listing.get(last), True) for last in entries]
-    return found
+    return changes
 
 
 def _kind(
     version: Manifest, owners: OwnerNames, path: str, old: ManifestEntry, new: os.stat_result, since_ns: int
 ) -> ChangeKind | None:
+    """Return how the file at `path`, whose stat is `new`, differs from its manifest entry `old`; None if equal."""
     differs = ChangeKind.PERMISSIONS if old.is_directory and stat.S_ISDIR(new.st_mode) else ChangeKind.CHANGED
     if (old.mode, owners.uid(old.user), owners.gid(old.group)) != (new.st_mode, new.st_uid, new.st_gid):
         return differs
@@ -73,4 +76,5 @@ def _kind(
 
 
 def _has_contents(version: Manifest, file: ManifestEntry, fd: int) -> bool:
+    """Return whether the open file `fd` has the same blocks as the entry `file` of `version`."""
     return all(version.packs.digest_of(os.read(fd, BLOCK_BYTES)) == digest for digest in version.blocks(file))

@@ -73,14 +73,14 @@ class CommitCoordinator:
         """This node's part."""
 
     def report(self, step: str, **values: Any) -> None:
-        """Report a step of this node."""
+        """Report a `step` of this node to the job's followers."""
         self._on_step(step, self._node.me, values)
 
     # -- who takes part ---------------------------------------------------------------------------------------------
 
     @contextmanager
     def locked(self) -> Iterator[None]:
-        """Hold the locks of all nodes. At the end, each undoes what is not committed."""
+        """Hold the sync locks of all nodes during the block. At its end, each node undoes what is not committed."""
         node = self._node
         with ExitStack() as locks:
             until_s = time.monotonic() + _RESTART_S * node.settings.slack
@@ -95,53 +95,58 @@ class CommitCoordinator:
                 yield
 
     def holders(self) -> list[str]:
-        """Return the nodes that take part, and have the files of an offered path."""
+        """Return the nodes that take part in the commit, and have the files of an offered path."""
         return sorted([self._node.me, *filter(self.paths_of, self._answers)])
 
     def outdated(self) -> list[str]:
-        """Return the holders that run release f4aa1ade."""
+        """Return the nodes with an offered path that run farmd's release f4aa1ade, which has no packs."""
         return [name for name in self.holders() if name in self._answers and not self._answers[name].has_packs]
 
     def without_turns(self) -> list[str]:
-        """Return the nodes whose release is too old to switch in turn."""
+        """Return the nodes whose version of farmd is too old to switch node by node."""
         witnesses = self._node.settings.witnesses
         return sorted(name for name, answer in self._answers.items() if not (answer.has_turns or name in witnesses))
 
     def refuse_older(self) -> None:
-        """Raise Refused unless all nodes can switch in turn."""
+        """Raise Refused if a node's farmd is too old to switch node by node."""
         if older := self.without_turns():
             raise DEPLOY_IN_UPGRADE.error(nodes=older)
 
     def paths_of(self, name: str) -> set[str]:
-        """Return the offered paths that a node has, if it still takes part."""
+        """Return the offered paths that the node `name` has; none if it no longer takes part."""
         if name == self._node.me:
             return set(self.offers)
         return self._answers[name].versions.held.keys() & self.offers.keys() if name in self._answers else set()
 
     def hang_up(self) -> None:
-        """End all connections, as if this node had died."""
+        """Cut the connections to all other nodes, as if this node had died."""
         for channel in self._channels.values():
             channel.cut()
 
     def drop_gone(self) -> None:
-        """Go on without the nodes that have left the view. One that still runs undoes its part."""
+        """Drop the nodes that have left the view from the commit. One that still runs undoes its part."""
         for name in filter(self._is_gone, list(self._channels)):
             self._drop(name)
 
     def members(self) -> frozenset[str]:
-        """Return the view, or refuse without a quorum. farmd may be restarting, so this waits for a moment."""
+        """Return the view's members, or raise Refused without a quorum. Waits a moment, as farmd may be restarting."""
         if not self._wait_for(lambda: bool(self._node.members)):
             raise SYNC_NO_QUORUM.error(me=self._node.me)
         return self._node.members
 
     def _wait_for(self, condition: Callable[[], bool]) -> bool:
+        """Poll `condition` for as long as a dead node needs to leave the view, and return whether it became true."""
         until_s = time.monotonic() + _LEAVES_S * self._node.settings.slack
         while not (is_so := condition()) and time.monotonic() < until_s:
             time.sleep(_POLL_S)
         return is_so
 
     def _lock_all(self, locks: ExitStack) -> FarmError | None:
-        """Returns what may pass in a moment: a node has died, or its agent restarts with a new configuration."""
+        """Connect to and lock every member of the view, adding each to `locks`. Return None on success.
+
+        An obstacle that may pass in a moment is returned instead of raised: a node has died, or its agent restarts with
+        a new configuration.
+        """
         node = self._node
         members = self.members()
         self._channels.clear()
@@ -160,10 +165,10 @@ class CommitCoordinator:
                 if name not in node.settings.witnesses:
                     return error
         for name, answer in self._answers.items():
-            theirs = answer.versions
-            node.ledger.hear(theirs.newest)
+            peer_versions = answer.versions
+            node.ledger.hear(peer_versions.newest)
             for tree in self._trees:
-                if node.settings.holds(name, tree.config) and tree.path not in theirs.held:
+                if node.settings.holds(name, tree.config) and tree.path not in peer_versions.held:
                     return SYNC_FAILED.error(path=tree.path, me=name, cause="its configuration lacks this path")
         if not self.members() <= members:  # One that has joined may have asked the others before they were locked.
             return SYNC_BUSY.error(me=node.me, work="nodes that join")
@@ -176,7 +181,9 @@ class CommitCoordinator:
     # -- the two phases ---------------------------------------------------------------------------------------------
 
     def is_stale(self, tree: SharedTree) -> bool:
-        """Whether this node lacks the newest version. Raises Refused unless that was accepted."""
+        """Return whether this node lacks the newest version of `tree`. Raises Refused if so, unless
+        that was accepted.
+        """
         record = self._node.ledger[tree.path]
         if record.newest > record.version and "stale" not in self._request.accept:
             values = {"version": record.version.number, "newest": record.newest.number, "origin": record.newest.node}
@@ -184,7 +191,7 @@ class CommitCoordinator:
         return record.newest > record.version
 
     def next_version(self, tree: SharedTree, changes: Changes, deployed: Collection[str] = ()) -> Version:
-        """Return the version that this commit gives a path. `deployed`: folders that it adds to the deployed ones."""
+        """Return the version that this commit gives `tree`. `deployed` are folders that it marks as deployed."""
         record = self._node.ledger[tree.path]
         return replace(
             self._node.pending,
@@ -195,12 +202,12 @@ class CommitCoordinator:
         )
 
     def next_release(self, tree: SharedTree, changes: Changes, deployed: Collection[str] = ()) -> Version:
-        """Return the version for new files that go from node to node, and so can have a migration."""
+        """Return the next version of `tree` for a node-by-node release, marked if it runs a migration."""
         migrates = any(release.migrate for release in changed_releases(tree.config, significant(changes)))
         return replace(self.next_version(tree, changes, deployed), has_migration=migrates)
 
     def offer(self, tree: SharedTree, version: Version, manifest: Manifest, site: str | None = None) -> None:
-        """Add a path, which `transaction` has taken already."""
+        """Offer `version` of `tree` to the other nodes in this commit. `transaction` must have taken it already."""
         self.offers[tree.path] = calls.NewVersion(version, None, {}, manifest.text(), site)
         if self.outdated():
             with self._node.failing(tree.path):
@@ -210,7 +217,7 @@ class CommitCoordinator:
             self.offers[tree.path] = replace(self.offers[tree.path], changes=changes, owners=owners)
 
     def prepare(self) -> bool:
-        """Let each node fetch, stage and validate. Returns False if nothing is offered."""
+        """Have each node fetch, stage and validate the offered versions. Return False if nothing is offered."""
         node = self._node
         if not self.offers:
             self.report("unchanged", version=max(node.versions().held.values(), default=Version()).number)
@@ -223,22 +230,26 @@ class CommitCoordinator:
                 self._on_step("skipped", name, {"is_gone": False})
         overwrites = "overwrite" in self._request.accept
         self.transaction.roll = self._request.roll
-        own = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
+        prepare_here = partial(self.transaction.prepare, may_overwrite=overwrites, keeps_additions=not overwrites)
         self.ask(
             [node.me, *self._answers],
             calls.PrepareVersions(self.offers, overwrites, self._request.roll, self._newest),
-            own,
+            prepare_here,
         )
         return True
 
     def commit(self) -> FarmError | None:
-        """Make the offers count. Returns why a node does not serve them, though they are published."""
+        """Have all prepared nodes switch to the offered versions, which publishes them.
+
+        Return an error if a node does not serve them although they are published, else None.
+        """
         node = self._node
         version = node.pending
         newest = {path: offer.version for path, offer in self.offers.items()}
         failures = {}
 
         def commit(name: str) -> None:
+            """Have the node `name` commit, and record its failure or report its switch."""
             try:
                 self.transaction.commit() if name == node.me else self._ask(name, calls.CommitVersions())
             except FarmError as error:
@@ -265,7 +276,7 @@ class CommitCoordinator:
         return None
 
     def conclude(self, failure: FarmError | None) -> None:
-        """Raise what `commit` has returned, or report the success."""
+        """Raise `failure`, the result of `commit`; if that is None, report the publication's success."""
         if failure is not None:
             raise failure
         self.report("published", version=self._node.pending.number, paths=list(self.offers))
@@ -273,7 +284,10 @@ class CommitCoordinator:
     # -- calls ------------------------------------------------------------------------------------------------------
 
     def ask(self, names: Sequence[str], call: calls.SyncPeerCall[_T], own: Callable[[], _T]) -> dict[str, _T]:
-        """Call these nodes at once; this node does `own`. Returns the answers of those that still take part."""
+        """Send `call` to the nodes `names` in parallel, and return the answers of those that still take part.
+
+        If this node is among them, it runs `own` instead.
+        """
         work: dict[str, Callable[[], _T]] = {self._node.me: own} if self._node.me in names else {}
         return self._gather(work | {name: partial(self._ask, name, call) for name in names if name in self._answers})
 
@@ -283,9 +297,13 @@ class CommitCoordinator:
         return self.ask(names, calls.RunChecks(within_s), partial(self._node.run_checks, within_s))
 
     def _ask(self, name: str, call: calls.SyncPeerCall[_T]) -> _T:
-        return self._channels[name].ask(call, on_step=lambda one: self._on_step(one.step, name, one.values))
+        """Send `call` to the node `name`, pass its steps on, and return its answer."""
+        return self._channels[name].ask(
+            call, on_step=lambda progress: self._on_step(progress.step, name, progress.values)
+        )
 
     def _gather(self, work: Mapping[str, Callable[[], _T]]) -> dict[str, _T]:
+        """Run each node's `work` in parallel, and return the results by node. Nodes that leave the view are dropped."""
         running = {name: in_thread(call) for name, call in work.items()}
         while wait(running.values(), _POLL_S).not_done:
             for name in (name for name in running if name in self._channels and self._is_gone(name)):
@@ -299,10 +317,11 @@ class CommitCoordinator:
         return results
 
     def _is_gone(self, name: str) -> bool:
+        """Return whether the node `name` has left the view. False while this node has no view itself."""
         return bool(members := self._node.members) and name not in members
 
     def _excuse(self, name: str, error: FarmError) -> None:
-        """Go on without a node whose connection has failed, if it leaves the view. Else raise `error`."""
+        """Drop the node `name` if `error` is a lost connection and the node leaves the view. Else raise `error`."""
         if not SYNC_UNREACHABLE.matches(error) or error.values["peer"] != name:
             raise error
         if name not in self._node.settings.witnesses and not self._wait_for(partial(self._is_gone, name)):
@@ -310,6 +329,7 @@ class CommitCoordinator:
         self._drop(name)
 
     def _drop(self, name: str) -> None:
+        """Cut the connection to the node `name`, and report that the commit goes on without it."""
         self._channels.pop(name).cut()
         self._answers.pop(name, None)
         if name not in self._node.settings.witnesses:

@@ -26,7 +26,10 @@ _SILENCE_S = 300.0
 
 
 def selection(source: Path, changes: Changes | None) -> list[str] | None:
-    """The changes as the engine's `only`; see `farmd.mirror.resync.recheck`. None: the whole tree."""
+    """Convert `changes` to the checksum engine's `only` list; None, which is the whole tree, stays None.
+
+    See `farmd.mirror.resync.recheck`.
+    """
     if changes is None:
         return None
     names = [trees.joined(name, ".") if kind is ChangeKind.PERMISSIONS else name for name, kind in changes.items()]
@@ -40,7 +43,10 @@ def engine(
     patterns: trees.Patterns,
     renumbering: Renumbering | None = None,
 ) -> ChecksumRun:
-    """One end of a pass over `root`, which errors call `path`. The caller closes it, and flushes what it writes."""
+    """Create one end of a checksum engine's pass over `root`, which errors call `path`.
+
+    The caller closes it, and flushes what it writes.
+    """
     users, groups = (tuple((a, b) for a, b in (renumbering or {}).get(kind, ())) for kind in ("user", "group"))
     names = None if only is None else tuple(map(os.fsencode, only))
     return ChecksumRun(
@@ -58,7 +64,7 @@ def engine(
 
 
 def copy(source: Path, target: Path, changes: Changes, path: str, patterns: trees.Patterns) -> None:
-    """Make `target` equal to `source` at these changes.
+    """Make the tree `target` equal to `source` at the names in `changes`.
 
     `target` has the directories above the changes. Nothing else can be written meanwhile. Raises FarmError, OSError.
     """
@@ -66,12 +72,13 @@ def copy(source: Path, target: Path, changes: Changes, path: str, patterns: tree
     reading, writing = engine(source, path, only, patterns), engine(target, path, only, patterns)
 
     def work() -> None:
-        ours, theirs = socket.socketpair()
-        with theirs:
-            sent = in_thread(lambda: reading.source(theirs.fileno(), theirs.fileno()))
+        """Run the engine's source and target ends against each other over a socket pair."""
+        target_end, source_end = socket.socketpair()
+        with source_end:
+            sent = in_thread(lambda: reading.source(source_end.fileno(), source_end.fileno()))
             try:
-                with ours:
-                    writing.target(ours.fileno(), ours.fileno())
+                with target_end:
+                    writing.target(target_end.fileno(), target_end.fileno())
             finally:
                 sent.exception()  # The target has the same error. The socket must stay open until then.
 
@@ -81,9 +88,9 @@ def copy(source: Path, target: Path, changes: Changes, path: str, patterns: tree
 
 
 def refuse_uncopied(findings: Iterable[Difference], path: str) -> None:
-    """Raise FarmError if a pass has left a name out."""
-    for one in findings:
-        if one.kind in (DifferenceKind.CHANGING, DifferenceKind.UNREADABLE):
-            cause = "a file system is mounted there" if one.error == errno.EXDEV else os.strerror(one.error)
-            cause = "it changes all the time" if one.kind is DifferenceKind.CHANGING else cause
-            raise SYNC_UNREADABLE.error(path=path, name=readable(os.fsdecode(one.path)) or ".", cause=cause)
+    """Raise FarmError if the `findings` of a copy show a file that was unreadable or kept changing."""
+    for finding in findings:
+        if finding.kind in (DifferenceKind.CHANGING, DifferenceKind.UNREADABLE):
+            cause = "a file system is mounted there" if finding.error == errno.EXDEV else os.strerror(finding.error)
+            cause = "it changes all the time" if finding.kind is DifferenceKind.CHANGING else cause
+            raise SYNC_UNREADABLE.error(path=path, name=readable(os.fsdecode(finding.path)) or ".", cause=cause)

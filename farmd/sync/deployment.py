@@ -36,12 +36,12 @@ class ReleaseJob:
         self.turns = SteeredTurns(on_step)
 
     def compare(self) -> None:
-        """Only report what `deploy` would change."""
+        """Report what `deploy` would change, and change nothing."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction:
             self._read()
 
     def deploy(self) -> None:
-        """Stage the release, and then follow the commands of `turns`."""
+        """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`."""
         nodes = self._all
         with nodes.locked():
             nodes.is_stale(self._tree)
@@ -55,7 +55,9 @@ class ReleaseJob:
                 self.turns.follow(nodes, nodes.run_checks())
 
     def _read(self) -> tuple[Manifest, Changes]:
-        """Return the next version, and what it changes."""
+        """Record the source folder as the next version, and return its manifest and its changes
+        from the current one.
+        """
         node = self._node
         tree = self._tree
         node.refresh(tree, scan=tree.live.is_blind)
@@ -72,12 +74,15 @@ class ReleaseJob:
         return manifest, changes
 
     def _source(self) -> Path:
-        given = self._request.source
+        """Return the real path of the folder to deploy. Raises FarmError if it is missing, empty or
+        overlaps the site.
+        """
+        requested = self._request.source
         try:
-            source = real_path(Path(given))
+            source = real_path(Path(requested))
         except OSError as error:
-            raise NOT_A_RELEASE.error(source=given, cause=reason(error)) from error
-        if not os.path.isabs(given) or not source.is_dir():
+            raise NOT_A_RELEASE.error(source=requested, cause=reason(error)) from error
+        if not os.path.isabs(requested) or not source.is_dir():
             cause = f"{self._node.me} has no such directory"
         elif overlap(source, self._tree.live.real):
             cause = f"it overlaps {self._tree.path}, which clients are served from"
@@ -85,11 +90,11 @@ class ReleaseJob:
             cause = "it is empty, so it would erase the site"
         else:
             return source
-        raise NOT_A_RELEASE.error(source=given, cause=cause)
+        raise NOT_A_RELEASE.error(source=requested, cause=cause)
 
 
 def _owner(given: str, me: str) -> tuple[str, str] | None:
-    """Return the names of the user and the group in `USER` or `USER:GROUP`."""
+    """Parse `USER` or `USER:GROUP` into the names of a local user and group; None for "". Raises FarmError."""
     if not given:
         return None
     user, _, group = given.partition(":")
@@ -104,7 +109,7 @@ def _owner(given: str, me: str) -> tuple[str, str] | None:
 
 
 def _target(node: SyncNode, target: str) -> tuple[SharedTree, str]:
-    """Return the shared path that holds `target`, and its name there."""
+    """Return the shared tree that holds the path `target`, and the target's name in it. Raises FarmError."""
     for tree in node.trees.values():
         for top in (Path(tree.path), tree.live.place):
             with suppress(ValueError):

@@ -41,14 +41,17 @@ class TreeExtractor:
         self._linked: dict[str, str] = {}
 
     def give_permissions(self, root: Path, directories: Iterable[str]) -> None:
-        """Give these directories of `root` the permissions that they have in the version."""
+        """Give these `directories` of `root` the owner, mode and attributes that they have in the version."""
         for name in directories:
             if (entry := self.version.entry(name)) is not None:
                 with trees.opened(root, name) as fd:
                     self._give(fd, entry)
 
     def extract(self, root: Path, names: Iterable[str]) -> None:
-        """Make these names, with all below them. `root` has their parents, and no other user can reach it."""
+        """Create the version's entries `names` in `root`, with everything below them.
+
+        `root` must have their parent directories, and be out of other users' reach.
+        """
         tops: dict[str, Listing] = {}
         for name in sorted(names):
             if (entry := self.version.entry(name)) is not None:
@@ -59,7 +62,9 @@ class TreeExtractor:
             left += self._fill(root, folder, self.version.listing(directory))
 
     def _fill(self, root: Path, folder: str, listing: Listing) -> list[tuple[str, ManifestEntry]]:
-        """Make these entries of one directory. Returns the directories among them, which are still empty."""
+        """Create the entries of `listing` in the directory `folder`, and return the still empty
+        directories among them.
+        """
         directories = []
         plain = []
         with trees.opened(root, folder) as parent:
@@ -79,12 +84,13 @@ class TreeExtractor:
         return directories
 
     def _plain(self, last: str, entry: ManifestEntry) -> PlainFile:
+        """Return the description of the small file `entry`, named `last`, that `make_plain` needs to write it."""
         uid, gid = self._numbers(entry)
         self._count(entry.size)
         return last, entry.mode, uid, gid, entry.mtime_ns, self.version.packs.get(entry.data)
 
     def _link(self, root: Path, parent: int, name: str, entry: ManifestEntry) -> bool:
-        """Make a hard link to an equal file, if one was made before."""
+        """Create `name` as a hard link to an equal file that was extracted before. Return whether that was done."""
         if (first := self._linked.setdefault(repr(entry), name)) != name:
             with suppress(OSError):
                 os.link(root / first, os.path.basename(name), dst_dir_fd=parent, follow_symlinks=False)
@@ -92,6 +98,7 @@ class TreeExtractor:
         return False
 
     def _make_file(self, parent: int, last: str, entry: ManifestEntry) -> None:
+        """Write the regular file `entry` as `last` in the open directory `parent`, with holes for blocks of zeros."""
         with scoped(os.open(last, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600, dir_fd=parent)) as fd:
             offset = 0
             for digest in self.version.blocks(entry):
@@ -107,6 +114,7 @@ class TreeExtractor:
             self._give(fd, entry)
 
     def _make_other(self, parent: int, last: str, entry: ManifestEntry) -> None:
+        """Create the directory, symbolic link or special file `entry` as `last` in the open directory `parent`."""
         if entry.is_directory:
             os.mkdir(last, 0o700, dir_fd=parent)
         elif stat.S_ISLNK(entry.mode):
@@ -117,6 +125,7 @@ class TreeExtractor:
             self._give(fd, entry)
 
     def _give(self, fd: int, entry: ManifestEntry) -> None:
+        """Give the open file `fd` the owner, mode, time and extended attributes of `entry`."""
         uid, gid = self._numbers(entry)
         label = {name: value for name, value in attributes.extended(fd).items() if name == LABEL}
         mtime_ns = time.time_ns() if entry.is_directory else entry.mtime_ns
@@ -124,6 +133,7 @@ class TreeExtractor:
         attributes.apply(fd, {"m": mode, "u": uid, "g": gid, "t": mtime_ns, "x": label | entry.extended})
 
     def _numbers(self, entry: ManifestEntry) -> tuple[int, int]:
+        """Return the local user and group ids for the owner of `entry`. Raises FarmError if this node lacks one."""
         if (uid := self._owners.uid(entry.user)) is None:
             raise SYNC_UNKNOWN_OWNER.error(kind="user", name=entry.user, **self._subject)
         if (gid := self._owners.gid(entry.group)) is None:

@@ -18,7 +18,10 @@ _BLOBS_PER_CALL = 8192
 
 
 def fetch(channel: SyncChannel, path: str, new: Manifest, old: Manifest | None, count: Callable[[int], None]) -> None:
-    """Complete `new`, one level of directories at a time. `old` is complete, so what it has is not looked at."""
+    """Fetch the blobs of the manifest `new` that this node lacks over `channel`, one directory level at a time.
+
+    `old` is complete, so entries that it shares with `new` are skipped. `count` gets the bytes received.
+    """
     level = [(new.root, old.root if old else None)]
     while level:
         _fetch_lacking(channel, path, new.packs, (entry.data for entry, _ in level), count)
@@ -34,22 +37,26 @@ def _blocks_in(
     before: ManifestEntry | None,
     deeper: list[tuple[ManifestEntry, ManifestEntry | None]],
 ) -> Iterator[Digest]:
-    """Yield the blocks that a directory or a large file names itself. Its other new entries are added to `deeper`."""
+    """Yield the digests of a large file's blocks, or of the small files in a directory that differ from `before`.
+
+    The directory's other changed entries are appended to `deeper`.
+    """
     if not entry.is_directory:
         yield from version.blocks(entry)
-    known = version.listing(before)
-    for name, one in version.listing(entry).items():
-        if one == known.get(name):
+    old_listing = version.listing(before)
+    for name, child in version.listing(entry).items():
+        if child == old_listing.get(name):
             continue
-        if one.is_directory or one.size > BLOCK_BYTES:
-            deeper.append((one, known.get(name)))
-        elif stat.S_ISREG(one.mode):
-            yield one.data
+        if child.is_directory or child.size > BLOCK_BYTES:
+            deeper.append((child, old_listing.get(name)))
+        elif stat.S_ISREG(child.mode):
+            yield child.data
 
 
 def _fetch_lacking(
     channel: SyncChannel, path: str, packs: Packs, digests: Iterable[Digest], count: Callable[[int], None]
 ) -> None:
+    """Fetch those of `digests` that `packs` lacks from the peer, and store them. Raises OSError for a bad checksum."""
     lacking = (digest for digest in digests if digest not in packs)
     while wanted := set(islice(lacking, _BLOBS_PER_CALL)):
         lengths = channel.ask(FetchBlobs(path, list(wanted)))
@@ -59,7 +66,7 @@ def _fetch_lacking(
 
 
 def _receive(channel: SyncChannel, lengths: list[int], count: Callable[[int], None]) -> Iterator[bytes]:
-    """Yield blobs of these lengths. Small ones are read together."""
+    """Read blobs of the given `lengths` from `channel`, and yield each. Small ones are read together."""
     ends = list(accumulate(lengths, initial=0))
     first = 0
     while first < len(lengths):

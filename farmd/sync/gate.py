@@ -41,34 +41,36 @@ class SyncStatus(TypedDict):
 
 @dataclass(slots=True)
 class SyncGate:
-    """A restart of farmd or of the agent neither opens nor closes it."""
+    """Decides whether this node's shared paths are fit for clients. A restart of farmd or of the agent neither opens
+    nor closes the gate.
+    """
 
     away_ns: int = 0
     """When this node was last without a lease, as long as its agent has not asked the others since; else 0."""
     said: SyncStatus | None = None
 
     def hear(self, said: SyncStatus) -> None:
-        """Take the agent's answer."""
+        """Store the sync agent's latest `status`, and end the doubt after an absence once it has asked the others."""
         away_ns = max(self.away_ns, said["away_ns"])
         self.said, self.away_ns = said, 0 if said["sure_ns"] > away_ns else away_ns
 
     @property
     def is_closed(self) -> bool:
-        """The node must give its clients away."""
+        """Whether the node must be drained: a shared path is unfit, or may have changed while the node was away."""
         return bool(self.away_ns) or any(
-            one["state"] not in FIT_STATES for one in (self.said["paths"] if self.said else ())
+            path["state"] not in FIT_STATES for path in (self.said["paths"] if self.said else ())
         )
 
     @property
     def is_open(self) -> bool:
-        """The node may get its clients back. While the gate is neither open nor closed, they stay where they are."""
+        """Whether the node may get its clients back. While the gate is neither open nor closed, they stay put."""
         return not self.is_closed and self.said is not None and self.said["sure_ns"] > 0
 
     def findings(self, me: str, *, has_lease: bool) -> Iterator[Finding]:
-        """Yield what is wrong, first what closes the gate."""
-        if (said := self.said) is None:
+        """Yield the findings about this node's shared paths and its peers, first those that close the gate."""
+        if (status := self.said) is None:
             return
-        for path in said["paths"]:
+        for path in status["paths"]:
             values = {"me": me, "path": path["path"], "cause": path["cause"]}
             if path["state"] == "behind":
                 yield SYNC_BEHIND(newest=path["newest"], **values)
@@ -77,18 +79,21 @@ class SyncGate:
             elif path["state"] not in FIT_STATES:
                 yield SYNC_PATH_LOST(state=path["state"], **values)
         if has_lease:
-            yield from (SYNC_PEER_BEHIND(peer=peer) for peer in said["lagging"])
-        if has_lease and self.away_ns and said["paths"]:
-            cause = f"{some_of(sorted(said['silent']))} did not answer" if said["silent"] else ""
+            yield from (SYNC_PEER_BEHIND(peer=peer) for peer in status["lagging"])
+        if has_lease and self.away_ns and status["paths"]:
+            cause = f"{some_of(sorted(status['silent']))} did not answer" if status["silent"] else ""
             yield SYNC_UNCONFIRMED(me=me, cause=cause, port=SYNC_PORT)
         elif has_lease:
-            yield from (SYNC_PEER_SILENT(me=me, peer=n, cause=why, port=SYNC_PORT) for n, why in said["silent"].items())
-        for path in said["paths"]:
+            yield from (
+                SYNC_PEER_SILENT(me=me, peer=peer, cause=why, port=SYNC_PORT) for peer, why in status["silent"].items()
+            )
+        for path in status["paths"]:
             if path["state"] in FIT_STATES and path["change_count"]:
                 yield _changed(me, path)
 
 
 def _changed(me: str, path: SharedPathData) -> Finding:
+    """Return the finding for unpublished local changes or deletions in the shared `path`."""
     names = [change["name"] or "." for change in path["changes"][:_NAMED]]
     names += [f"{path['change_count'] - _NAMED:,} more"] if path["change_count"] > _NAMED else []
     # The agent of release 8c51dd8b does not count them, and `changes` has only the first names.

@@ -15,7 +15,7 @@ _DELETED = b"//deleted"
 
 def mount_points(top: Path) -> list[str]:
     """Return the names below `top` at which something is mounted."""
-    return [below(one.path, top) for one in MountTable().entries if one.path.is_relative_to(top)]
+    return [below(entry.path, top) for entry in MountTable().entries if entry.path.is_relative_to(top)]
 
 
 def held(top: Path) -> Iterator[str]:
@@ -28,7 +28,10 @@ def held(top: Path) -> Iterator[str]:
 
 
 def outdated_mounts(live: Path, displaced: Path) -> set[str]:
-    """Return the names of which a program, such as a container, has mounted what is no longer in `live`."""
+    """Return the names in `live` of which a program, such as a container, has mounted a replaced or deleted version.
+
+    `displaced` is the folder to which a switch has moved the old entries.
+    """
     return {name for top, name, is_deleted in _mounted_from(displaced, live) if is_deleted or top == displaced}
 
 
@@ -38,7 +41,7 @@ def below(path: Path, top: Path) -> str:
 
 
 def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
-    """Yield what any process has mounted elsewhere: the first of `tops` that has it, its name, and if it is deleted."""
+    """Yield each entry below `tops` that any process has bind-mounted: its top, its name, and if it is deleted."""
     views = set()  # A table lists what its process's root leads to.
     sources: set[tuple[bytes, ...]] = set()
     for process in _processes():
@@ -47,8 +50,8 @@ def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
             if view not in views:
                 sources.update(tuple(line.split(b" ")[2:4]) for line in lines_of(Path(process, "mountinfo")))
                 views.add(view)
-    own = MountTable()
-    places = [(top, place) for top in tops if (place := own.location(top)) is not None]
+    mount_table = MountTable()
+    places = [(top, place) for top in tops if (place := mount_table.location(top)) is not None]
     for device, word in sources:
         root = unescaped(word.removesuffix(_DELETED))
         for top, place in places:
@@ -58,4 +61,5 @@ def _mounted_from(*tops: Path) -> Iterator[tuple[Path, str, bool]]:
 
 
 def _processes() -> list[str]:
+    """Return the /proc folder of each running process."""
     return [f"/proc/{name}" for name in os.listdir("/proc") if name.isdigit()]

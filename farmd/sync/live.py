@@ -36,10 +36,10 @@ class LiveDirectory:
     def __init__(self, config: SharedPath, place: Path) -> None:
         self.config = config
         self.place = place
-        own = ("/lost+found", f"/{STAGE}", *(["/.certbot.lock"] if config.certbot else []))
+        internal_patterns = ("/lost+found", f"/{STAGE}", *(["/.certbot.lock"] if config.certbot else []))
         self.kept_patterns = (*config.exclude, f"{PROXY_SETTINGS_FILE}*")
         """The patterns of the entries that stay on this node when a version replaces their directory."""
-        self.patterns = (*self.kept_patterns, *own)
+        self.patterns = (*self.kept_patterns, *internal_patterns)
         self.real = place
         """`place` without symbolic links, as `locate` has found it."""
         self.local: Changes = {}
@@ -52,22 +52,25 @@ class LiveDirectory:
         self._units: set[str] = set()
 
     def locate(self) -> None:
-        """Follow the links to the directory, and make it if it is missing."""
+        """Resolve the symbolic links to the live directory into `real`, and create the directory if it is missing."""
         self.real = real_path(self.place)
         os.close(open_folder(self.real, make=True))
 
     def follow_links(self) -> None:
-        """Find `real` if nothing has since a restart. Unlike `locate`, this makes nothing."""
+        """Resolve `real` if that has not been done since the agent started. Unlike `locate`, this creates nothing."""
         if self._watch is None:
             self.real = real_path(self.place)
 
     def mount(self) -> str:
-        """Where the file system that holds it is mounted."""
+        """Return the mount point of the file system that holds the live directory."""
         way = MountTable().way_to(self.real)
         return str(way[-1].path) if way else "/"
 
     def loss(self, record: PathRecord) -> str:
-        """`unmounted` or `empty` if the version is no longer there, else "". Any thread may call this."""
+        """Return `unmounted` or `empty` if the files of the version in `record` are gone, else "".
+
+        Any thread may call this.
+        """
         if record.mount != "/" and not MountTable().layers(Path(record.mount)):
             return "unmounted"
         return "" if record.is_empty or trees.has_entries(self.place, self.patterns) else "empty"
@@ -75,47 +78,56 @@ class LiveDirectory:
     # -- what was changed here --------------------------------------------------------------------------------------
 
     def refresh(self, version: Manifest, since_ns: int, *, scan: bool = False, after_switch: bool = False) -> None:
-        """Bring `local` up to date. It was equal to the version at `since_ns`. `scan`: do not rely on inotify."""
+        """Update `local`, the directory's differences from `version`, to which it was equal at `since_ns`.
+
+        With `scan`, the whole tree is compared instead of relying on inotify.
+        """
         if not os.path.exists(self.place):
             self.close()
             self.local = dict.fromkeys(version.listing(version.root), ChangeKind.REMOVED)
             return
-        found, watch = os.stat(self.place), self._watch
+        status, watch = os.stat(self.place), self._watch
         seen = self._late | (watch.take() if watch else {})
         self._late = {}
         switched = set(self._units if after_switch else ())
         self._units = set()
-        if watch is None or self._watched != (self.real, found.st_dev, found.st_ino):
+        if watch is None or self._watched != (self.real, status.st_dev, status.st_ino):
             is_replaced = watch is not None and "" not in switched
             self._scan(version, 0 if is_replaced else since_ns)
         elif scan or watch.has_missed:
             self._scan(version, since_ns)
         elif seen := {name: kind for name, kind in seen.items() if not trees.is_excluded(self.patterns, name)}:
             self.changed_s = time.monotonic()
-            own = {name: kind for name, kind in seen.items() if is_within(name, switched)}
-            self._inspect(version, watch, merged(own), since_ns)  # What a switch has put there need not be read.
-            self._inspect(version, watch, merged({name: kind for name, kind in seen.items() if name not in own}), 0)
+            switched_changes = {name: kind for name, kind in seen.items() if is_within(name, switched)}
+            self._inspect(
+                version, watch, merged(switched_changes), since_ns
+            )  # What a switch has put there need not be read.
+            self._inspect(
+                version, watch, merged({name: kind for name, kind in seen.items() if name not in switched_changes}), 0
+            )
 
     @property
     def is_blind(self) -> bool:
-        """Whether only a scan finds its changes."""
+        """Whether inotify cannot see the directory's changes, so that only a scan finds them."""
         return self._watch is not None and self._watch.is_blind
 
     def _scan(self, version: Manifest, since_ns: int) -> None:
+        """Restart the inotify watch, and compare the whole directory with `version` to set `local`."""
         self.close()
         self.real = real_path(self.place)
-        found = os.stat(self.real)
+        status = os.stat(self.real)
         self._watch = TreeWatch(self.real, self.patterns)
         local = compare(version, self.real, None, self.patterns, since_ns)
         if local != self.local:
             self.local, self.changed_s = local, time.monotonic()
-        self._watched = self.real, found.st_dev, found.st_ino
+        self._watched = self.real, status.st_dev, status.st_ino
 
     def _inspect(self, version: Manifest, watch: TreeWatch, seen: Changes, since_ns: int) -> None:
+        """Compare the names that inotify has `seen` change with `version`, and update `local` accordingly."""
         watched, self._watched = self._watched, None  # After an error, the next call scans.
         for name in whole(seen):
             watch.add(name)
-        holders = {each for name in seen for each in (name, *above(name))}
+        holders = {part for name in seen for part in (name, *above(name))}
         suspects = merged(seen, {name: kind for name, kind in self.local.items() if name in holders})
         tops = whole(suspects)
         rest = {name: kind for name, kind in self.local.items() if name not in suspects and not is_within(name, tops)}
@@ -123,33 +135,36 @@ class LiveDirectory:
         self._watched = watched
 
     def has_changes_after(self, at_ns: int) -> bool:
-        """Whether any of the changes in `local` was made after this time."""
+        """Return whether any of the changes in `local` was made after the time `at_ns`."""
 
         def names() -> Iterator[str]:
+            """Yield the names whose change time shows when a local change was made; for a removal,
+            that is the parent.
+            """
             for top, kind in significant(self.local).items():
                 yield parent_of(top) if kind is ChangeKind.REMOVED else top
                 if kind is not ChangeKind.PERMISSIONS and trees.is_directory(self.real, top):
                     yield from (name for name, _ in trees.walk(self.real, top, self.patterns))
 
-        found = (trees.about(self.real, name) for name in names() if not trees.is_excluded(self.patterns, name))
-        return any(one is not None and one.st_ctime_ns > at_ns for one in found)
+        statuses = (trees.about(self.real, name) for name in names() if not trees.is_excluded(self.patterns, name))
+        return any(status is not None and status.st_ctime_ns > at_ns for status in statuses)
 
     def expect_switch(self, units: set[str]) -> Changes:
-        """Note that these names are about to be exchanged. Returns what has happened since the last `refresh`."""
+        """Record that a switch is about to exchange the names `units`. Return the changes since the last `refresh`."""
         late = merged(self._watch.take()) if self._watch else {}
         self._late |= late
         self._units = units
         return late
 
     def close(self) -> None:
-        """Stop watching."""
+        """Stop watching the directory for changes."""
         if self._watch is not None:
             self._watch.close()
         self._watch = None
 
     def lost_exclusions(self, version: Manifest, changes: Changes) -> Iterator[tuple[str, str]]:
         """Yield the old and new name of each entry that a renamed directory has taken out of an excluded path."""
-        if not (paths := tuple(one for one in self.config.exclude if "/" in one)):
+        if not (paths := tuple(pattern for pattern in self.config.exclude if "/" in pattern)):
             return
         removed = [name for name, kind in changes.items() if kind is ChangeKind.REMOVED]
         folders = [name for name in removed if version.has_directory(name)]

@@ -37,7 +37,10 @@ NOTHING_PENDING = PendingLoad()
 
 
 def pending_load(shared: SharedPath, place: Path, changed: Collection[str], site: str | None) -> PendingLoad:
-    """Return what must load these names of the shared path at `place`, or the folder `site`. Raises FarmError."""
+    """Return the services and `[[release]]` commands that must reload after the names `changed` have changed.
+
+    `place` is the shared path's directory, and `site` the deployed folder in it, if any. Raises FarmError.
+    """
     if not any(changed):
         return NOTHING_PENDING
     if site:
@@ -51,20 +54,24 @@ def pending_load(shared: SharedPath, place: Path, changed: Collection[str], site
 
 
 def changed_releases(shared: SharedPath, changed: Collection[str]) -> list[ReleaseCommands]:
-    """Return the `[[release]]` tables in whose folders any of these names lie."""
-    found = []
+    """Return the `[[release]]` tables of `shared` in whose folders any of the `changed` names lie."""
+    releases = []
     for release in shared.releases:
         if any(overlap(Path(release.path), Path(shared.path, name)) for name in changed if name):
-            found.append(release)
-    return found
+            releases.append(release)
+    return releases
 
 
 def load(
     shared: SharedPath, place: Path, pending: PendingLoad, me: str, report: Callable[..., None], *, migrates: bool
 ) -> None:
-    """Carry it all out, and stop at the first failure. Raises FarmError."""
+    """Run the `pending` prepare and migrate commands, the path's reload command, and the restarts of services.
+
+    Raises FarmError at the first failure.
+    """
 
     def run(key: str, command: str, release: ReleaseCommands) -> None:
+        """Run a release's `command`, configured as `key`, and report its output. Raises FarmError if it fails."""
         report("command", key=key, user=release.user)
         if cause := run_as_user(command, release, lambda line: report("output", line=line)):
             raise RELEASE_COMMAND_FAILED.error(key=key, path=release.path, me=me, cause=cause)
@@ -77,8 +84,8 @@ def load(
         if release.migrate and migrates:
             run("migrate_command", release.migrate, release)
     outdated = services.invocations(pending.services)
-    if shared.reload and (said := run_command(shared.reload, place)):
-        raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{shared.reload}`: {said}")
+    if shared.reload and (failure := run_command(shared.reload, place)):
+        raise SYNC_FAILED.error(path=shared.path, me=me, cause=f"`{shared.reload}`: {failure}")
     if pending.services:
         report("restarting", units=[service.unit for service in pending.services])
         services.restart(pending.services, outdated, me)
