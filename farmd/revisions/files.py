@@ -226,10 +226,10 @@ def _with_addresses(text: str, pairs: MemberPairs) -> str:
     """Return the older farm.toml `text` with the addresses that its members have now."""
     moved = {old["addresses"][0]: new["addresses"] for old, new in pairs if old["addresses"] != new["addresses"]}
 
-    def move(found: re.Match[str]) -> str:
+    def move(match: re.Match[str]) -> str:
         """Return the matched `addresses` setting with the member's new addresses, or unchanged if it has not moved."""
-        new = next((moved[word] for word in re.split("[\"']", found[2]) if word in moved), None)
-        return found[0] if new is None else found[1] + json.dumps(new)
+        new = next((moved[word] for word in re.split("[\"']", match[2]) if word in moved), None)
+        return match[0] if new is None else match[1] + json.dumps(new)
 
     members = enumerate(member["addresses"][0] for member in values_of(text).get("member", ()))
     meant = edit(text, *(Set(("member", i, "addresses"), moved[first]) for i, first in members if first in moved))

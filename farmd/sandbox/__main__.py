@@ -130,9 +130,9 @@ def _try_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[P
     return TrialOutcome(not status, message, doubt=_doubt(wanted, message, left_out) if status else "")
 
 
-def _doubt(wanted: SandboxApplication, said: str, left_out: Sequence[Path]) -> str:
+def _doubt(wanted: SandboxApplication, message: str, left_out: Sequence[Path]) -> str:
     """Return why an application that failed with `message` might work outside the sandbox, or ""."""
-    for path in paths_in(said):
+    for path in paths_in(message):
         if any(map(Path(os.path.realpath(path)).is_relative_to, left_out)):
             return f"a drill cannot use {path}"
     if not wanted.is_self_contained and network.has_called_in_vain():

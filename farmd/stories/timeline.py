@@ -104,9 +104,9 @@ def _has_recovered(draft: Draft, failure: Moment, moments: Sequence[Moment]) -> 
     return bool(joined and shares) and joined[0] < shares[-1]
 
 
-def _is_same(one: Moment, other: Moment) -> bool:
+def _is_same(earlier: Moment, other: Moment) -> bool:
     """Return whether `other` reports the same as the `earlier` moment, within `_SAME_MS`."""
-    return (one.kind, one.text) == (other.kind, other.text) and other.at_ms - one.at_ms <= _SAME_MS
+    return (earlier.kind, earlier.text) == (other.kind, other.text) and other.at_ms - earlier.at_ms <= _SAME_MS
 
 
 def _changes(moment: Moment) -> dict[str, tuple[str, str]]:

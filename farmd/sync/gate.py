@@ -49,10 +49,10 @@ class SyncGate:
     """When this node was last without a lease, as long as its agent has not asked the others since; else 0."""
     said: SyncStatus | None = None
 
-    def hear(self, said: SyncStatus) -> None:
+    def hear(self, status: SyncStatus) -> None:
         """Store the sync agent's latest `status`, and end the doubt after an absence once it has asked the others."""
-        away_ns = max(self.away_ns, said["away_ns"])
-        self.said, self.away_ns = said, 0 if said["sure_ns"] > away_ns else away_ns
+        away_ns = max(self.away_ns, status["away_ns"])
+        self.said, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
 
     @property
     def is_closed(self) -> bool:
