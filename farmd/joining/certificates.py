@@ -118,7 +118,7 @@ def days_left(certificate_pem: str) -> float:
 
 
 def belong_together(chain_pem: str, key_pem: str) -> bool:
-    """Whether the key is that of the first certificate. ValueError if one of the texts is not the right kind of PEM."""
+    """Return whether `key_pem` is the key of the first certificate in `chain_pem`. Raises ValueError for bad PEM."""
     from cryptography import x509
     from cryptography.exceptions import UnsupportedAlgorithm
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -131,7 +131,7 @@ def belong_together(chain_pem: str, key_pem: str) -> bool:
 
 
 def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
-    """Whether the certificate is one that `make_server` would make, and is valid for more than `RENEWED_DAYS`."""
+    """Return whether `certificate_pem` was issued by `authority_pem` for `address`, and is not yet due for renewal."""
     from cryptography import x509
     from cryptography.exceptions import InvalidSignature
 

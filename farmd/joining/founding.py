@@ -118,11 +118,10 @@ def _forget_earlier(folder: Path) -> None:
 
 
 def set_aside(original: FarmConfig) -> Path:
-    """Move a cloned server's configuration and state, which make it the node `original`, into a new folder.
+    """Move a cloned server's configuration and state into a new folder, and return that folder. Raises FarmError.
 
-    Return that folder. Raises FarmError.
-
-    That includes its mirrors' records: with them the clone could pass for a replica.
+    These files make the clone the node `original`. They include its mirrors' records, with which the clone could pass
+    for a replica.
     """
     with writing(original.state_dir, "See `df`"):
         kept = Path(tempfile.mkdtemp(prefix=f"clone-of-{original.me.name}-", dir=original.state_dir))
@@ -185,7 +184,7 @@ def reserved_addresses() -> dict[Address, str]:
 
 
 def is_beside(other: Address) -> bool:
-    """Whether `other` belongs to a network that this server is in."""
+    """Return whether `other` belongs to a network that this server is in."""
     return any(other in network for network in own_networks())
 
 

@@ -78,7 +78,7 @@ def address_for(member: Address) -> Address:
 
 
 def is_behind_router(other: Address) -> bool:
-    """Whether this server's packets to `other` go to a router."""
+    """Return whether this server's packets to `other` go to a router."""
     return way(other) is KernelWay.ROUTER
 
 

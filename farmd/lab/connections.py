@@ -304,7 +304,7 @@ class _Client(asyncio.Protocol):
         self._owner.left(self, exc)
 
     def stalled_now(self) -> bool:
-        """Whether the answer under way has just become a stall."""
+        """Return whether the pending request has now waited over `STALL_S`. True only once for each request."""
         late = self._asked_at is not None and time.monotonic() - self._asked_at > STALL_S
         news = late and not self._stalled
         self._stalled = self._stalled or late

@@ -81,7 +81,7 @@ class Farm:
         return self.wait(f"{', '.join(sorted(nodes))} serve and nobody else does", formed, seconds=seconds)
 
     def has_full_share(self, node: str, group: str) -> bool:
-        """Whether `node` serves a group with its whole weight."""
+        """Return whether `node` serves a group with its whole weight."""
         share = _shares(self.status(node), group).get(node)
         return bool(share and share["buckets"] and share["weight"] == FULL_WEIGHT and "hindrance" not in share)
 

@@ -504,6 +504,6 @@ def _read_plan(like: LabPlan) -> LabPlan | None:
 
 
 def _is_whole(plan: LabPlan) -> bool:
-    """Whether the lab was built to its end and nobody removed a namespace since."""
+    """Return whether the lab was built to its end and nobody removed a namespace since."""
     expected = {plan.switch, *(host.namespace for host in (*plan.hosts, *plan.far_hosts))}
     return (plan.directory / "whole").exists() and expected <= set(netns.namespaces())

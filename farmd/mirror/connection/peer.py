@@ -161,7 +161,7 @@ class MirrorPeer:
     # ---- connections to the peer ----
 
     def connect(self) -> None:
-        """On node 2, start connecting to the peer, and reconnect after each loss. Node 1 only listens."""
+        """Start connecting to the peer if this is node 2, and reconnect after each loss. Node 1 only listens."""
         if self.config.node == 2:
             self._tasks.start(self._keep_calling())
 

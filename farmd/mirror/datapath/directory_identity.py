@@ -93,7 +93,7 @@ def is_remembered(folder: Path, directory: Path) -> bool:
 
 
 def _is_same(now: DirectoryIdentity, before: DirectoryIdentity) -> bool:
-    """Whether both identities are of the same directory. `volume` is compared only if `before` has a volume."""
+    """Return whether both identities are of the same directory. `volume` is compared only if `before` has a volume."""
     return replace(now, volume=before.volume and now.volume) == before
 
 

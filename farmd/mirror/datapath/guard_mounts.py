@@ -350,11 +350,14 @@ def _hides(table: MountTable, directory: Directory) -> bool:
 
 
 def is_guarded(path: Path) -> bool:
-    """Whether programs see a guard mount at `path`. They do not if another file system was mounted over it later."""
+    """Return whether programs see a guard mount at `path`. They do not if another file system was mounted over it
+    later.
+    """
     return _is_guard_mount(top(path))
 
 
 def _is_guard_mount(mount: Mount) -> bool:
+    """Return whether `mount` is one of farmd's guard mounts, which hide a replica from programs."""
     return mount.source == GUARD_MOUNT
 
 

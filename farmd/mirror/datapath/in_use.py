@@ -209,7 +209,7 @@ def _links(process: Path) -> Iterator[str]:
 
 
 def _share_descriptors(thread: int, other: int) -> bool:
-    """Whether two threads share their descriptors; False if the kernel does not tell.
+    """Return whether two threads share their descriptors; False if the kernel does not tell.
 
     Shared descriptors are listed only once. That saves time: a database may have hundreds of threads and files.
     """
@@ -285,7 +285,7 @@ def _path_to_root(table: MountTable, entry: MountEntry) -> Path | None:
 
 
 def _has_other_upper(root: Path, place: Path) -> bool:
-    """Whether it is certain that `place` is not the upper directory of the overlay at `root`.
+    """Return whether it is certain that `place` is not the upper directory of the overlay at `root`.
 
     `upperdir=` is only the text that somebody gave, perhaps in a namespace where that path led to other files. But
     an overlay's root has the birth time of its upper directory.

@@ -116,7 +116,9 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
 
 
 def has_generation(folder: Path) -> bool:
-    """Whether `folder` has a mirror whose replica might count as newer than that of a new mirror. True if in doubt."""
+    """Return whether `folder` has a mirror whose replica might count as newer than that of a new mirror. True if in
+    doubt.
+    """
     if not ((folder / FILE).exists() and (folder / "record").exists()):
         return False
     with suppress(OSError, RecordDamaged):

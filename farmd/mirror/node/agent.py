@@ -285,7 +285,7 @@ class Agent:
     # ---- what commands do: the record ----
 
     async def _recover(self) -> None:
-        """At the start: sync the replica, and report to the core whether the activity log can be trusted."""
+        """Sync the replica at the agent's start, and tell the state machine whether the activity log can be trusted."""
         await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
         if self.journal.bypassed:  # Before the core writes a record.
             self.own_files.note_stray_writes(self.files.record.written_ns)

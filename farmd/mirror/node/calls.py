@@ -292,7 +292,7 @@ class AgentCalls:
         packing.result()
 
     def _packing_status(self) -> Message:
-        """While `_pack` copies files, return a field `why` that replaces the one in the status; else {}."""
+        """Return the status fields that say files are being copied into the image, or {} if that is not under way."""
         if self._packing is None or self._packing.done():
             return {}
         step = "If that stalls, see `dmesg`, and look in `lslocks` for a program that holds a lease on one of them"

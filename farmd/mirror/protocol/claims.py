@@ -145,7 +145,7 @@ def on_changed_to_operator(state: MirrorState, now_ns: int, generation: Generati
 
 
 def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Register) -> None:
-    """On a primary, claim the `register` again if it is blank or names an older generation.
+    """Claim the `register` again if this node is primary, and the register is blank or names an older generation.
 
     Such a register has lost its value, or belongs to a new arbiter. It would deny every claim of both nodes.
     """

@@ -208,7 +208,7 @@ class MirrorCore:
     # ---- events ----
 
     def _is_late(self, event: MirrorInput) -> bool:
-        """Whether the event belongs to an earlier connection."""
+        """Return whether `event` belongs to an earlier connection to the peer, so that it must be ignored."""
         session = self._state.session
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 

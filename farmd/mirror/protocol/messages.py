@@ -90,7 +90,7 @@ class Hello(CoreMessage, name="hello"):
     """Programs may have changed the node's replica without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
-        """Whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
+        """Return whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
         return self.tally + RESTORED_GAP <= other.tally
 
 

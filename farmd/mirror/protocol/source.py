@@ -72,7 +72,7 @@ def on_disputed(state: MirrorState, *, is_disputed: bool) -> None:
 
 
 def is_resync_halted(state: MirrorState) -> bool:
-    """Whether this primary runs no resync, and begins none while the reason in `why_no_resync` lasts."""
+    """Return whether this primary runs no resync, and begins none while the reason in `why_no_resync` lasts."""
     is_idle = state.phase is MirrorPhase.PRIMARY and state.peer_sync is PeerSync.NONE
     return is_idle and not state.is_resync_forced and bool(why_no_resync(state))
 

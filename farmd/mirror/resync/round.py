@@ -119,12 +119,12 @@ class RoundSender:
 
     @property
     def files(self) -> int:
-        """How many files were sent, in part or as a whole."""
+        """The number of files that this round has sent, in part or as a whole."""
         return len(self._files.sent) + self._specials
 
     @property
     def content_bytes(self) -> int:
-        """How many bytes of file contents were sent."""
+        """The bytes of file contents that this round has sent."""
         return self._files.content_bytes
 
     def await_applied(self) -> None:

@@ -110,11 +110,13 @@ class UndoFile:
         return cls(fd)
 
     def belongs_to(self, root: int) -> bool:
-        """Whether the log was begun for this very directory. In a copy of it the inodes have other numbers."""
+        """Return whether the undo log was begun for the directory `root`. A copy of that has other inode numbers."""
         return bool(self._tree == _identity(root))
 
     def entries(self) -> Iterator[UndoEntry]:
-        """Return whether the log was begun for this very directory. In a copy of it the inodes have other numbers."""
+        """Yield all entries, oldest first, and set `end` behind the last. Raises OSError if a
+        synced entry is damaged.
+        """
         position = _FIRST_ENTRY
         while entry := self._entry_at(position):
             yield entry

@@ -214,7 +214,7 @@ class FailoverCheck:
 
     @property
     def peer_fault(self) -> str:
-        """Why the arbiter would not grant the peer's claim; "" if nothing is known."""
+        """The reason why the arbiter would not grant the peer's claim; "" if none is known."""
         return f"{self._peer} {self._said.fault}" if self._said.fault else ""
 
     @property
@@ -332,7 +332,8 @@ class FailoverCheck:
 
 
 def has_files(config: MirrorConfig, folder: Path) -> bool:
-    """Whether this node's replica has more than folders, lost+found and excluded files. True if it cannot be read.
+    """Return whether this node's replica has more than folders, lost+found and excluded files. True if it cannot be
+    read.
 
     An empty replica that becomes a mirror's first content erases the peer's files.
     """

@@ -68,7 +68,7 @@ def last_write_s(config: MirrorConfig, folder: Path) -> float | None:
 
 
 def _was_written(place: Path, since_ns: int) -> bool:
-    """Whether `place`, or a name below it, has both an mtime and a ctime after `since_ns`.
+    """Return whether `place`, or a name below it, has both an mtime and a ctime after `since_ns`.
 
     A write sets both times. `chown` sets only the ctime, and programs may date an mtime ahead.
     """

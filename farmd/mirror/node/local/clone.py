@@ -286,7 +286,9 @@ def check_room(clones: Sequence[DirectoryClone]) -> None:
 
 
 def _is_one_file_system(source: Path, place: Path) -> bool:
-    """Whether both paths are on one file system. On Btrfs device numbers cannot tell: each subvolume has its own."""
+    """Return whether both paths are on one file system. On Btrfs device numbers cannot tell: each subvolume has its
+    own.
+    """
     if not (btrfs.has(source) and btrfs.has(place)):
         return source.stat().st_dev == place.stat().st_dev
     return btrfs.file_system(source) == btrfs.file_system(place)

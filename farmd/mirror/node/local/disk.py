@@ -198,7 +198,7 @@ async def watch_room(
 
 
 def is_image_full(config: MirrorConfig, image: Image | None) -> bool:
-    """Whether the image is mounted here, and the ext4 in it has no room left."""
+    """Return whether the image is mounted here, and the ext4 in it has no room left."""
     with contextlib.suppress(OSError):
         if image is not None and image.is_mounted():
             inside = os.statvfs(config.directory)

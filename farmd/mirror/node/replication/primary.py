@@ -169,7 +169,7 @@ class PrimarySide:
             self._post(LocalFailure(str(error)))
 
     async def limit_stall(self, stall_s: float) -> None:
-        """From now on, go on without a peer that holds up a program for this long."""
+        """Make the data path drop a peer that holds up a program's write for `stall_s` seconds."""
         self._stall_s = stall_s
         await self._do_if_mounted(calls.LimitStall(stall_ms=round(1000 * stall_s)))
 
@@ -218,7 +218,7 @@ class PrimarySide:
         self._post(ServingEnded())
 
     async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
-        """Every second, check the guard mounts and a primary's directory, and mount again what was unmounted."""
+        """Check the guard mounts and a primary's directories every second, and mount again what was unmounted."""
         while True:
             await asyncio.sleep(_POLL_S)
             try:
@@ -363,7 +363,7 @@ class PrimarySide:
         await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
     async def must_compare_everything(self) -> bool:
-        """Whether the activity log says only "everything", so that both replicas must be compared."""
+        """Return whether the activity log says only "everything", so that both replicas must be compared."""
         return await calls.ChangeLog().send(self._data_path().do)
 
     async def resync_from_log(
