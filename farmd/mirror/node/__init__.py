@@ -9,9 +9,9 @@ Words:
     mirror's folder    where the agent keeps `mirror.toml` and all that the node must remember; `folder` in the code.
                        In other phrases, such as "a folder above it", a folder is any directory
     backing directory  the real directory with this node's replica. A *guard mount* hides it from programs
-    (`datapath.guard_mounts`) bypassed           programs may have written to the replica without the mirror. The flag
-    `guard_mounts.BYPASSED` keeps that
-                       on disk, and its docstring lists the causes
+                       (`datapath.guard_mounts`)
+    bypassed           programs may have written to the replica without the mirror. The flag `guard_mounts.BYPASSED`
+                       keeps that on disk, and its docstring lists the causes
     touched            the core's word for bypassed (the event `ReplicaTouched`)
     record             what the core must still know after a crash, such as the replica's generation
     journal            the file of the activity log
