@@ -97,7 +97,10 @@ def block(
 
 
 def _left_out_lines(left_out: Sequence[LeftOutData]) -> list[str]:
-    """Name what a file could not block. The site's own networks come first, since a list rarely has them."""
+    """Return lines that name the entries of a file that were not blocked, or only in part, and why.
+
+    The site's own networks come first, since a list rarely has them.
+    """
     lines = []
     for overlap in sorted(left_out, key=lambda overlap: overlap["reason"] in (SparedKind.PRIVATE, SparedKind.RESERVED)):
         entry, spared = overlap["entry"], overlap["spared"]
@@ -112,29 +115,30 @@ def _left_out_lines(left_out: Sequence[LeftOutData]) -> list[str]:
 
 
 def _list(session: Session, clients: Sequence[str], name: str | None, jail: str | None) -> None:
-    """Show the blocks around `clients` and of a list or a jail, or all."""
-    around: set[str] = set()
+    """Print the blocks that cover `clients` and belong to the list `name` or to `jail`. Without filters, print all."""
+    covering_networks: set[str] = set()
     for client in clients:
         try:
-            around.update(map(network_text, networks_around(pack_network(client.strip()))))
+            covering_networks.update(map(network_text, networks_around(pack_network(client.strip()))))
         except ValueError as error:
             raise catalogue.NOT_A_NETWORK.error(text=repr(client[:60]), cause=str(error)) from None
     source = (SourceKind.LIST, name) if name else (SourceKind.JAIL, jail) if jail else None
     answer = session.client().blocks()
-    blocks = _selected(answer.data["blocks"], around, source)
-    allowed = _selected(answer.data.get("allowed", []), around, source)
+    blocks = _selected(answer.data["blocks"], covering_networks, source)
+    allowed = _selected(answer.data.get("allowed", []), covering_networks, source)
     lines = []
     for entry in blocks:
         comment = block_text(entry)
         lines += [f"{network:<18}  # {comment}" for network in entry["networks"]]
     if not blocks:
-        lines.append("# no such block" if around or source else "# nothing is blocked")
+        lines.append("# no such block" if covering_networks or source else "# nothing is blocked")
     for entry in allowed:  # As comments, so that loading this output blocks none of them.
         lines += [f"# allowed: {network} {block_text(entry)}" for network in entry["networks"]]
     session.show(amended(answer, blocks=blocks, allowed=allowed), "\n".join(lines))
 
 
 def _selected(entries: list[BlockData], around: Set[str], source: tuple[SourceKind, str] | None) -> list[BlockData]:
+    """Return the entries of `source`, reduced to their networks in `around`. An empty filter selects everything."""
     selected = []
     for entry in entries:
         networks = [network for network in entry["networks"] if network in around] if around else entry["networks"]
@@ -144,6 +148,6 @@ def _selected(entries: list[BlockData], around: Set[str], source: tuple[SourceKi
 
 
 def block_text(entry: BlockData) -> str:
-    """Say how long a block lasts, and which source holds it."""
+    """Return a phrase that says how long a block lasts, which source set it, and when."""
     end = f"until {local_clock(entry['until'], _MOMENT)}" if entry["until"] else "for good"
     return f"{end}, by {printable(source_text(entry))} at {local_clock(entry['at'], _MOMENT)}"

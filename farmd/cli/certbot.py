@@ -43,7 +43,9 @@ _LOCAL_AUTHENTICATORS = ("--webroot", "--standalone", "--nginx", "--apache")
 _TOKEN = re.compile(r"[A-Za-z0-9_-]+")
 _AGENT_S, _TOKEN_S = 60.0, 86400
 _TIMERS = ("snap.certbot.renew.timer", "certbot.timer", "certbot-renew.timer")
-"""Of the snap, of Debian and of the RHEL family. The snap comes first: a package that it replaced may leave a timer."""
+"""certbot's systemd timers in the snap, Debian and the RHEL family. The snap comes first: a package that it replaced
+may leave a timer.
+"""
 _UNITS = ("/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system")
 
 
@@ -67,8 +69,8 @@ def certbot(
     if hook:
         _run_hook(session, hook)
         return
-    if local := [word for word in arguments or () if word in _LOCAL_AUTHENTICATORS]:
-        raise AUTHENTICATOR_IS_LOCAL.error(option=local[0])
+    if local_authenticators := [word for word in arguments or () if word in _LOCAL_AUTHENTICATORS]:
+        raise AUTHENTICATOR_IS_LOCAL.error(option=local_authenticators[0])
     if shutil.which("certbot") is None:
         raise CERTBOT_MISSING.error()
     if _directory(session) is None:
@@ -89,7 +91,10 @@ def certbot(
 
 
 def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
-    """certbot stores the hooks with the certificate, so a plain `certbot renew` uses them, too."""
+    """Build the `certbot certonly` command line, with farmctl's hooks and `folder` as certbot's directory.
+
+    certbot stores the hooks with the certificate, so a plain `certbot renew` uses them, too.
+    """
     words = ["certbot", "certonly", "--config-dir", str(folder), "--deploy-hook", f"{_HOOK} deploy"]
     if not any(map(_OWN_AUTHENTICATOR.match, arguments)):
         words += ["--manual", "--preferred-challenges", "http"]
@@ -98,25 +103,30 @@ def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
 
 
 def _directory(session: Session) -> Path | None:
+    """Return this node's directory of certbot's shared path, or None if farmd reports no such path."""
     paths = session.client().sync().data["paths"]
-    return next((Path(one["directory"]) for one in paths if one["is_certbots"]), None)
+    return next((Path(path["directory"]) for path in paths if path["is_certbots"]), None)
 
 
 def _add_module(session: Session, yes: bool) -> None:
+    """Add the module that shares certbot's directory and runs its timer, unless a shared path is certbot's already.
+
+    Prints the module.toml, and asks first unless `yes` is set.
+    """
     from farmd.cli.module.install import terminal_operator
     from farmd.config.farm import reader
     from farmd.config.toml_text import tables
     from farmd.operations.module_add import NewModule, add_module
 
     config, operator = reader.load(DEFAULT_CONFIG), terminal_operator(session, yes)
-    if any(one.certbot for one in config.shared):
+    if any(shared_path.certbot for shared_path in config.shared):
         return
     installed = [name for name in _TIMERS for folder in _UNITS if Path(folder, name).exists()]
     if not installed:
         raise CERTBOT_TIMER_MISSING.error(timer=" or ".join(_TIMERS))
     taken = {module.name for module in config.modules}  # A module of the same name would be replaced.
     names = chain(["certbot"], (f"certbot{number}" for number in count(2)))
-    name = next(one for one in names if one not in taken)
+    name = next(candidate for candidate in names if candidate not in taken)
     say(text := certbot_module(installed[0], config.shared))
     if "reload_command" not in tables(text)["shared"][0] and not config.proxied:
         note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
@@ -128,7 +138,10 @@ def _add_module(session: Session, yes: bool) -> None:
 
 
 def _run_hook(session: Session, hook: str) -> None:
-    """Quiet, since certbot reports all output of a hook."""
+    """Run certbot's `auth`, `cleanup` or `deploy` hook, and publish the changed files to all nodes.
+
+    Prints nothing, since certbot reports all output of a hook.
+    """
     if (folder := _directory(session)) is None:
         raise CERTBOT_NOT_SHARED.error()
     with writing(folder, "Make room there"):
@@ -144,6 +157,10 @@ def _run_hook(session: Session, hook: str) -> None:
 
 
 def _set_token(folder: Path, *, is_there: bool) -> None:
+    """Write the HTTP-01 token from certbot's environment into `folder`, or delete it if `is_there` is false.
+
+    Writing also deletes tokens that are older than a day.
+    """
     if not _TOKEN.fullmatch(token := os.environ.get("CERTBOT_TOKEN", "")):
         raise CERTBOT_TOKEN_MISSING.error()
     if not is_there:
@@ -151,13 +168,14 @@ def _set_token(folder: Path, *, is_there: bool) -> None:
         return
     folder.mkdir(exist_ok=True)
     folder.chmod(0o755)
-    for old in (one for one in folder.iterdir() if time.time() - one.lstat().st_mtime > _TOKEN_S):
-        old.unlink()  # Its node died in mid-renewal.
+    for stale_token in (file for file in folder.iterdir() if time.time() - file.lstat().st_mtime > _TOKEN_S):
+        stale_token.unlink()  # Left by a node that died during a renewal.
     (folder / token).write_text(os.environ.get("CERTBOT_VALIDATION", ""))
     (folder / token).chmod(0o644)
 
 
 def _link_console(folder: Path) -> None:
+    """Point the console's symlink in `folder` at the certificate just issued, if `--console` was given."""
     if os.environ.get("FARMD_CONSOLE") and (lineage := os.environ.get("RENEWED_LINEAGE")):
         (folder / CONSOLE_LINK).unlink(missing_ok=True)
         (folder / CONSOLE_LINK).symlink_to(os.path.relpath(lineage, folder))

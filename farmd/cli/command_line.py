@@ -29,9 +29,11 @@ class _Group(TyperGroup):
     """farmctl itself, or a group of its commands."""
 
     def get_help(self, ctx: Any) -> str:
+        """Return a group's usual help, or the overview of all commands for `farmctl` itself."""
         return super().get_help(ctx) if ctx.parent else overview()
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Parse `args`. Insert the group's default verb first, unless they begin with a command or a typo of one."""
         default, first = DEFAULT_VERBS.get(self.name or ""), "".join(args[:1])
         if default and not ctx.resilient_parsing and first not in (*self.commands, *HELP_OPTIONS):
             is_mistyped = first.isalpha() and guesses(first, self.name or "")
@@ -39,10 +41,13 @@ class _Group(TyperGroup):
         return super().parse_args(ctx, spelled_out(ctx, args, {}))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Look up the command that `args` begin with. For an unknown one, fail and suggest similar commands."""
         word = args[0]
         if word not in self.commands and not word.startswith("-") and not ctx.resilient_parsing:
-            meant = " or ".join(f"`farmctl {path}`" for path in guesses(word, ctx.info_name if ctx.parent else ""))
-            ctx.fail(f"No such command {word!r}." + (f" Did you mean {meant}?" if meant else ""))
+            suggestions = " or ".join(
+                f"`farmctl {path}`" for path in guesses(word, ctx.info_name if ctx.parent else "")
+            )
+            ctx.fail(f"No such command {word!r}." + (f" Did you mean {suggestions}?" if suggestions else ""))
         return super().resolve_command(ctx, args)
 
 
@@ -71,6 +76,7 @@ def build(arguments: Sequence[str] | None = None) -> typer.Typer:
 
 
 def _listing(path: str) -> dict[str, Any]:
+    """Return the keyword arguments of `add_verb` for the command `path`: its help epilog, and an alias's settings."""
     if (alias := ALIASES.get(path)) is None:
         return {"epilog": f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()}
     implied = [] if alias.place else alias.shown.removeprefix(alias.command).split()
@@ -78,7 +84,7 @@ def _listing(path: str) -> dict[str, Any]:
 
 
 def _needed(arguments: Sequence[str] | None) -> list[str]:
-    """The commands that Typer must know to read `arguments`. Each one costs an import."""
+    """Return the commands that Typer must know to parse `arguments`; all for None. Each one costs an import."""
     paths = [*COMMANDS, *ALIASES]
     if arguments is None:
         return paths
@@ -90,6 +96,7 @@ def _needed(arguments: Sequence[str] | None) -> list[str]:
 
 
 def _help_if_alone(context: typer.Context) -> None:
+    """Print the group's help if no subcommand was given."""
     if context.invoked_subcommand is None:
         say(context.get_help())
 
@@ -112,7 +119,9 @@ def farmctl(
 
 
 def carry_out(arguments: Sequence[str]) -> int:
-    """Do what `arguments` say, and return the exit code. Raises FarmError and KeyboardInterrupt."""
+    """Parse `arguments` with Typer, run the command and return its exit code. Raises FarmError and
+    KeyboardInterrupt.
+    """
     try:
         app = build(arguments)
         code = app(list(arguments), prog_name="farmctl", standalone_mode=False)
@@ -125,6 +134,7 @@ def carry_out(arguments: Sequence[str]) -> int:
 
 
 def _usage(error: Exception) -> str:
+    """Format one of Typer's usage errors as a message with the command, the cause and a pointer to `--help`."""
     context = getattr(error, "ctx", None)
     command = context.command_path if context else "farmctl"
     cause = error.format_message() if hasattr(error, "format_message") else str(error)

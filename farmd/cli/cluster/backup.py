@@ -25,9 +25,11 @@ if TYPE_CHECKING:
 
 
 def _files_outside_revisions(config: FarmConfig) -> dict[str, Path]:
-    """The files that a backup needs besides a revision: accounts, OpenID settings, the console's certificate."""
-    state, named = ("accounts.json", "openid-owners.json"), ("openid.toml", "console.pem", "console.key")
-    return {name: config.state_dir / name for name in state} | {name: config.path.with_name(name) for name in named}
+    """Return the paths, by name, of what a backup holds besides a revision: accounts, OpenID and console TLS files."""
+    state_files, config_files = ("accounts.json", "openid-owners.json"), ("openid.toml", "console.pem", "console.key")
+    return {name: config.state_dir / name for name in state_files} | {
+        name: config.path.with_name(name) for name in config_files
+    }
 
 
 @verb()
@@ -48,9 +50,9 @@ def backup(
     config = reader.load(DEFAULT_CONFIG)
     saved = Revision(1, utc_text(), config.me.name, "restored from a backup", folder.read(config))
     others = {}
-    for name, place in _files_outside_revisions(config).items():
+    for name, path in _files_outside_revisions(config).items():
         with suppress(FileNotFoundError):
-            others[name] = place.read_text()
+            others[name] = path.read_text()
     write_new(file, json.dumps(saved.encode() | {"others": others}, indent=1).encode())
     text = f"{file} has the configuration, modules, keys and accounts of cluster {config.farm}. "
     text += "Store the file outside of the cluster."
@@ -86,19 +88,19 @@ def restore(
     except (OSError, ValueError, LookupError, TypeError) as error:
         raise NOT_A_BACKUP.error(path=file, cause=reason(error)) from error
     members = reader.parse(saved.files.farm_toml, file, host_name=saved.made_by).members
-    places = {one.addresses[0]: one.name for one in members}
-    own = next((address for address in founding.own_addresses() if address in places), None)
-    if own is None:
-        old = listed([f"{name} at {address}" for address, name in places.items()])
-        raise BACKUP_OF_OTHER_SERVER.error(addresses=old)
-    name = places[own]
-    founding.write(founding.FOLDER, saved.files, name, str(own))
+    name_by_address = {member.addresses[0]: member.name for member in members}
+    own_address = next((address for address in founding.own_addresses() if address in name_by_address), None)
+    if own_address is None:
+        old_nodes = listed([f"{name} at {address}" for address, name in name_by_address.items()])
+        raise BACKUP_OF_OTHER_SERVER.error(addresses=old_nodes)
+    name = name_by_address[own_address]
+    founding.write(founding.FOLDER, saved.files, name, str(own_address))
     config = reader.load(founding.FOLDER / FARM_TOML)
     RevisionArchive(config.state_dir).add(saved)
-    for other, place in _files_outside_revisions(config).items():
-        if other in others:
-            mode = 0o640 if other.startswith("console") else 0o600  # farm-web reads the certificate and its key.
-            replace_file(place, others[other].encode(), mode=mode, group=place.parent.stat().st_gid)
+    for file_name, path in _files_outside_revisions(config).items():
+        if file_name in others:
+            mode = 0o640 if file_name.startswith("console") else 0o600  # farm-web reads the certificate and its key.
+            replace_file(path, others[file_name].encode(), mode=mode, group=path.parent.stat().st_gid)
     start_units()
     session.done(
         f"{name} is back in the cluster, which serves as soon as all its nodes have started: see `farmctl status`",

@@ -21,13 +21,13 @@ _MAX_AS = 2**32 - 2
 
 @dataclass(frozen=True, slots=True)
 class Peering:
-    """One node's sessions. Each carries the VIPs of its own IP version."""
+    """The settings of one node's BGP sessions. Each session carries the VIPs of its own IP version."""
 
     local_as: int
     router_as: int
     routers: Sequence[Address]
     router_id: IPv4Address
-    """Written out, because a daemon that chooses one may take a VIP, which all nodes have."""
+    """Set explicitly, because a routing daemon that chooses its ID may take a VIP, which all nodes have."""
 
 
 @verb()
@@ -51,13 +51,14 @@ def bgp(
     from farmd.joining import founding
 
     addresses = list(dict.fromkeys(map(_router, routers)))
-    own = founding.address_towards(min(addresses, key=lambda address: address.version))
-    peering = Peering(local_as, router_as, addresses, IPv4Address(int(own) & 0xFFFFFFFF or 1))
+    own_address = founding.address_towards(min(addresses, key=lambda address: address.version))
+    peering = Peering(local_as, router_as, addresses, IPv4Address(int(own_address) & 0xFFFFFFFF or 1))
     text = frr_text(peering) if daemon is RoutingDaemon.FRR else bird_text(peering)
     session.emit("BgpConfiguration", {"daemon": daemon, "text": text}, text)
 
 
 def _router(text: str) -> Address:
+    """Parse the address of `--router`. Raise FarmError if it is invalid, reserved or IPv6 link-local."""
     try:
         address = ip_address(text)
     except ValueError as error:
@@ -70,7 +71,7 @@ def _router(text: str) -> Address:
 
 
 def frr_text(peering: Peering) -> str:
-    """To add to frr.conf."""
+    """Return the FRR configuration that announces the VIPs to the routers, to be added to frr.conf."""
     # The origin is as BIRD's: a router spreads packets only over routes that are equally good.
     lines = ["route-map farmd permit 10", f" match interface {BGP_SIGNAL}", " set origin igp", "exit"]
     lines += ["route-map farmd-in deny 10", "exit"]
@@ -80,21 +81,22 @@ def frr_text(peering: Peering) -> str:
     lines += [f"router bgp {peering.local_as}", f" bgp router-id {peering.router_id}", " no bgp default ipv4-unicast"]
     for router in peering.routers:
         lines += [
-            f" neighbor {router} {what}"
-            for what in (f"remote-as {peering.router_as}", "timers 3 30", "timers connect 5")
+            f" neighbor {router} {setting}"
+            for setting in (f"remote-as {peering.router_as}", "timers 3 30", "timers connect 5")
         ]
     for version in sorted({router.version for router in peering.routers}):
         lines += [f" address-family ipv{version} unicast", "  redistribute connected route-map farmd"]
-        for router in (one for one in peering.routers if one.version == version):
+        for router in (neighbor for neighbor in peering.routers if neighbor.version == version):
             lines += [
-                f"  neighbor {router} {what}" for what in ("activate", "route-map farmd-in in", "route-map farmd out")
+                f"  neighbor {router} {setting}"
+                for setting in ("activate", "route-map farmd-in in", "route-map farmd out")
             ]
         lines.append(" exit-address-family")
     return "\n".join([*lines, "exit"])
 
 
 def bird_text(peering: Peering) -> str:
-    """A whole bird.conf."""
+    """Return a complete bird.conf that announces the VIPs to the routers of `peering`."""
     lines = [
         f"router id {peering.router_id};",
         "log syslog all;",

@@ -86,6 +86,7 @@ def apply(
 
 
 def _show_difference(session: Session, file: Path | None) -> None:
+    """Print what applying `file`, or else the node's own files, would change in the cluster's configuration."""
     answer = change.patient_client(session).compare_configuration(farm_toml=_text(file))
     others = [
         f"{name} has loaded other files, which `farmctl apply` here replaces. "
@@ -124,7 +125,10 @@ def confirm(session: Session, alone: AloneOption = False) -> None:
 
 
 def _text(file: Path | None) -> str | None:
-    """The text of `file`. farmctl checks it before farmd does, so that an error names `file`."""
+    """Read and validate the farm.toml at `file`, and return its text; None if `file` is None.
+
+    farmctl validates the text before farmd does, so that an error names `file`.
+    """
     if file is None:
         return None
     from farmd.config.farm import reader

@@ -79,7 +79,10 @@ def undrain(
 
 
 def _node(session: Session, name: str | None) -> str:
-    """An empty name is not taken for this node: it may be a script's unset variable."""
+    """Return `name`, or the name of the node that the session talks to if `name` is None.
+
+    An empty name does not mean this node: it may be a script's unset variable.
+    """
     return session.client().status().node if name is None else name
 
 

@@ -55,11 +55,15 @@ def firewall(
     from farmd.host.firewall import control, needs
     from farmd.joining import founding
 
-    more = [_network(text) for text in sources or ()]
+    source_networks = [_network(text) for text in sources or ()]
     if reader.without_farm(config) is None:
-        openings = needs.of_config(reader.load(config), more)
-    elif more:
-        openings = needs.to_join(founding.address_towards(more[0][more[0].num_addresses // 2]), more, MEMBERSHIP_PORT)
+        openings = needs.of_config(reader.load(config), source_networks)
+    elif source_networks:
+        openings = needs.to_join(
+            founding.address_towards(source_networks[0][source_networks[0].num_addresses // 2]),
+            source_networks,
+            MEMBERSHIP_PORT,
+        )
     else:
         raise NO_PORTS_TO_OPEN.error()
     data = control.examine(openings, opens=opens)
@@ -67,6 +71,7 @@ def firewall(
 
 
 def _network(text: str) -> Network:
+    """Parse the address or network of `--from`. Raise FarmError if it is invalid."""
     try:
         return ip_network(text, strict=False)
     except ValueError as error:
@@ -74,6 +79,7 @@ def _network(text: str) -> Network:
 
 
 def _report(data: FirewallData) -> str:
+    """Return the text that tells which needed ports the firewall closes, or which were just opened."""
     if not data["firewall"]:
         return (
             "Neither firewalld, ufw nor nftables closes ports by default on this node.\n"
@@ -87,11 +93,12 @@ def _report(data: FirewallData) -> str:
 
 
 def _lines(lines: Sequence[str]) -> str:
+    """Join `lines` into a text in which each stands indented on a new line."""
     return "".join(f"\n    {line}" for line in lines)
 
 
 def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUESTION) -> bool:
-    """Offer to open these ports on this node. Returns whether a person has agreed."""
+    """Offer to open the ports of `openings` in this node's firewall. Return whether the user agreed."""
     from farmd.host.firewall import control
 
     return offer({"this node": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question)
@@ -105,15 +112,15 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
         farm = reader.load(config)
     except FarmError:  # The command goes on to report that.
         return
-    for module in (one for one in farm.modules if one.name == name):
+    for module in (candidate for candidate in farm.modules if candidate.name == name):
         if module.pair and module.pair.nodes:
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
         if module.proxy:
             offer({node: _examine_for_peers(session, node, module.proxy.port, nodes) for node in nodes}, yes=yes)
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
-        ports = [f"{one.ports[0]}-{one.ports[-1]}/{one.protocol}{'6' * (one.vip.version == 6)}" for one in rules]
-        vips = [str(one.vip) for one in rules]
+        ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]
+        vips = [str(rule.vip) for rule in rules]
         offer({node: _examine_on(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
 
 
@@ -124,7 +131,10 @@ def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: 
 
 
 def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
+    """Return a function that checks `ports` in the firewall of `node` through farmd's API, and can open them."""
+
     def examine(opens: bool) -> FirewallData:
+        """Return which of the ports the node's firewall closes, and open those if `opens` is true."""
         # Nodes of a hand-made cluster take no commands from the network.
         is_here = session.client().status().node == node
         client = replace(session, node=None if is_here else node).client()
@@ -135,32 +145,38 @@ def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vi
 
 
 def _examine_for_peers(session: Session, node: str, port: int, peers: Sequence[str]) -> Examine:
+    """Return a function that checks, and can open, the TCP `port` in the firewall of `node` for all `peers`."""
+
     def examine(opens: bool) -> FirewallData:
-        found = [_examine_on(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
-        data = max(found, key=lambda each: len(each["closed"])).copy()
-        data["closed"] = [opening for each in found for opening in each["closed"]]
+        """Check the port for each peer, open it if `opens` is true, and merge the reports into one."""
+        reports = [_examine_on(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
+        data = max(reports, key=lambda report: len(report["closed"])).copy()
+        data["closed"] = [opening for report in reports for opening in report["closed"]]
         return data
 
     return examine
 
 
 def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
-    """Show what the firewalls of `servers` close, and open it if a person agrees. Returns whether one has.
+    """Show the ports that the firewalls of `servers` close, and open them if the user agrees or `yes` is set.
+
+    Returns True if opening was agreed to.
 
     This never fails, and never waits without a terminal: the ports may be open in a way that farmd does not see.
     """
     from concurrent.futures import ThreadPoolExecutor
 
     def on_each(names: Sequence[str], opens: bool) -> dict[str, FirewallData]:
-        found = {}
+        """Check the firewalls of the named servers in parallel, and return the reports that list closed ports."""
+        reports = {}
         with ThreadPoolExecutor() as workers:
-            for name, work in {name: workers.submit(servers[name], opens) for name in names}.items():
+            for name, future in {name: workers.submit(servers[name], opens) for name in names}.items():
                 try:
-                    found[name] = work.result()
+                    reports[name] = future.result()
                 except FarmError as error:
                     if FIREWALL_FAILED.matches(error):  # A node that is away is reported elsewhere.
                         note(f"farmctl: the firewall of {name}: {error}")
-        return {name: data for name, data in found.items() if data["closed"]}
+        return {name: data for name, data in reports.items() if data["closed"]}
 
     if not yes:
         if not (closed := on_each(list(servers), False)):

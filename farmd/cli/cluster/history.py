@@ -126,6 +126,10 @@ def rollback(
 def _undo_release(
     session: Session, entries: Sequence[ChangeEntry], name: str, message: str, accept: Sequence[str], *, asks: bool
 ) -> None:
+    """Roll the shared paths of the release `name` back to the version before it, node by node.
+
+    Asks first if `asks` is set. Changes nothing if farmd has undone that release already.
+    """
     release = _find(entries, name)
     if release.is_rejected:  # `farmctl deploy || farmctl rollback release` must not undo the good release before it.
         note(_table([release]))
@@ -149,6 +153,7 @@ def _undo_release(
 def _undo_config(
     session: Session, entries: Sequence[ChangeEntry], first: ChangeEntry, *, alone: bool, asks: bool
 ) -> None:
+    """Undo the configuration change `first`, with the later changes of the same parts. Ask first if `asks` is set."""
     if first.is_rejected:
         raise found.LAST_CHANGE_UNDONE.error(cause=f"nobody confirmed {first.name}")
     _refuse_undo_of_undo(first)
@@ -156,32 +161,37 @@ def _undo_config(
         raise found.NOTHING_TO_UNDO.error(name=first.name)
     undone = undone_with(entries, first)
     later = [entry for entry in entries[entries.index(first) :] if entry.kind is HistoryKind.CONFIG]
-    wanted: dict[str, Any] = {} if parts_of(undone) == parts_of(later) else {"only": parts_of(undone)}
-    session.follow(change.preview_rollback(session, first.number - 1, **wanted))
+    restriction: dict[str, Any] = {} if parts_of(undone) == parts_of(later) else {"only": parts_of(undone)}
+    session.follow(change.preview_rollback(session, first.number - 1, **restriction))
     _show_undone(undone)
     if asks:
         agree(f"Undo {listed([entry.name for entry in undone])}?")
-    session.follow(change.apply(session, revision=first.number - 1, alone=alone, **wanted))
+    session.follow(change.apply(session, revision=first.number - 1, alone=alone, **restriction))
 
 
 def _refuse_undo_of_undo(entry: ChangeEntry) -> None:
+    """Raise FarmError if `entry` is itself an undo, since undoing it would bring a rejected change back."""
     if entry.is_undo:
         raise found.UNDO_BRINGS_REJECTED_BACK.error(name=entry.name)
 
 
 def _refuse_bad_name(name: str | None) -> None:
+    """Raise FarmError if `name` is given and is not like `config-7`, `release-5`, `config`, `release` or `7`."""
     if name is not None and not _NAME.fullmatch(name):
         raise found.BAD_CHANGE_NAME.error(name=printable(name))
 
 
 def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, Any]], list[ChangeEntry]]:
-    """Return farmd's list of revisions, and all changes."""
+    """Fetch farmd's list of revisions, and return it with the merged history of configuration and releases.
+
+    If the releases cannot be read, raise FarmError if `needs_releases` is set, and otherwise warn.
+    """
     client = session.client()
     answer = client.revisions()
-    published, certbots = SyncHistory(versions=[]), []
+    published, certbot_paths = SyncHistory(versions=[]), []
     try:
         if paths := client.sync().data["paths"]:
-            certbots = [path["path"] for path in paths if path["is_certbots"]]
+            certbot_paths = [path["path"] for path in paths if path["is_certbots"]]
             published = client.sync_history().data
     except NotFound:
         pass  # This farmd has no shared paths.
@@ -189,10 +199,11 @@ def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, A
         if needs_releases:
             raise
         warn([f"releases are left out: {error.cause}"])
-    return answer, entries_of(answer.data["revisions"], published, certbots)
+    return answer, entries_of(answer.data["revisions"], published, certbot_paths)
 
 
 def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
+    """Return the change called `name`, or the last of its kind for `config` or `release`. Raise FarmError if none."""
     if name in tuple(HistoryKind):
         entry = last_change(entries, HistoryKind(name))
     else:  # Both sides of a partition can make the same number, and the later one counts.
@@ -203,14 +214,16 @@ def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
 
 
 def _show_undone(entries: Sequence[ChangeEntry]) -> None:
+    """Print the changes that a rollback is about to undo to stderr, if there are any."""
     if entries:
         note(f"This undoes:\n{_table(entries)}")
 
 
 def _table(entries: Sequence[ChangeEntry]) -> str:
+    """Format `entries` as a table with each change's name, time, author and description."""
     rows = []
     for entry in entries:
         marks = ["(rejected)"] * entry.is_rejected + ["(migration)"] * entry.has_migration
-        what = " ".join(marks + printable(entry.what).split())
-        rows.append((entry.name, local_clock(entry.at, "%Y-%m-%d %H:%M:%S"), printable(entry.by), what))
+        description = " ".join(marks + printable(entry.what).split())
+        rows.append((entry.name, local_clock(entry.at, "%Y-%m-%d %H:%M:%S"), printable(entry.by), description))
     return table(_HEAD, rows)

@@ -129,33 +129,33 @@ def init(
     from farmd.revisions.files import ClusterFiles
 
     address = _parse_address(vip, BAD_NEW_VIP)
-    given = _parse_address(own_address, BAD_OWN_ADDRESS)
+    given_address = _parse_address(own_address, BAD_OWN_ADDRESS)
     if timing not in TIMINGS:
         raise BAD_TIMING.error(text=repr(timing), known=TIMINGS)
     ports = _parse_ports(port or ())
     if address is None and (ports or on_host):
         raise OPTION_NEEDS_VIP.error(option="--port" if ports else "--on-host")
-    chosen = parse_affinity(affinity)
-    if chosen and not ports:
+    chosen_affinity = parse_affinity(affinity)
+    if chosen_affinity and not ports:
         raise AFFINITY_NEEDS_PORT.error()
     if _is_member_already(session, address, ports, farm=name):
         return
     wheel.ensure(note)
     founding.check_new(founding.FOLDER)
-    place = network.of_first(address, given, delivery)
-    own, is_external = place.address, place.delivery is Delivery.EXTERNAL
-    on_host |= place.has_vip
+    first_network = network.of_first(address, given_address, delivery)
+    own, is_external = first_network.address, first_network.delivery is Delivery.EXTERNAL
+    on_host |= first_network.has_vip
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
     if is_external:
-        text = _external_text(name, me, address, ports, place, chosen, on_host=on_host)
+        text = _external_text(name, me, address, ports, first_network, chosen_affinity, on_host=on_host)
     elif on_host:
         raise ON_HOST_NEEDS_EXTERNAL.error()
     else:
         if address is not None:
             founding.check_free(address, own)
-        if chosen is None and may_be_site(ports):
-            chosen = ask_affinity(session, yes=yes)
-        text = _first_text(name, me, address, ports, place.delivery, chosen)
+        if chosen_affinity is None and may_be_site(ports):
+            chosen_affinity = ask_affinity(session, yes=yes)
+        text = _first_text(name, me, address, ports, first_network.delivery, chosen_affinity)
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
     with _farmd_held_back():
         founding.write(founding.FOLDER, files, me.name, me.address)
@@ -221,55 +221,62 @@ def join(
     from farmd.revisions.archive import RevisionArchive
     from farmd.revisions.revision import Revision
 
-    known = JoinToken.parse(sys.stdin.readline().strip() if token == "-" else token)
+    join_token = JoinToken.parse(sys.stdin.readline().strip() if token == "-" else token)
     try:
-        there = ip_address(address)
+        member_address = ip_address(address)
     except ValueError as error:
         raise BAD_MEMBER_ADDRESS.error(text=repr(address)) from error
-    given = _parse_address(own_address, BAD_OWN_ADDRESS)
-    if given is not None and given.version != there.version:
-        raise BAD_IP_VERSION.error(version=there.version)
+    given_address = _parse_address(own_address, BAD_OWN_ADDRESS)
+    if given_address is not None and given_address.version != member_address.version:
+        raise BAD_IP_VERSION.error(version=member_address.version)
     original = _clone_of(yes=yes)
     if original is None:
-        if _is_member_already(session, there):
+        if _is_member_already(session, member_address):
             return
         wheel.ensure(note)
         founding.check_new(founding.FOLDER)
-    own = str(network.address_for(there) if given is None else network.own_address(given))
-    member = caller.RemoteServer(address, caller.authority_of(address, known))
-    meeting = member.meet(known.secret.hex())
+    own = str(network.address_for(member_address) if given_address is None else network.own_address(given_address))
+    member = caller.RemoteServer(address, caller.authority_of(address, join_token))
+    meeting = member.meet(join_token.secret.hex())
     filters = not witness and meeting.delivery != Delivery.EXTERNAL
-    if filters and meeting.delivery is not None and network.is_behind_router(there):
-        raise NEW_SERVER_BEHIND_ROUTER.error(delivery=meeting.delivery, new=own, member=there)
+    if filters and meeting.delivery is not None and network.is_behind_router(member_address):
+        raise NEW_SERVER_BEHIND_ROUTER.error(delivery=meeting.delivery, new=own, member=member_address)
     _refuse_failures(examine.bare() if filters else host.diagnose_without_filter(ask_host.ask(examine.PINS)))
     name = os.uname().nodename
-    about = {"secret": known.secret.hex(), "name": name, "address": own, "version": __version__, "is_witness": witness}
+    request = {
+        "secret": join_token.secret.hex(),
+        "name": name,
+        "address": own,
+        "version": __version__,
+        "is_witness": witness,
+    }
     _systemctl("stop", "farm-web", *(["farmd"] if original else []))  # The network test needs farm-web's port.
     openings = needs.to_join(ip_address(own), list(map(ip_network, meeting.members)), meeting.port)
     yes |= offer_here(openings, yes=yes, question="Open these ports, and then those of the cluster's services?")
     answers_frames = frames.answering(ip_address(own)) if filters else nullcontext()
     with echo.answering(own, meeting.port, caller.PORT), answers_frames:
-        got = member.post("/v1/join", "Admission", about)
-    name, revision = got["name"], Revision.unpack(got["revision"])
+        admission = member.post("/v1/join", "Admission", request)
+    name, revision = admission["name"], Revision.unpack(admission["revision"])
     if original is not None:
         _systemctl("stop", "farm-*")
         note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
     with _farmd_held_back():
         founding.write(founding.FOLDER, revision.files, name, own)
         RevisionArchive(_written().state_dir).add(revision)
-    note(f"this node is {name} at {own}, and belongs to the cluster {got['farm']} now")
+    note(f"this node is {name} at {own}, and belongs to the cluster {admission['farm']} now")
     _offer_ports(yes=yes)
     _start(session, name)
     session.follow(warn_of_missing_vote(session))
     missing = _missing_service(session)
-    does = "votes" if witness else f"is in, but {missing}" if missing else "serves"
-    session.done(f"{name} {does}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
+    outcome = "votes" if witness else f"is in, but {missing}" if missing else "serves"
+    session.done(f"{name} {outcome}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
 
 
 def _clone_of(*, yes: bool) -> FarmConfig | None:
-    """Return the configuration of the node whose files this machine has, if it shall become a new node.
+    """Detect that this machine is a clone of a node, and ask whether it shall join as a new node.
 
-    It may also be that node at a new address. So `yes` counts only while that node answers at its own.
+    Returns the original node's configuration, or None if this machine is no clone. The machine may also be that node at
+    a new address, so `yes` counts only while the original answers at its own address.
     """
     from farmd.joining import caller, founding
 
@@ -302,7 +309,7 @@ def _written() -> FarmConfig:
 
 
 def _parse_address(text: str | None, invalid: FindingKind) -> Address | None:
-    """The value of an option, if it is given. Raises BadRequest."""
+    """Parse an option's IP address; None if the option is not given. Raise the error `invalid` if it is malformed."""
     try:
         return None if text is None else ip_address(spellings.address(text) or text)
     except ValueError as error:
@@ -310,21 +317,21 @@ def _parse_address(text: str | None, invalid: FindingKind) -> Address | None:
 
 
 def _parse_ports(texts: Iterable[str]) -> list[ServicePorts]:
-    """The values of `--port`, each once. Raises BadRequest."""
+    """Parse the values of `--port`, without duplicates. Raise BadRequest if a value is invalid or two overlap."""
     try:
         ports = list(dict.fromkeys(map(ServicePorts.parse, texts)))
     except ValueError as error:
         raise BAD_PORT.error(cause=error) from error
-    for one, other in combinations(ports, 2):
-        if one.overlaps(other):
-            raise PORTS_OVERLAP.error(ports=[str(one), str(other)])
+    for first, second in combinations(ports, 2):
+        if first.overlaps(second):
+            raise PORTS_OVERLAP.error(ports=[str(first), str(second)])
     return ports
 
 
 def _is_member_already(
     session: Session, address: Address | None, ports: Iterable[ServicePorts] = (), *, farm: str = ""
 ) -> bool:
-    """Whether this node is already in the cluster that has `address`, as when a playbook runs again.
+    """Return whether this node is already in the cluster that has `address`, as when a playbook runs again.
 
     Without an address, the cluster is known by its name `farm`.
     An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
@@ -335,8 +342,10 @@ def _is_member_already(
         config = _written()
     except FarmError:  # farm.toml is missing or invalid.
         return False
-    others = {one for member in config.members if member.id != config.me.id for one in member.addresses}
-    if not (farm == config.farm if address is None else address in {*config.vips, *others}):
+    peer_addresses = {
+        member_address for member in config.members if member.id != config.me.id for member_address in member.addresses
+    }
+    if not (farm == config.farm if address is None else address in {*config.vips, *peer_addresses}):
         return False
     name, farm = config.me.name, config.farm
     book = RuleBook(config.rules)
@@ -358,7 +367,7 @@ def _is_member_already(
 
 
 def invitation(data: Mapping[str, str]) -> str:
-    """The text that shows the `farmctl join` command for a new node."""
+    """Return the text that shows the `farmctl join` command to run on a new node."""
     line = f"farmctl join {data['address']} {data['token']}"
     return f"To let another node join, run this line on it within ten minutes:\n\n    {line}\n"
 
@@ -371,7 +380,11 @@ def _first_text(
     delivery: Delivery | None = None,
     affinity: Affinity | None = None,
 ) -> str:
-    """The farm.toml of the first of nodes that share a link. Without `delivery`, one that its network allows."""
+    """Return the farm.toml for the first node of a cluster whose nodes share a link.
+
+    Unless `delivery` names another mode than flood, this tests whether the switch floods. If it does not, the
+    forwarding mode becomes `directed`; or FarmError is raised, if flood was asked for.
+    """
     from farmd.config.farm import reader
     from farmd.joining import farm_text, founding, frames
 
@@ -405,7 +418,7 @@ def _external_text(
     *,
     on_host: bool,
 ) -> str:
-    """The farm.toml of the first node in delivery external.
+    """Return the farm.toml for the first node of a cluster with the forwarding mode `external`.
 
     It names no gateway: a provider's gateway answers on both sides of a partition, so both sides would serve.
     """
@@ -421,18 +434,19 @@ def _external_text(
 def _what_it_serves(
     name: str, vip: Address | None, ports: Sequence[ServicePorts], missing: str, *, is_external: bool
 ) -> str:
+    """Return the sentence with which `init` tells what the new node serves, or what is still missing for that."""
     if vip is None:
         return f"{name} runs, and has no VIP yet; `farmctl module add` or `farmctl import` brings one"
-    has = f"{name} is ready for {vip}" if is_external else f"{name} has {vip}"
+    opening = f"{name} is ready for {vip}" if is_external else f"{name} has {vip}"
     if not ports:
-        return f"{has}; `farmctl module add` opens a port there"
+        return f"{opening}; `farmctl module add` opens a port there"
     if missing:
-        return f"{has}, but {missing}"
-    return f"{has if is_external else f'{name} serves {vip}'}:{', '.join(map(str, ports))}"
+        return f"{opening}, but {missing}"
+    return f"{opening if is_external else f'{name} serves {vip}'}:{', '.join(map(str, ports))}"
 
 
 def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> str:
-    """What a person must still do: in delivery external, farmd brings no client here."""
+    """Return the instructions for sending clients to this node, which farmd does not do in the mode `external`."""
     from farmd.config.farm.values import HEALTH_PORT
 
     text = (
@@ -457,7 +471,7 @@ def _examine() -> None:
 
 
 def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
-    """Raises Refused if a finding says that this node cannot serve."""
+    """Raise Refused if a check of the doctor has failed, and print its warnings. The firewall check is skipped."""
     from farmd.doctor.finding import Level
 
     for finding in findings:
@@ -479,19 +493,20 @@ def _offer_ports(*, yes: bool) -> None:
 
 
 def _missing_service(session: Session) -> str:
-    """A text about the first service that does not run on this node yet, with the next step; else ""."""
+    """Return a hint about the first service that this node does not serve yet, or "" if it serves all."""
     services = session.client().status().data.get("services", ())
-    return next((f"{one['why']} yet. Start your service" for one in services if not one["served"]), "")
+    return next((f"{service['why']} yet. Start your service" for service in services if not service["served"]), "")
 
 
 def _systemctl(action: str, *units: str) -> None:
+    """Run `systemctl action units`, and ignore a failure or a missing systemctl."""
     with suppress(FileNotFoundError):
         programs.run(["systemctl", action, *units], _UNITS_S)
 
 
 @contextmanager
 def _farmd_held_back() -> Iterator[None]:
-    """Stop farmd until `_start`, or until the block fails.
+    """Stop farmd for the `with` block. farmd is started again only if the block fails; otherwise the caller does that.
 
     Right after its installation farmd may still be loading. It would then serve with files that are not checked yet.
     """
@@ -529,7 +544,7 @@ def _start(session: Session, name: str) -> None:
 
 
 def announce_changes(config: FarmConfig) -> None:
-    """Say what farmd's first start does to this node's network, before a person's session stalls."""
+    """Print how farmd's first start will change this node's network, before that can stall the user's session."""
     from farmd.doctor.link import attach_interrupts
     from farmd.host.net import interfaces
     from farmd.host.vips import setup
@@ -549,6 +564,7 @@ def announce_changes(config: FarmConfig) -> None:
 
 
 def _web_listens(address: str) -> bool:
+    """Return whether farm-web accepts TCP connections at `address`."""
     from farmd.joining.caller import PORT
 
     with suppress(OSError), socket.create_connection((address, PORT), timeout=_UNITS_S):
@@ -557,7 +573,7 @@ def _web_listens(address: str) -> bool:
 
 
 def _wait_for_start(units: Sequence[str], is_up: Callable[[], bool]) -> None:
-    """Wait until these units are up, as long as they work on their start. Raises FarmError."""
+    """Wait until `is_up` returns true, for as long as the systemd `units` make progress. Raise FarmError otherwise."""
     import asyncio
 
     from farmd.host import progress, systemd

@@ -32,7 +32,7 @@ scrape_configs:
 
 
 class MetricsSwitch(StrEnum):
-    """What to do."""
+    """The argument of `farmctl cluster metrics`."""
 
     ON = "on"
     OFF = "off"
@@ -60,17 +60,17 @@ def metrics(
     values = values_of(text)
     host, _, number = values.get("metrics", {}).get("listen", f"127.0.0.1:{METRICS_PORT}").strip().rpartition(":")
     port_in_use = port or int(number)
-    addresses = {one["name"]: ip_address(one["address"]) for one in members}
-    heard = {one["name"]: one["address"] for one in members if one["state"] not in SILENT}
+    addresses = {member["name"]: ip_address(member["address"]) for member in members}
+    live_addresses = {member["name"]: member["address"] for member in members if member["state"] not in SILENT}
     listen = ip_address(host.strip("[]"))
     if switch is MetricsSwitch.OFF:
         text = edit(text, Remove(("metrics",)))
     elif switch or port:
         is_new_port = "metrics" not in values or port_in_use != int(number)
-        if is_new_port and (taken := heard.keys() - _unreachable(heard, port_in_use, 0)):
+        if is_new_port and (taken := live_addresses.keys() - _unreachable(live_addresses, port_in_use, 0)):
             raise METRICS_PORT_TAKEN.error(port=port_in_use, nodes=sorted(taken))
         if not listen.is_unspecified:
-            listen = ip_address("::" if any(one.version == 6 for one in addresses.values()) else "0.0.0.0")
+            listen = ip_address("::" if any(address.version == 6 for address in addresses.values()) else "0.0.0.0")
         text = edit(text, Set(("metrics", "listen"), at_port(listen, port_in_use)))
     elif listen.is_loopback:
         raise (METRICS_ON_LOOPBACK if "metrics" in values else METRICS_OFF).error()
@@ -80,7 +80,7 @@ def metrics(
     if switch is MetricsSwitch.OFF:
         session.done("metrics are off")
         return
-    unreachable = _unreachable(heard, port_in_use, _LISTENS_S if is_changed else 0)
+    unreachable = _unreachable(live_addresses, port_in_use, _LISTENS_S if is_changed else 0)
     targets = {name: at_port(address, port_in_use) for name, address in addresses.items()}
     config = scrape_config(values["farm"]["name"], targets)
     note(f"metrics are on, without a password. Add this to prometheus.yml; the rule files are in {_files()}")
@@ -97,22 +97,24 @@ def scrape_config(farm: str, targets: Mapping[str, str]) -> str:
 
 
 def _files() -> Path:
+    """Return the folder of the Prometheus rule files: the package's, or else the one in the source tree."""
     packaged = Path("/usr/share/farmd/monitoring")
     return packaged if packaged.is_dir() else Path(__file__).parents[2] / "metrics/files"
 
 
 def _unreachable(addresses: Mapping[str, str], port: int, within_s: float) -> list[str]:
-    """Return the nodes whose port does not open in time."""
+    """Return the names of the nodes in `addresses` that accept no TCP connection on `port` within `within_s`."""
     import asyncio
 
     from farmd.base.net.tcp_probe import refusal
 
-    left = list(addresses)
+    pending = list(addresses)
 
     async def all_listen() -> bool:
-        refusals = await asyncio.gather(*(refusal(addresses[name], port, 1.0) for name in left))
-        left[:] = [name for name, refused in zip(left, refusals, strict=True) if refused]
-        return not left
+        """Probe the pending nodes, drop those that accept a connection, and return whether none is left."""
+        refusals = await asyncio.gather(*(refusal(addresses[name], port, 1.0) for name in pending))
+        pending[:] = [name for name, refused in zip(pending, refusals, strict=True) if refused]
+        return not pending
 
     wait_until(lambda: asyncio.run(all_listen()), within_s)
-    return left
+    return pending

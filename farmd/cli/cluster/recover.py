@@ -61,6 +61,7 @@ def recover(
 
 
 def _kept(words: Sequence[str]) -> dict[str, str]:
+    """Parse the `--keep MODULE=NODE` values into the node of each module. Raise FarmError if they conflict."""
     kept: dict[str, str] = {}
     for word in words:
         module, _, node = word.partition("=")
@@ -72,7 +73,7 @@ def _kept(words: Sequence[str]) -> dict[str, str]:
 
 
 def _choose(question: str, nodes: Sequence[str]) -> str:
-    """Return one of `nodes`; "" if the person does not decide now."""
+    """Ask `question` until the user names one of `nodes`, and return that name; "" if the user presses only Enter."""
     while True:
         answer = str(typer.prompt(f"{question} ({', '.join(nodes)})", "", show_default=False, err=True)).strip()
         if answer in (*nodes, ""):

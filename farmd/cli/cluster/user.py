@@ -30,7 +30,7 @@ _MOST_BYTES = 4096
 def list_users(session: Session) -> None:
     """List people and programs with their roles."""
     answer = session.client().users()
-    rows = [(one["name"], one["role"], "program" if one["program"] else "person") for one in answer.data["users"]]
+    rows = [(user["name"], user["role"], "program" if user["program"] else "person") for user in answer.data["users"]]
     session.show(answer, table(("NAME", "ROLE", "KIND"), rows))
     if not rows:
         note("farmctl: there is no account yet. Make one with `farmctl user add NAME`")
@@ -42,8 +42,8 @@ def add(session: Session, name: UserArgument, role: RoleOption = None, from_stdi
 
     Without --role, a new account is an admin, and an existing one keeps its role.
     """
-    present = _present_role(session, name)
-    _with_password(session, name, from_stdin, role=role or present or AccessRole.ADMIN)
+    existing_role = _present_role(session, name)
+    _with_password(session, name, from_stdin, role=role or existing_role or AccessRole.ADMIN)
 
 
 @verb(any_node=True)
@@ -68,8 +68,8 @@ def token(session: Session, name: UserArgument, role: RoleOption = None) -> None
 
     Without --role, a new account is a monitor, and an existing one keeps its role.
     """
-    present = _present_role(session, name)
-    answer = session.client().set_user(name, role=role or present or AccessRole.MONITOR, token=True)
+    existing_role = _present_role(session, name)
+    answer = session.client().set_user(name, role=role or existing_role or AccessRole.MONITOR, token=True)
     session.show(answer, f"Authorization: Bearer {answer.data['token']}")
 
 
@@ -80,12 +80,12 @@ def remove(session: Session, name: UserArgument) -> None:
 
 
 def _present_role(session: Session, name: str) -> str:
-    """The role of this account; "" if it is new."""
-    return next((one["role"] for one in session.client().users().data["users"] if one["name"] == name), "")
+    """Return the role of the account `name`, or "" if there is no such account."""
+    return next((user["role"] for user in session.client().users().data["users"] if user["name"] == name), "")
 
 
 def _piped_password() -> str:
-    """The one line on standard input, without its line end. Raises FarmError."""
+    """Read a password from standard input. Raise FarmError if it is empty, too long or more than one line."""
     from farmd.config.text_file import decode
     from farmd.findings.catalogue.files import NO_PASSWORD
 
@@ -97,6 +97,10 @@ def _piped_password() -> str:
 
 
 def _with_password(session: Session, name: str, from_stdin: bool, **settings: Any) -> None:
+    """Set the password of the account `name`, along with `settings`.
+
+    The password comes from a prompt or from standard input. If none is given, a random one is made and printed.
+    """
     from farmd.access.secrets import new_password
 
     typed = ""
@@ -106,9 +110,9 @@ def _with_password(session: Session, name: str, from_stdin: bool, **settings: An
         typed = _piped_password()
     elif not session.json:  # Without the option, standard input may be the rest of a script.
         note("farmctl: farmd makes the password. To give one on standard input, add --password-stdin")
-    made = typed or new_password()
-    answer = session.client().set_user(name, password=made, **settings)
+    chosen_password = typed or new_password()
+    answer = session.client().set_user(name, password=chosen_password, **settings)
     if session.json:
-        say_json(answer.raw if typed else answer.raw | {"data": answer.data | {"password": made}})
+        say_json(answer.raw if typed else answer.raw | {"data": answer.data | {"password": chosen_password}})
     else:
-        say(f"{name} may log in" + ("" if typed else f", with the password {made}"))
+        say(f"{name} may log in" + ("" if typed else f", with the password {chosen_password}"))

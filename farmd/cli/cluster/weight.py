@@ -44,6 +44,7 @@ def weight(
 
 
 def _show(session: Session, node: str, group: str | None) -> None:
+    """Print the weight and share of `node` in each group, or only in `group`."""
     answer = session.client().status()
     members = {member["name"]: member for member in answer.data["members"]}
     if node not in members:
@@ -58,5 +59,6 @@ def _show(session: Session, node: str, group: str | None) -> None:
 
 
 def _row(share: GroupShare) -> tuple[str, ...]:
+    """Return the table cells for a node's share of one group: name, weight, active weight, buckets and percentage."""
     numbers = (share["weight"], share["effective_weight"], share["buckets"])
     return (share["group"], *map(str, numbers), f"{share['share']:.1%}")
