@@ -166,7 +166,7 @@ def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTIO
     """
     from concurrent.futures import ThreadPoolExecutor
 
-    def on_each(names: Sequence[str], opens: bool) -> dict[str, FirewallData]:
+    def examine_all(names: Sequence[str], opens: bool) -> dict[str, FirewallData]:
         """Check the firewalls of the named servers in parallel, and return the reports that list closed ports."""
         reports = {}
         with ThreadPoolExecutor() as workers:
@@ -179,7 +179,7 @@ def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTIO
         return {name: data for name, data in reports.items() if data["closed"]}
 
     if not yes:
-        if not (closed := on_each(list(servers), False)):
+        if not (closed := examine_all(list(servers), False)):
             return False
         for name, data in closed.items():
             note(f"{data['firewall']} on {name} closes:{_lines(data['closed'])}")
@@ -188,6 +188,6 @@ def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTIO
                 "farmctl: they stay closed. To open them, add --yes, or run `farmctl node firewall --open` there later"
             )
             return False
-    for name, data in on_each(list(servers), True).items():
+    for name, data in examine_all(list(servers), True).items():
         note(f"opened in {data['firewall']} on {name}:{_lines(data['closed'])}\n{data['remark']}".rstrip())
     return True

@@ -21,7 +21,7 @@ from farmd.cli.options import YesOption, agree
 from farmd.cli.output import local_clock, note, table, warn
 from farmd.cli.session import Session, amended, verb
 from farmd.client import Answer
-from farmd.findings.catalogue import revisions as found
+from farmd.findings.catalogue import revisions as revision_findings
 from farmd.model.sync import SyncHistory
 from farmd.operations import change
 from farmd.revisions.history import (
@@ -139,7 +139,7 @@ def _undo_release(
         return
     _refuse_undo_of_undo(release)
     if (goal := version_before(entries, release)) is None:
-        raise found.NOTHING_BEFORE_RELEASE.error(name=release.name)
+        raise revision_findings.NOTHING_BEFORE_RELEASE.error(name=release.name)
     undone = undone_with(entries, release)
     paths = list(release.parts or ())
     _show_undone(undone)
@@ -155,10 +155,10 @@ def _undo_config(
 ) -> None:
     """Undo the configuration change `first`, with the later changes of the same parts. Ask first if `asks` is set."""
     if first.is_rejected:
-        raise found.LAST_CHANGE_UNDONE.error(cause=f"nobody confirmed {first.name}")
+        raise revision_findings.LAST_CHANGE_UNDONE.error(cause=f"nobody confirmed {first.name}")
     _refuse_undo_of_undo(first)
     if first.parts == ():
-        raise found.NOTHING_TO_UNDO.error(name=first.name)
+        raise revision_findings.NOTHING_TO_UNDO.error(name=first.name)
     undone = undone_with(entries, first)
     later = [entry for entry in entries[entries.index(first) :] if entry.kind is HistoryKind.CONFIG]
     restriction: dict[str, Any] = {} if parts_of(undone) == parts_of(later) else {"only": parts_of(undone)}
@@ -172,13 +172,13 @@ def _undo_config(
 def _refuse_undo_of_undo(entry: ChangeEntry) -> None:
     """Raise FarmError if `entry` is itself an undo, since undoing it would bring a rejected change back."""
     if entry.is_undo:
-        raise found.UNDO_BRINGS_REJECTED_BACK.error(name=entry.name)
+        raise revision_findings.UNDO_BRINGS_REJECTED_BACK.error(name=entry.name)
 
 
 def _refuse_bad_name(name: str | None) -> None:
     """Raise FarmError if `name` is given and is not like `config-7`, `release-5`, `config`, `release` or `7`."""
     if name is not None and not _NAME.fullmatch(name):
-        raise found.BAD_CHANGE_NAME.error(name=printable(name))
+        raise revision_findings.BAD_CHANGE_NAME.error(name=printable(name))
 
 
 def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, Any]], list[ChangeEntry]]:
@@ -209,7 +209,7 @@ def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
     else:  # Both sides of a partition can make the same number, and the later one counts.
         entry = next((entry for entry in reversed(entries) if entry.name == name), None)
     if entry is None:
-        raise found.NO_SUCH_CHANGE.error(name=name)
+        raise revision_findings.NO_SUCH_CHANGE.error(name=name)
     return entry
 
 
