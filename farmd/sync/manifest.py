@@ -48,12 +48,12 @@ class ManifestEntry(NamedTuple):
 
     @property
     def is_directory(self) -> bool:
-        """Whether it has a listing."""
+        """Whether the entry is a directory."""
         return stat.S_ISDIR(self.mode)
 
     @property
     def permissions(self) -> object:
-        """Its type, mode, owners and extended attributes."""
+        """The entry's type, mode, owners and extended attributes, for comparison."""
         return self.mode, self.user, self.group, self.extended
 
 
@@ -61,7 +61,9 @@ Listing = dict[str, ManifestEntry]
 
 
 class OwnerNames:
-    """Translates between this node's numbers and the owners in entries. Use one for one piece of work."""
+    """Translates between this node's user and group ids and the owners in entries. It caches, so use a new one for each
+    piece of work.
+    """
 
     def __init__(self) -> None:
         self.user = cache(_user_name)
@@ -71,24 +73,26 @@ class OwnerNames:
 
 
 def _user_name(uid: int) -> str | int:
+    """Return the name of the local user `uid`, or the number itself if there is no such user."""
     with suppress(KeyError):
         return pwd.getpwuid(uid).pw_name
     return uid
 
 
 def _group_name(gid: int) -> str | int:
+    """Return the name of the local group `gid`, or the number itself if there is no such group."""
     with suppress(KeyError):
         return grp.getgrgid(gid).gr_name
     return gid
 
 
 def put_listing(packs: Packs, listing: Listing) -> Digest:
-    """Store a directory's entries."""
+    """Store a directory's `listing` as a JSON blob in `packs`, and return the blob's digest."""
     return packs.put(json.dumps(listing, sort_keys=True, separators=(",", ":")).encode())
 
 
 class Manifest:
-    """One version. It never changes."""
+    """The immutable tree of one version of a shared path."""
 
     def __init__(self, packs: Packs, root: ManifestEntry) -> None:
         self.packs = packs
@@ -97,15 +101,17 @@ class Manifest:
 
     @classmethod
     def from_text(cls, packs: Packs, text: str) -> Manifest:
-        """Return the version that `text` has described."""
+        """Build the manifest whose root entry is the JSON `text`, with its blobs in `packs`. The inverse of `text`."""
         return cls(packs, ManifestEntry(*json.loads(text)))
 
     def text(self) -> str:
-        """Return its root, for the ledger and for other nodes."""
+        """Return the manifest's root entry as JSON, for the ledger and for other nodes."""
         return json.dumps(self.root)
 
     def listing(self, folder: ManifestEntry | None) -> Listing:
-        """Return the entries of a directory; none of anything else. Do not change them."""
+        """Return the entries of the directory `folder`, or {} if it is no directory. The result is cached: do not
+        change it.
+        """
         if folder is None or not folder.is_directory:
             return {}
         listing = self._listings.pop(folder.data, None) or _parse(self.packs.get(folder.data))
@@ -115,26 +121,29 @@ class Manifest:
         return listing
 
     def entry(self, name: str) -> ManifestEntry | None:
-        """Return what it has at this name."""
-        found: ManifestEntry | None = self.root
+        """Return the manifest's entry at the relative path `name`, or None if there is none."""
+        current: ManifestEntry | None = self.root
         for part in name.split("/") if name else ():
-            found = self.listing(found).get(part)
-        return found
+            current = self.listing(current).get(part)
+        return current
 
     def has_directory(self, name: str) -> bool:
-        """Whether it has a directory at this name."""
-        return (found := self.entry(name)) is not None and found.is_directory
+        """Return whether the manifest has a directory at the relative path `name`."""
+        return (named_entry := self.entry(name)) is not None and named_entry.is_directory
 
     def blocks(self, file: ManifestEntry) -> list[Digest]:
         """Return the digests of a file's blocks."""
         if file.size <= BLOCK_BYTES:
             return [file.data]
         text = self.packs.get(file.data).hex()
-        return [text[at : at + DIGEST_LETTERS] for at in range(0, len(text), DIGEST_LETTERS)]
+        return [text[start : start + DIGEST_LETTERS] for start in range(0, len(text), DIGEST_LETTERS)]
 
     def edited(self, edits: Mapping[str, ManifestEntry | None]) -> Manifest:
-        """Return a version with these entries; None removes a name. An edit applies on top of those above it."""
-        below: dict[str, dict[str, ManifestEntry | None]] = {each: {} for name in edits for each in above(name)}
+        """Return a new manifest with the entries in `edits` replaced; None removes a name.
+
+        An edit applies on top of the edits of the directories above it.
+        """
+        below: dict[str, dict[str, ManifestEntry | None]] = {parent: {} for name in edits for parent in above(name)}
         for name in filter(None, edits):
             below[parent_of(name)][name.rpartition("/")[2]] = edits[name]
         root = edits.get("") or self.root
@@ -142,7 +151,7 @@ class Manifest:
             folder = edits[name] if name in edits else self.entry(name)
             if folder is None or not folder.is_directory:
                 raise OSError(errno.ENOTDIR, "the version has no such directory", name)
-            listing = {last: one for last, one in (self.listing(folder) | below[name]).items() if one is not None}
+            listing = {last: child for last, child in (self.listing(folder) | below[name]).items() if child is not None}
             folder = folder._replace(data=put_listing(self.packs, listing))
             if name:
                 below[parent_of(name)][name.rpartition("/")[2]] = folder
@@ -151,29 +160,33 @@ class Manifest:
         return Manifest(self.packs, root)
 
     def changes_since(self, old: Manifest) -> Changes:
-        """Return how it differs from another version."""
-        found: Changes = {}
+        """Return the names at which this manifest differs from `old`, each with its kind of change."""
+        changes: Changes = {}
         left = [("", old.root, self.root)]
         while left:
             name, before, after = left.pop()
             if not (before.is_directory and after.is_directory):
                 if (before.permissions, before.size, before.data) != (after.permissions, after.size, after.data):
-                    found[name] = ChangeKind.CHANGED
+                    changes[name] = ChangeKind.CHANGED
                 elif before.mtime_ns != after.mtime_ns:
-                    found[name] = ChangeKind.TOUCHED
+                    changes[name] = ChangeKind.TOUCHED
                 continue
             if before.permissions != after.permissions:
-                found[name] = ChangeKind.PERMISSIONS
-            theirs = old.listing(before)
-            ours = self.listing(after)
-            found |= {joined(name, last): ChangeKind.REMOVED for last in theirs.keys() - ours.keys()}
-            found |= {joined(name, last): ChangeKind.ADDED for last in ours.keys() - theirs.keys()}
-            left += [(joined(name, n), theirs[n], one) for n, one in ours.items() if theirs.get(n, one) != one]
-        return found
+                changes[name] = ChangeKind.PERMISSIONS
+            old_listing = old.listing(before)
+            new_listing = self.listing(after)
+            changes |= {joined(name, last): ChangeKind.REMOVED for last in old_listing.keys() - new_listing.keys()}
+            changes |= {joined(name, last): ChangeKind.ADDED for last in new_listing.keys() - old_listing.keys()}
+            left += [
+                (joined(name, last), old_listing[last], child)
+                for last, child in new_listing.items()
+                if old_listing.get(last, child) != child
+            ]
+        return changes
 
 
 def blobs_of(versions: Iterable[Manifest]) -> Iterator[Digest]:
-    """Yield every blob that these versions need."""
+    """Yield the digest of every blob that the manifests `versions` need."""
     seen = set()
     for version in versions:
         left = [version.root]
@@ -188,7 +201,10 @@ def blobs_of(versions: Iterable[Manifest]) -> Iterator[Digest]:
 
 
 def _parse(data: bytes) -> Listing:
-    """A peer may have sent it, so no name may lead out of its directory."""
+    """Parse a directory's JSON listing. Raises OSError if it is invalid, or if a name could leave the directory.
+
+    A peer may have sent the listing.
+    """
     with suppress(ValueError, TypeError, AttributeError):
         listing = {name: ManifestEntry._make(row) for name, row in json.loads(data).items()}
         names = "".join(listing)

@@ -84,12 +84,12 @@ class SharedTree:
 
     @property
     def path(self) -> str:
-        """Its name."""
+        """The shared path as it is configured."""
         return self.config.path
 
 
 class SyncNode:
-    """Any thread may read it. Whatever changes files holds `locked`."""
+    """This node's shared paths and their ledger. Any thread may read it; whatever changes files holds `locked`."""
 
     def __init__(
         self,
@@ -97,7 +97,10 @@ class SyncNode:
         emit: Callable[[str, str, Mapping[str, Any]], None],
         run_checks: Callable[[float], Sequence[CheckOutcome]],
     ) -> None:
-        """`run_checks` runs the modules' checks, and repeats the failing ones for at most so many seconds."""
+        """Open this node's shared paths and their ledger.
+
+        `run_checks` runs the modules' checks, and repeats the failing ones for at most so many seconds.
+        """
         self.settings = settings
         self.me = settings.me
         self.emit = emit
@@ -111,10 +114,10 @@ class SyncNode:
         self.boot = boot_id()
         self.keys = wire.AgentKeys(Path(settings.keys))
         self.trees: dict[str, SharedTree] = {}
-        for one in (one for one in settings.shared if settings.holds(self.me, one)):
-            store = PathStore(folder, one.path, settings.seed)
-            live = LiveDirectory(one, Path(settings.base, one.path))
-            self.trees[one.path] = SharedTree(one, store, live, VersionStage(live))
+        for shared in (candidate for candidate in settings.shared if settings.holds(self.me, candidate)):
+            store = PathStore(folder, shared.path, settings.seed)
+            live = LiveDirectory(shared, Path(settings.base, shared.path))
+            self.trees[shared.path] = SharedTree(shared, store, live, VersionStage(live))
         self.view = ViewSeen()
         self.sure_ns = 0
         """When this node last began to ask the others, and thereby learned the newest versions for certain."""
@@ -130,7 +133,9 @@ class SyncNode:
 
     @contextmanager
     def locked(self, work: SyncWork, within_s: float) -> Iterator[None]:
-        """Hold the lock. Raises Refused if it is not free in time."""
+        """Hold this node's sync lock for `work` during the block. Raises Refused if it is not free
+        within `within_s`.
+        """
         if not self._lock.acquire(timeout=within_s):
             raise SYNC_BUSY.error(me=self.me, work=self.work)
         self.work = work
@@ -142,31 +147,31 @@ class SyncNode:
 
     @contextmanager
     def failing(self, path: str) -> Iterator[None]:
-        """An OSError in this block becomes a FarmError that names the node and the path."""
+        """Turn an OSError in the block into a FarmError that names this node and the shared `path`."""
         try:
             yield
         except OSError as error:
             raise SYNC_FAILED.error(path=path, me=self.me, cause=reason_and_file(error)) from error
 
     def chosen(self, paths: Sequence[str]) -> list[SharedTree]:
-        """These paths; all if there are none. Raises NotFound."""
+        """Return the shared trees that `paths` name, or all trees if `paths` is empty. Raises NotFound."""
         names = {str(tree.live.place): tree for tree in self.trees.values()} | self.trees
         if unknown := [path for path in paths if str(Path(path)) not in names]:
             raise NOT_SHARED.error(path=unknown[0], known=list(self.trees))
-        found = {names[str(Path(path))].path for path in paths}
-        return [tree for tree in self.trees.values() if not paths or tree.path in found]
+        wanted = {names[str(Path(path))].path for path in paths}
+        return [tree for tree in self.trees.values() if not paths or tree.path in wanted]
 
     def named_folders(self, paths: Sequence[str]) -> dict[str, set[str]]:
         """Return the folders that `paths` name, by shared path: deployed ones, or "" for itself. Raises NotFound."""
-        known = {}
+        places = {}
         for tree in self.trees.values():
             for folder in ("", *deployed_in(self.ledger[tree.path].history)):
-                known[tree.live.place / folder] = known[Path(tree.path, folder)] = tree.path, folder
+                places[tree.live.place / folder] = places[Path(tree.path, folder)] = tree.path, folder
         named: dict[str, set[str]] = {}
         for path in paths:
-            if Path(path) not in known:
+            if Path(path) not in places:
                 raise NOT_SHARED.error(path=path, known=list(self.trees))
-            shared, folder = known[Path(path)]
+            shared, folder = places[Path(path)]
             named.setdefault(shared, set()).add(folder)
         return named
 
@@ -180,12 +185,14 @@ class SyncNode:
         return view.members & self.settings.addresses.keys() if is_fresh else frozenset()
 
     def dial(self, peer: str) -> AbstractContextManager[wire.SyncChannel]:
-        """A connection to another member's agent."""
-        known = self.settings
-        return wire.dialled(peer, known.addresses[peer], known.port, known.addresses[self.me], self.keys, known.slack)
+        """Return a context manager for a connection to the sync agent of the member `peer`."""
+        settings = self.settings
+        return wire.dialled(
+            peer, settings.addresses[peer], settings.port, settings.addresses[self.me], self.keys, settings.slack
+        )
 
     def versions(self) -> PeerVersions:
-        """What this node reports to the others."""
+        """Return the versions that this node holds and knows of, as it reports them to other nodes."""
         return PeerVersions(
             held={path: self.ledger[path].version for path in self.trees},
             newest={path: record.newest for path, record in self.ledger.records.items()},
@@ -196,18 +203,18 @@ class SyncNode:
     # -- its files --------------------------------------------------------------------------------------------------
 
     def current(self, tree: SharedTree) -> Manifest | None:
-        """The version that this node has. Call `tidy` first."""
+        """Return the manifest of this node's version of `tree`, or None if it has none. Call `tidy` first."""
         record = self.ledger[tree.path]
         return tree.store.manifest(record, record.version) if record.version else None
 
     def extractor(
         self, tree: SharedTree, version: Manifest, count: Callable[[int], None] = lambda _: None
     ) -> TreeExtractor:
-        """What makes the files of a version here."""
+        """Return the extractor that writes the files of `version` into this node's copy of `tree`."""
         return TreeExtractor(version, tree.path, self.me, tree.live.patterns, count)
 
     def tidy(self, tree: SharedTree) -> list[wire.PeerStep]:
-        """Finish or undo what the last transaction has begun, also after a power cut.
+        """Finish or undo what the last transaction on `tree` has begun, also after a power cut.
 
         Returns the steps of `set_aside`. Raises FarmError.
         """
@@ -234,6 +241,10 @@ class SyncNode:
         return steps
 
     def _finish_switch(self, tree: SharedTree, current: Manifest, unswitched: Changes) -> list[wire.PeerStep]:
+        """Complete an interrupted switch: make the names `unswitched` in the live directory equal to `current`.
+
+        Return the steps that say which files were set aside.
+        """
         live = tree.live
         live.locate()
         steps = []
@@ -246,7 +257,7 @@ class SyncNode:
         return steps
 
     def refresh(self, tree: SharedTree, *, scan: bool = False) -> None:
-        """Bring `tree.live.local` up to date. Raises FarmError."""
+        """Update `tree.live.local`, the unpublished changes, and repair the files after a crash. Raises FarmError."""
         self.tidy(tree)
         record = self.ledger[tree.path]
         if current := self.current(tree):
@@ -258,12 +269,15 @@ class SyncNode:
                     self.ledger.update({tree.path: {"boot": self.boot}}, must=False)
 
     def _has_crashed(self, tree: SharedTree) -> bool:
-        """Whether the server went down without a shutdown, and `refresh` has not dealt with that yet."""
+        """Return whether the server went down without a shutdown, and `refresh` has not dealt with `tree` since."""
         record = self.ledger[tree.path]
         return bool(record.version) and record.boot not in ("", self.boot)
 
     def _restore(self, tree: SharedTree, current: Manifest) -> None:
-        """Go back to the version, and keep the local changes. Nothing tells which of them a crash has cut short."""
+        """Reset the live directory to the version `current` after a crash, and set the local changes aside.
+
+        Nothing tells which of those changes the crash has cut short.
+        """
         local = tree.live.local
         lost = significant(local)
         self.emit_kept(tree, lost, self.keep(tree, tree.live.real, lost), why="a crash may have damaged them")
@@ -274,7 +288,7 @@ class SyncNode:
         tree.live.refresh(current, self.ledger[tree.path].since_ns, scan=True)
 
     def flush_changes(self, tree: SharedTree) -> None:
-        """Make the local changes durable, so that they stay after a crash. It needs no lock. Raises OSError."""
+        """Flush the local changes of `tree` to disk, so that they outlast a crash. Needs no lock. Raises OSError."""
         if not self._has_crashed(tree) and tree.live.has_changes_after(self.ledger[tree.path].flushed_ns):
             began_ns = time.time_ns() - trees.TICK_NS
             trees.flush_all(tree.live.real)
@@ -289,7 +303,9 @@ class SyncNode:
     def reload(
         self, tree: SharedTree, report: Callable[..., None] = lambda *_, **__: None, *, migrates: bool = False
     ) -> FarmError | None:
-        """Make programs use the path's files. Returns how that has failed."""
+        """Run the reload commands and restarts that make programs use the files of `tree`. Return
+        the error, or None.
+        """
         pending = self.ledger[tree.path].pending
         failure = None
         try:
@@ -303,16 +319,22 @@ class SyncNode:
         return failure
 
     def keep(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
-        """Copy these names from `root` to a new folder, durably. Returns that; None if none of them exists."""
-        if not (there := {name: kind for name, kind in lost.items() if trees.about(root, name) is not None}):
+        """Copy the names `lost` from `root` durably into a new folder in `kept`, and return that folder.
+
+        Return None if none of the names exists.
+        """
+        if not (existing := {name: kind for name, kind in lost.items() if trees.about(root, name) is not None}):
             return None
-        with self._kept_folder(tree, root, there) as folder:
-            copying.copy(root, folder, there, tree.path, tree.live.patterns)
+        with self._kept_folder(tree, root, existing) as folder:
+            copying.copy(root, folder, existing, tree.path, tree.live.patterns)
         return folder
 
     @contextmanager
     def _kept_folder(self, tree: SharedTree, root: Path, names: Changes) -> Iterator[Path]:
-        """A new folder with the directories above `names`. After the block it is durable; after an error, gone."""
+        """Yield a new folder in `kept` with the directories above `names`.
+
+        After the block the folder is durable; after an error it is removed.
+        """
         top = Path(self.settings.kept)
         top.mkdir(0o700, exist_ok=True)
         while (folder := top / f"{utc_text().replace(':', '')}-{tree.live.place.name}").exists():
@@ -330,13 +352,15 @@ class SyncNode:
             raise
 
     def clear_stage(self, tree: SharedTree, release: Manifest | None = None) -> list[wire.PeerStep]:
-        """Remove the stage, after `set_aside`."""
+        """Set aside what only the stage of `tree` has, remove the stage, and return the steps of `set_aside`."""
         steps = self.set_aside(tree, release)
         tree.stage.clear()
         return steps
 
     def set_aside(self, tree: SharedTree, release: Manifest | None = None) -> list[wire.PeerStep]:
-        """Move to `kept` what a switch has displaced, and exists nowhere else. Returns the steps that say where it is.
+        """Move the files that a switch has displaced, and that exist nowhere else, to `kept`.
+
+        Return the steps that say where they are.
 
         `release`: the files of a deployment that is being undone. Its source still has them.
         """
@@ -357,7 +381,7 @@ class SyncNode:
         return steps
 
     def _unsaved(self, tree: SharedTree, displaced: Path, release: Manifest | None) -> list[str]:
-        """Return what programs have written to the displaced files, as far as no other copy exists."""
+        """Return the names of the `displaced` files that programs have changed, and of which no other copy exists."""
         record = self.ledger[tree.path]
         if not record.version or (record.since_ns and not record.unswitched):
             return []  # No switch has begun, so the stage holds only copies from the store.
@@ -369,7 +393,10 @@ class SyncNode:
 
     @contextmanager
     def _moving_to_kept(self, tree: SharedTree, root: Path, names: Sequence[str]) -> Iterator[Path]:
-        """A new folder, to which these names move after the block. So a crash cannot move them unannounced."""
+        """Yield a new folder in `kept`, and move `names` from `root` into it after the block.
+
+        The block announces the move, so a crash cannot move the files unannounced.
+        """
         entries = dict.fromkeys(names, ChangeKind.ADDED)
         with self._kept_folder(tree, root, entries) as folder:
             if is_copied := not trees.can_move(root, folder):
@@ -383,14 +410,14 @@ class SyncNode:
         trees.flush(folder, directories_of(entries))
 
     def emit_kept(self, tree: SharedTree, lost: Iterable[str], folder: Path | None, *, why: str = "") -> None:
-        """Record that a version has overwritten changes."""
+        """Emit the event that a version has overwritten the local changes `lost`, which are kept in `folder`."""
         where = f"; they are kept in {folder}" if folder else ""
         because = f", because {why}" if why else ""
         text = f"unpublished changes in {tree.path} were overwritten{because}: {some_names(lost)}{where}"
         self.emit("sync.overwritten", text, {"path": tree.path, "kept": str(folder or "")})
 
     def state_of(self, tree: SharedTree) -> str:
-        """See `SharedPathData.state`."""
+        """Return the state of `tree` on this node, such as `current` or `behind`. See `SharedPathData.state`."""
         if tree.is_tentative:
             return "current"
         record = self.ledger[tree.path]
@@ -403,7 +430,7 @@ class SyncNode:
         return "not-reloaded" if record.owes_reload else "current" if record.version else "unpublished"
 
     def data_of(self, tree: SharedTree) -> SharedPathData:
-        """For `status`."""
+        """Return the status of the shared path `tree`: its versions, state and unpublished changes."""
         record, local = self.ledger[tree.path], significant(tree.live.local)
         return SharedPathData(
             path=tree.path,

@@ -34,7 +34,7 @@ _MOST_PACKS = 64
 
 
 class Packs:
-    """One thread may write. After `drain` any number may read."""
+    """The blob store of one shared path. One thread may write; after `drain`, any number may read."""
 
     def __init__(self, folder: Path, seed: str) -> None:
         self._folder = folder
@@ -49,7 +49,7 @@ class Packs:
         self._is_sealed = False
 
     def load(self) -> None:
-        """Read which blobs are there. Those of a damaged pack are missing."""
+        """Open all pack files and index their blobs. The blobs of a damaged pack count as missing."""
         self.close()
         numbers = sorted(int(file.stem) for file in self._folder.glob("*.pack") if file.stem.isdecimal())
         for number in numbers:
@@ -61,7 +61,7 @@ class Packs:
         self._number = max(numbers, default=0) + 1
 
     def close(self) -> None:
-        """Close all files, and drop what is not committed."""
+        """Close all pack files, and drop the blobs that are not committed."""
         self.discard()
         for file in self._files.values():
             file.close()
@@ -69,6 +69,7 @@ class Packs:
         self._places = {}
 
     def _path(self, number: int) -> Path:
+        """Return the path of the pack file with this `number`."""
         return self._folder / f"{number}.pack"
 
     # -- reading ----------------------------------------------------------------------------------------------------
@@ -77,7 +78,7 @@ class Packs:
         return digest in self._places
 
     def get(self, digest: Digest) -> bytes:
-        """Return a blob, checked against its name."""
+        """Return the blob `digest`. Raises OSError if it is missing or does not match its checksum."""
         if (place := self._places.get(digest)) is not None:
             number, offset, length = _PLACE.unpack(place)
             if number == self._number:
@@ -88,9 +89,9 @@ class Packs:
         raise self._damage()
 
     def read_many(self, digests: Iterable[Digest]) -> tuple[list[int], Iterator[bytes]]:
-        """Return the blobs' lengths in the order of the disk, and their bytes in large pieces, unchecked."""
+        """Return the lengths of the blobs `digests` in disk order, and their bytes in large pieces, unverified."""
         try:
-            places = [_PLACE.unpack(one) for one in sorted(self._places[digest] for digest in digests)]
+            places = [_PLACE.unpack(place) for place in sorted(self._places[digest] for digest in digests)]
         except KeyError:
             raise self._damage() from None
         runs: list[list[int]] = []
@@ -104,19 +105,21 @@ class Packs:
         return [length for _, _, length in places], (self._read(*run) for run in runs)
 
     def _read(self, number: int, offset: int, length: int) -> bytes:
+        """Read `length` bytes at `offset` of the pack `number`. Raises OSError if the pack lacks them."""
         file = self._files.get(number)
         if file is None or len(data := os.pread(file.fileno(), length, offset)) < length:
             raise self._damage()
         return data
 
     def _damage(self) -> OSError:
+        """Return the error for a damaged store, with advice on how to repair it."""
         cause = "it is damaged. Remove this folder, and the node fetches the current version again"
         return OSError(errno.EBADMSG, cause, str(self._folder))
 
     # -- writing ----------------------------------------------------------------------------------------------------
 
     def put(self, data: bytes) -> Digest:
-        """Add a blob unless it is there, and return its name."""
+        """Store `data` as a blob unless it is stored already, and return its digest."""
         digest = self.digest_of(data)
         if digest not in self._places:
             new = self._new or self._begin()
@@ -130,18 +133,19 @@ class Packs:
         return digest
 
     def _begin(self) -> BinaryIO:
+        """Create the pack file `new`, and return it open for writing."""
         file = self._folder / "new"
         self._new = file.open("xb", buffering=BATCH_BYTES)
         self._files[self._number] = file.open("rb", buffering=0)
         return self._new
 
     def drain(self) -> None:
-        """Hand the new blobs to the kernel."""
+        """Flush the buffered new blobs to the kernel, so that they can be read."""
         if self._new is not None:
             self._new.flush()
 
     def seal(self) -> None:
-        """Make the new blobs durable. Only `commit` or `discard` may follow."""
+        """Write the new pack's index, and sync the pack to disk. Only `commit` or `discard` may follow."""
         if self._new is not None and not self._is_sealed:
             self._new.write(self._rows + _END.pack(len(self._rows) // _ROW.size, _MAGIC))
             self._new.flush()
@@ -149,7 +153,7 @@ class Packs:
             self._is_sealed = True
 
     def commit(self) -> None:
-        """Keep the new blobs."""
+        """Seal the new pack and give it its number, which makes its blobs permanent."""
         if self._new is not None:
             self.seal()
             (self._folder / "new").rename(self._path(self._number))
@@ -158,7 +162,7 @@ class Packs:
             sync_folder(self._folder)
 
     def discard(self) -> None:
-        """Drop the new blobs."""
+        """Drop the blobs that were added since the last `commit`."""
         for digest, _ in _ROW.iter_unpack(self._rows):
             del self._places[digest.hex()]
         self._end()
@@ -167,6 +171,7 @@ class Packs:
         (self._folder / "new").unlink(missing_ok=True)
 
     def _end(self) -> None:
+        """Close the new pack's file, and reset the state of writing."""
         if self._new is not None:
             with suppress(OSError):  # After a full disk, it tries to write once more.
                 self._new.close()
@@ -177,13 +182,18 @@ class Packs:
         self._is_sealed = False
 
     def retain(self, needed: Collection[Digest]) -> None:
-        """Free the room of other blobs: rewrite the packs that are half unused, and the smallest of too many."""
+        """Free the room of all blobs except the `needed` ones.
+
+        Packs that are half unused are rewritten, and so are the smallest ones if there are too many.
+        """
         self._places = {digest: place for digest, place in self._places.items() if digest in needed}
         used_bytes: Counter[int] = Counter()
         for number, _, length in map(_PLACE.unpack, self._places.values()):
             used_bytes[number] += length + _ROW.size
         self._remove(self._files.keys() - used_bytes.keys())  # First, since this works on a full disk.
-        old = {one for one, file in self._files.items() if 2 * used_bytes[one] < os.fstat(file.fileno()).st_size}
+        old = {
+            number for number, file in self._files.items() if 2 * used_bytes[number] < os.fstat(file.fileno()).st_size
+        }
         if len(self._files) > _MOST_PACKS:
             old.update(number for number, _ in islice(used_bytes.most_common(), _MOST_PACKS // 2, None))
         moved = {digest: place for digest, place in self._places.items() if _PLACE.unpack(place)[0] in old}
@@ -202,12 +212,14 @@ class Packs:
         self._remove(old)
 
     def _remove(self, numbers: Iterable[int]) -> None:
+        """Close and delete the pack files with these `numbers`."""
         for number in numbers:
             self._files.pop(number).close()
             self._path(number).unlink()
 
 
 def _rows_of(fd: int) -> bytes:
+    """Return the index of the open pack file `fd`, as packed rows of digest and length; b"" if it is damaged."""
     end = os.fstat(fd).st_size - _END.size
     if end < 0:
         return b""

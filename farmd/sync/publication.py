@@ -38,7 +38,7 @@ _RECOVERS_S = 15.0
 
 
 class Publication:
-    """One command. Its methods raise FarmError."""
+    """One command of `farmctl sync`: publish, compare, roll back or discard. Its methods raise FarmError."""
 
     def __init__(self, node: SyncNode, request: SyncRequest, on_step: NodeStep) -> None:
         self._node = node
@@ -51,7 +51,7 @@ class Publication:
         """For a request with a `roll`."""
 
     def compare(self) -> None:
-        """Only report what `publish` would publish."""
+        """Report what `publish` would publish, and change nothing."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S):
             for tree in self._trees:
                 self._report_changes(tree, self._changes_to_publish(tree))
@@ -85,7 +85,10 @@ class Publication:
         raise self._undo(guarded, version, *broken)
 
     def roll_back(self, rejected: Version | None = None) -> None:
-        """Make an earlier version the next one. `rejected` has broken a check, and must still be the current one."""
+        """Publish an earlier version of the requested paths as their next version.
+
+        `rejected` is a version that has broken a check; it must still be the current one.
+        """
         self._node.chosen(self._request.paths)  # It refuses a deployed folder: only a whole path has versions.
         with self._all.locked():
             if rejected and any(self._node.ledger[tree.path].version != rejected for tree in self._trees):
@@ -103,7 +106,7 @@ class Publication:
                 self._all.conclude(self._all.commit())
 
     def discard(self) -> None:
-        """Undo what was changed on this node only."""
+        """Undo this node's unpublished changes to the requested paths."""
         node = self._node
         with node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction as transaction:
             for tree in (tree for tree in self._trees if node.ledger[tree.path].version):
@@ -119,6 +122,7 @@ class Publication:
     # -- what is published ------------------------------------------------------------------------------------------
 
     def _changes_of(self, tree: SharedTree) -> Changes:
+        """Return this node's unpublished changes in `tree`. If it has no version yet, all its entries are additions."""
         node, live = self._node, tree.live
         node.refresh(tree, scan=self._request.scan or live.is_blind)
         if node.ledger[tree.path].version:
@@ -128,7 +132,7 @@ class Publication:
         return {name: ChangeKind.ADDED for name in names if not trees.is_excluded(live.patterns, name)}
 
     def _spared(self, tree: SharedTree, local: Changes) -> Changes:
-        """Return those of a path's changes that the request leaves alone."""
+        """Return those of the `local` changes in `tree` that the request leaves alone, such as in deployed folders."""
         record = self._node.ledger[tree.path]
         named = self._named.get(tree.path, {""})
         if "empty" in self._request.accept and "" in named and tree.live.loss(record):
@@ -136,6 +140,7 @@ class Publication:
         return spared_changes(local, deployed_in(record.history), self._named.get(tree.path, ()))
 
     def _changes_to_publish(self, tree: SharedTree) -> Changes:
+        """Return the unpublished changes in `tree`, without those that the request leaves alone."""
         local = self._changes_of(tree)
         return without(local, self._spared(tree, local))
 
@@ -153,11 +158,16 @@ class Publication:
             self._all.report(step, path=tree.path, folder=str(tree.live.place / folder), names=some_names(names))
 
     def _report_changes(self, tree: SharedTree, changes: Changes) -> None:
+        """Report the `changes` of `tree` as a step of the job."""
         report_changes(self._all.report, tree, changes, is_first=not self._node.ledger[tree.path].version)
 
     def _changed_paths(self) -> list[tuple[SharedTree, Changes]]:
+        """Return the requested trees that have something to publish, each with its changes.
+
+        Raises Refused if a directory has lost its files or is stale, unless the request accepts that.
+        """
         node = self._node
-        found = []
+        changed = []
         for tree in self._trees:
             node.tidy(tree)
             record = node.ledger[tree.path]
@@ -165,11 +175,11 @@ class Publication:
                 raise SYNC_SOURCE_LOST.error(path=tree.path, state=loss, me=node.me, accept="empty")
             is_stale = self._all.is_stale(tree)
             if (changes := self._changes_to_publish(tree)) or is_stale:
-                found.append((tree, changes))
-        return found
+                changed.append((tree, changes))
+        return changed
 
     def _needs_turns(self, changed: list[tuple[SharedTree, Changes]]) -> bool:
-        """Whether programs must load the changes, and there is a version to go back to if that fails."""
+        """Return whether to publish node by node: programs must load the changes, and all paths can be rolled back."""
         if self._all.without_turns() or not all(self._node.ledger[tree.path].version for tree, _ in changed):
             return False
         for tree, changes in changed:
@@ -178,6 +188,7 @@ class Publication:
         return False
 
     def _snapshot(self, changed: list[tuple[SharedTree, Changes]]) -> None:
+        """Record each tree's changes in `changed` as its next version, and offer that to the other nodes."""
         for tree, changes in changed:
             self._report_changes(tree, changes)
         for tree, changes in changed:
@@ -186,7 +197,7 @@ class Publication:
             self._all.offer(tree, version, self._all.transaction.snapshot(tree, version, changes))
 
     def _goals(self) -> dict[str, Version]:
-        """The version to which a rollback takes each path that it changes."""
+        """Return the version to which the requested rollback takes each path that it changes. Raises NotFound."""
         node = self._node
         number = self._request.version
         for tree in self._trees:
@@ -194,16 +205,21 @@ class Publication:
         # An old certificate is of no use to somebody who only wants his pages back.
         named = [tree for tree in self._trees if self._request.paths or not tree.config.certbot]
         histories = {tree.path: history for tree in named if (history := node.ledger[tree.path].history)}
-        known = [one for path in histories for one in histories[path]]
+        candidates = [version for path in histories for version in histories[path]]
         if number:
-            known = [one for record in node.ledger.records.values() for one in record.history if one.number == number]
-        if not known:
+            candidates = [
+                version
+                for record in node.ledger.records.values()
+                for version in record.history
+                if version.number == number
+            ]
+        if not candidates:
             raise NO_SUCH_VERSION.error(version=number, previous=not number, me=node.me)
         goals = {}
         for path, history in histories.items():
             if number:
-                goal = version_at(history, max(known).at_ns)
-            elif history[-1] < max(known):
+                goal = version_at(history, max(candidates).at_ns)
+            elif history[-1] < max(candidates):
                 goal = history[-1]
             elif (goal := version_before(history)) == history[-1]:
                 self._all.is_stale(node.trees[path])
@@ -214,6 +230,10 @@ class Publication:
         return {path: goal for path, goal in goals.items() if goal != histories[path][-1]}
 
     def _rewind(self, tree: SharedTree, goal: Version, rejected: Version | None) -> None:
+        """Offer the files of the earlier version `goal` as the next version of `tree`.
+
+        `rejected` is recorded as a version that has broken a check.
+        """
         node = self._node
         self._all.is_stale(tree)
         node.refresh(tree, scan=tree.live.is_blind)
@@ -236,26 +256,34 @@ class Publication:
     # -- whether it stands ------------------------------------------------------------------------------------------
 
     def _guarded(self) -> list[SharedTree]:
-        """The offered paths that can go back. A new certificate is never the worse one."""
+        """Return the offered trees that are rolled back if a check breaks.
+
+        Those are the trees with an earlier version, except certbot's: a new certificate is never the worse one.
+        """
         if "unhealthy" in self._request.accept:
             return []
         offered = (tree for tree in self._trees if tree.path in self._all.offers)
         return [tree for tree in offered if self._node.ledger[tree.path].version and not tree.config.certbot]
 
     def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
-        """A node, and a check that the commit has broken there."""
+        """Return a node and a check that passed there `before` the commit and keeps failing now;
+        None if there is none.
+        """
         if not any(before.values()):
             return None
         if any(tree.config.reload for tree in guarded):
             time.sleep(_SIGNAL_S)
         with suppress(FarmError):  # A node that cannot be asked proves nothing against the version.
-            if found := newly_failing(before, self._all.run_checks()):
-                self._on_step("check-fails", found[0], _words(found[1]))
+            if failing := newly_failing(before, self._all.run_checks()):
+                self._on_step("check-fails", failing[0], _words(failing[1]))
                 return newly_failing(before, self._all.run_checks(_RECOVERS_S))
         return None
 
     def _undo(self, guarded: list[SharedTree], version: Version, name: str, failing: CheckOutcome) -> FarmError:
-        """Roll back, and return the command's error."""
+        """Roll the trees `guarded` back because `version` broke the check `failing` on the node `name`.
+
+        Return the error with which the publication ends.
+        """
         values = {"version": version.number, "peer": name, **_words(failing)}
         note = f"undoes {version.number}: check {failing['check']} failed on {name}"
         request = SyncRequest([tree.path for tree in guarded], note=note, by=self._request.by)
@@ -269,10 +297,11 @@ class Publication:
 
 
 def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is_first: bool) -> None:
-    """Say what a command changes, if anything."""
+    """Report the `changes` of `tree` as a step by calling `report`, unless there are none."""
     if changes:
         report("changes", path=tree.path, count=len(changes), changes=first_of(changes, _SHOWN), is_first=is_first)
 
 
 def _words(result: CheckOutcome) -> dict[str, Any]:
+    """Return the module, check and message of a check's `result`, as values for an error or a step."""
     return {"module": result["module"], "check": result["check"], "said": result["said"]}

@@ -49,13 +49,13 @@ class TreeRecorder:
         self._released: Manifest | None = None
 
     def whole(self) -> Manifest:
-        """Return all of `source` as a version."""
+        """Record the whole source directory in the store, and return its manifest."""
         if (root := self._tree("")) is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(self._source))
         return Manifest(self._packs, root)
 
     def changed(self, base: Manifest, changes: Changes) -> Manifest:
-        """Return `base` with what `source` has at these names."""
+        """Return the manifest `base` with the names in `changes` recorded anew from the source directory."""
         edits: dict[str, ManifestEntry | None] = {}
         for name in sorted(changes):
             if changes[name] is not ChangeKind.PERMISSIONS:
@@ -66,7 +66,7 @@ class TreeRecorder:
         return base.edited(edits)
 
     def release(self, base: Manifest, site: str, owner: tuple[str, str] | None = None) -> Manifest:
-        """Return `base` with the entries of `source` in its directory `site`.
+        """Return the manifest `base` with its directory `site` replaced by the contents of the source directory.
 
         A checkout has new times and the SELinux labels of a home folder, and neither is a change. `site` keeps its
         permissions; a new one gets those of the directory above it. An `owner`, a user and a group, gets it all.
@@ -86,7 +86,10 @@ class TreeRecorder:
         return base.edited(edits | {site: folder._replace(data=self.whole().root.data)})
 
     def _tree(self, top: str) -> ManifestEntry | None:
-        """Any user can nest directories without limit, so this does not recurse."""
+        """Record the directory `top` with all below it, and return its entry; None if it has vanished.
+
+        Any user can nest directories without limit, so this does not recurse.
+        """
         way = [first] if (first := self._enter(top)) else []
         while way:
             name, folder, listing, left = way[-1]
@@ -105,25 +108,29 @@ class TreeRecorder:
         return None
 
     def _shared(self, name: str) -> str:
+        """Return the name in the shared path of the source's entry `name`, which a release puts below its site."""
         return trees.joined(self._site, name) if name else self._site
 
     def _enter(self, name: str) -> tuple[str, ManifestEntry, Listing, list[str]] | None:
-        """Read a directory's files. Returns its name, its own entry, theirs, and the directories in it."""
+        """Record the files in the directory `name`, or return None if it has vanished.
+
+        The result is the name, the directory's own entry, its files' entries, and the names of its subdirectories.
+        """
         listing: Listing = {}
         folders = []
         files = []
         shared = self._shared(name)
         try:
             with trees.opened(self._source, name) as fd, os.scandir(fd) as entries:
-                for one in entries:
-                    if trees.is_excluded(self._patterns, trees.joined(shared, one.name)):
+                for child in entries:
+                    if trees.is_excluded(self._patterns, trees.joined(shared, child.name)):
                         continue
-                    if one.is_dir(follow_symlinks=False):
-                        folders.append(one.name)
-                    elif one.is_file(follow_symlinks=False):
-                        files.append(one.name)
-                    elif entry := self._leaf(fd, name, one.name, is_file=False):
-                        listing[one.name] = entry
+                    if child.is_dir(follow_symlinks=False):
+                        folders.append(child.name)
+                    elif child.is_file(follow_symlinks=False):
+                        files.append(child.name)
+                    elif entry := self._leaf(fd, name, child.name, is_file=False):
+                        listing[child.name] = entry
                 return name, self._directory(fd), listing | self._files(fd, name, sorted(files)), folders
         except OSError as error:
             if error.errno == errno.EXDEV:
@@ -133,6 +140,7 @@ class TreeRecorder:
             raise
 
     def _files(self, parent: int, folder: str, names: list[str]) -> Listing:
+        """Store the regular files `names` of the open directory `parent`, called `folder`, and return their entries."""
         listing = {}
         for last, mode, uid, gid, mtime_ns, data in read_plain(parent, names, BLOCK_BYTES):
             user = self._owners.user(uid)
@@ -145,16 +153,21 @@ class TreeRecorder:
         return listing
 
     def _directory(self, fd: int) -> ManifestEntry:
+        """Return the manifest entry for the open directory `fd`, as yet without its listing."""
         return self._entry(os.fstat(fd), attributes.extended(fd), 0, "")._replace(mtime_ns=0, inode=0)
 
     def _single(self, name: str) -> ManifestEntry | None:
-        if (found := trees.about(self._source, name)) is None:
+        """Record the file, link or device `name`, and return its entry; None if it is missing or a socket."""
+        if (status := trees.about(self._source, name)) is None:
             return None
         with trees.opened(self._source, parent_of(name)) as fd:
-            return self._leaf(fd, parent_of(name), os.path.basename(name), is_file=stat.S_ISREG(found.st_mode))
+            return self._leaf(fd, parent_of(name), os.path.basename(name), is_file=stat.S_ISREG(status.st_mode))
 
     def _leaf(self, parent: int, folder: str, last: str, *, is_file: bool) -> ManifestEntry | None:
-        """Anything but a directory. Only a file is really opened: a device would act on that."""
+        """Record `last`, which is no directory, in the open directory `parent`; None if it is missing or a socket.
+
+        Only a regular file is really opened: a device would act on that. Raises FarmError if it keeps changing.
+        """
         for _ in range(_TRIES):
             try:
                 fd = os.open(last, trees.READING if is_file else os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
@@ -163,21 +176,22 @@ class TreeRecorder:
             except OSError as error:
                 raise self._unreadable(trees.joined(folder, last), os.strerror(error.errno or 0)) from error
             with scoped(fd):
-                found = os.fstat(fd)
-                if stat.S_ISSOCK(found.st_mode):
+                status = os.fstat(fd)
+                if stat.S_ISSOCK(status.st_mode):
                     return None
-                if stat.S_ISREG(found.st_mode) != is_file or stat.S_ISDIR(found.st_mode):
+                if stat.S_ISREG(status.st_mode) != is_file or stat.S_ISDIR(status.st_mode):
                     break
                 if not is_file:
-                    data = os.readlink("", dir_fd=fd) if stat.S_ISLNK(found.st_mode) else str(found.st_rdev)
-                    return self._entry(found, attributes.extended(fd), 0, data)
-                data = self._contents(fd, found.st_size)
+                    data = os.readlink("", dir_fd=fd) if stat.S_ISLNK(status.st_mode) else str(status.st_rdev)
+                    return self._entry(status, attributes.extended(fd), 0, data)
+                data = self._contents(fd, status.st_size)
                 after = os.fstat(fd)
-                if after.st_ctime_ns == found.st_ctime_ns and after.st_size == found.st_size:
-                    return self._entry(found, attributes.extended(fd, is_open=True), found.st_size, data)
+                if after.st_ctime_ns == status.st_ctime_ns and after.st_size == status.st_size:
+                    return self._entry(status, attributes.extended(fd, is_open=True), status.st_size, data)
         raise self._unreadable(trees.joined(folder, last), "it changes all the time")
 
     def _contents(self, fd: int, size: int) -> Digest:
+        """Store the `size` bytes of the open file `fd` in blocks, and return the digest of its block or block list."""
         if size <= BLOCK_BYTES:
             self._count(size)
             return self._packs.put(os.read(fd, size))
@@ -188,17 +202,22 @@ class TreeRecorder:
         return self._packs.put(bytes(digests))
 
     def _entry(self, found: os.stat_result, extended: dict[str, str], size: int, data: str) -> ManifestEntry:
+        """Build the manifest entry for a file with the stat result `status`, with its owner given by name."""
         user = self._owners.user(found.st_uid)
         group = self._owners.group(found.st_gid)
         inode = found.st_ino if found.st_nlink > 1 else 0
         return ManifestEntry(found.st_mode, user, group, extended, size, data, found.st_mtime_ns, inode)
 
     def _unreadable(self, name: str, cause: str) -> FarmError:
+        """Return the error that the entry `name` cannot be read because of `cause`."""
         return SYNC_UNREADABLE.error(path=self._path, name=readable(name) or ".", cause=cause)
 
 
 def _given_to(owner: tuple[str, str] | None, entry: ManifestEntry) -> ManifestEntry:
-    """Return `entry` with this user and group. As with chown, a file that changes hands loses its privileges."""
+    """Return `entry` with the user and group `owner`; unchanged if that is None.
+
+    As with chown, a file that changes hands loses its set-id bits and capabilities.
+    """
     if owner is None or owner == (entry.user, entry.group):
         return entry
     entry = entry._replace(user=owner[0], group=owner[1])
@@ -209,6 +228,7 @@ def _given_to(owner: tuple[str, str] | None, entry: ManifestEntry) -> ManifestEn
 
 
 def _as_released(new: ManifestEntry, old: ManifestEntry | None) -> ManifestEntry:
+    """Return a release's entry `new` with the SELinux label of `old`, or `old` if only time and inode differ."""
     extended = {name: value for name, value in new.extended.items() if name != LABEL}
     if old is not None and LABEL in old.extended:
         extended[LABEL] = old.extended[LABEL]

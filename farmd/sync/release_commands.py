@@ -25,7 +25,10 @@ _POLL_S = 0.1
 
 
 def run_as_user(command: str, release: ReleaseCommands, show: Callable[[str], None]) -> str:
-    """Run a shell command in the release's folder, and `show` each line. Returns how it has failed, or ""."""
+    """Run a shell `command` as the release's user in its folder, and pass each line of output to `show`.
+
+    Return how the command has failed, or "".
+    """
     try:
         user = pwd.getpwnam(release.user)
     except KeyError:
@@ -79,6 +82,7 @@ class _GrowingOutput:
         self.last_line = ""
 
     def show_new_lines(self) -> None:
+        """Show the complete lines that the program has written since the last call."""
         size = os.fstat(self._file).st_size
         while self._offset < size and (more := os.pread(self._file, _READ_BYTES, self._offset)):
             self._offset += len(more)
@@ -88,12 +92,14 @@ class _GrowingOutput:
                 self._take(line)
 
     def show_rest(self) -> None:
+        """Show the remaining output after the program's end, and how many lines were left out."""
         self.show_new_lines()
         self._take(self._begun)
         if self._count > _MOST_LINES:
             self._show(f"and {self._count - _MOST_LINES:,} more lines")
 
     def _take(self, line: bytes) -> None:
+        """Remember a non-empty `line` as the last one, and show it unless `_MOST_LINES` were shown already."""
         if text := printable(line.decode(errors="replace")[:_LONGEST_LINE]).rstrip():
             self.last_line = text.strip()
             self._count += 1

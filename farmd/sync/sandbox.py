@@ -39,10 +39,11 @@ _READ_ONLY, _REMOUNT, _BIND, _RECURSIVE, _PRIVATE = 1, 32, 4096, 16384, 1 << 18
 
 
 def in_thread(work: Callable[[], _T]) -> Future[_T]:
-    """Begin `work` in a new thread."""
+    """Start `work` in a new daemon thread, and return the future of its result."""
     result: Future[_T] = Future()
 
     def run() -> None:
+        """Do the work, and store its result or exception in the future."""
         try:
             result.set_result(work())
         except BaseException as error:
@@ -53,12 +54,13 @@ def in_thread(work: Callable[[], _T]) -> Future[_T]:
 
 
 def confined(work: Callable[[], _T], *writable: Path, exchanges_in: Path | None = None) -> _T:
-    """Return what `work` returns. It can write only below `writable`, if the kernel has Landlock.
+    """Run `work` in a thread that can write only below `writable`, if the kernel has Landlock. Return its result.
 
     It may also exchange directories in `exchanges_in`.
     """
 
     def run() -> _T:
+        """Restrict this thread's writes, and do the work."""
         _restrict(writable, exchanges_in)
         return work()
 
@@ -66,6 +68,10 @@ def confined(work: Callable[[], _T], *writable: Path, exchanges_in: Path | None 
 
 
 def _restrict(writable: Sequence[Path], exchanges_in: Path | None) -> None:
+    """Limit this thread's writes to the folders `writable` with Landlock; do nothing if the kernel cannot.
+
+    In `exchanges_in`, the thread may still exchange directories.
+    """
     try:
         abi = libc.call("syscall", _CREATE_RULESET, None, 0, 1)
     except OSError as error:
@@ -92,6 +98,7 @@ def run_command(command: str, place: Path, mounts: Sequence[tuple[Path, Path]] =
     """
 
     def run() -> str:
+        """Set up this thread's private mounts, and run the command. Return how it has failed, or ""."""
         try:
             if mounts:
                 _mount_privately(mounts)
@@ -103,6 +110,7 @@ def run_command(command: str, place: Path, mounts: Sequence[tuple[Path, Path]] =
 
 
 def _mount_privately(mounts: Sequence[tuple[Path, Path]]) -> None:
+    """Give this thread its own mount namespace, and bind each source in `mounts` read-only over its target."""
     libc.call("unshare", _NEW_MOUNTS)
     libc.call("mount", None, b"/", None, _RECURSIVE | _PRIVATE, None)
     for source, target in mounts:
@@ -111,6 +119,10 @@ def _mount_privately(mounts: Sequence[tuple[Path, Path]]) -> None:
 
 
 def _run(command: str, place: Path) -> str:
+    """Run the shell `command` for the shared path at `place`, for at most `COMMAND_S`.
+
+    Return "" on success, and otherwise the end of its output or another reason.
+    """
     environment = {"PATH": os.environ.get("PATH", os.defpath), "LANG": "C.UTF-8", "FARMD_PATH": str(place)}
     argv, environment = shell.invocation(command, environment)
     # Not a pipe: a program that the command leaves running would keep that open.
@@ -131,5 +143,5 @@ def _run(command: str, place: Path) -> str:
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
             return f"it did not end within {COMMAND_S:.0f} s"
-        said = os.pread(output, _SAID_BYTES, max(0, os.fstat(output).st_size - _SAID_BYTES))
-    return private(" ".join(said.decode(errors="replace").split())) or f"exit status {process.returncode}"
+        output_tail = os.pread(output, _SAID_BYTES, max(0, os.fstat(output).st_size - _SAID_BYTES))
+    return private(" ".join(output_tail.decode(errors="replace").split())) or f"exit status {process.returncode}"

@@ -50,19 +50,22 @@ def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
         return []
     real_top = Path(os.path.realpath(top))
     folders = [*folders, *(real_top / folder.relative_to(top) for folder in folders)]
-    found = []
+    loaded = []
     for service in asyncio.run(systemd.services(_PROPERTIES)):
         unit = service["Id"].removesuffix(".service")
         if not _should_run(service) or any(fnmatch(unit, pattern) for pattern in _NEVER):
             continue
         places = [place for place in _places(service) if place.is_relative_to(top) or place.is_relative_to(real_top)]
         if any(place.is_relative_to(folder) or folder.is_relative_to(place) for place in places for folder in folders):
-            found.append(LoadedService(unit, _listens(service["ControlGroup"])))
-    return found
+            loaded.append(LoadedService(unit, _listens(service["ControlGroup"])))
+    return loaded
 
 
 def _should_run(service: dict[str, str]) -> bool:
-    """Whether it runs for good, or would if its code worked. A job is left to finish: it may be this deployment's."""
+    """Return whether the systemd `service` runs permanently, or would if its code worked.
+
+    A one-off job does not count, and is left to finish: it may be this deployment's.
+    """
     if service["Type"] == "oneshot" or service["Transient"] == "yes":
         return False
     if service["ActiveState"] == "failed":
@@ -71,7 +74,10 @@ def _should_run(service: dict[str, str]) -> bool:
 
 
 def _places(service: dict[str, str]) -> list[Path]:
-    """Return the paths that the unit and its main process name. Its children may be anybody's shell or job."""
+    """Return the paths that the unit of `service` and its main process refer to, also with links resolved.
+
+    Its other processes do not count: they may be anybody's shell or job.
+    """
     texts = [service["WorkingDirectory"], service["ExecStart"]]
     with suppress(OSError):
         texts.append(os.readlink(f"/proc/{service['MainPID']}/cwd"))
@@ -85,20 +91,25 @@ def _places(service: dict[str, str]) -> list[Path]:
 
 
 def _listens(cgroup: str) -> bool:
+    """Return whether a process in the control group `cgroup` has a listening socket."""
     if not cgroup:
         return False
     return any(map(processes.listens, cgroups.processes_in(cgroups.mount() / cgroup.strip("/"))))
 
 
 def invocations(services: Sequence[LoadedService]) -> dict[str, str]:
-    """Return systemd's id of the last start of each unit. Raises FarmError."""
+    """Return systemd's invocation id, which identifies the last start, for each of `services`. Raises FarmError."""
     return {service.unit: asyncio.run(systemd.show(service.unit)).invocation for service in services}
 
 
 def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str) -> None:
-    """Restart the services that still have these `invocations`, and wait until all have started. Raises FarmError."""
+    """Restart the `services` whose invocation id is still that in `outdated`, and wait until all have started.
+
+    Raises FarmError.
+    """
 
     async def restart_all() -> None:
+        """Restart all services in parallel, and raise the first failure after all have finished."""
         restarts = (_restart(service, outdated[service.unit], me) for service in services)
         for failure in await asyncio.gather(*restarts, return_exceptions=True):
             if failure is not None:
@@ -109,6 +120,10 @@ def restart(services: Sequence[LoadedService], outdated: dict[str, str], me: str
 
 
 async def _restart(service: LoadedService, outdated: str, me: str) -> None:
+    """Restart `service` unless it runs with another invocation id than `outdated`, and wait until it is up.
+
+    Raises FarmError if it does not start.
+    """
     unit = service.unit
     try:
         state = await systemd.show(unit)
@@ -123,7 +138,10 @@ async def _restart(service: LoadedService, outdated: str, me: str) -> None:
 
 
 async def _comes_up(service: LoadedService, state: systemd.UnitState) -> bool:
-    """Return False if it ends. One that is slow to listen is left to the module's checks."""
+    """Wait until the restarted `service` has stayed up and listens again. Return False if its process ends.
+
+    A service that is slow to listen is left to the module's checks.
+    """
     began_s = time.monotonic()
     while not state.main_pid or processes.find(state.main_pid):
         waited_s = time.monotonic() - began_s

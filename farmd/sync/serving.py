@@ -29,13 +29,20 @@ _SERVE_S = 1.0
 
 
 def serve(node: SyncNode, listener: socket.socket, on_news: Callable[[], None]) -> None:
-    """Accept calls until `listener` is shut down. `on_news` is called after each that may have changed something."""
+    """Serve other nodes' agents on `listener`, each in a thread, until the socket is shut down.
+
+    `on_news` is called after each call that may have changed something.
+    """
     names, room = {address: name for name, address in node.settings.addresses.items()}, threading.Semaphore(_MOST_CALLS)
 
     def answer(raw: socket.socket, peer: str) -> None:
-        known = node.settings
+        """Serve the accepted connection `raw` of the node `peer`, and then free its slot."""
+        settings = node.settings
         try:
-            with suppress(FarmError, OSError), wire.accepted(raw, peer, known.port, node.keys, known.slack) as channel:
+            with (
+                suppress(FarmError, OSError),
+                wire.accepted(raw, peer, settings.port, node.keys, settings.slack) as channel,
+            ):
                 _PeerCall(node, channel, on_news).run()
         finally:
             room.release()
@@ -49,6 +56,8 @@ def serve(node: SyncNode, listener: socket.socket, on_news: Callable[[], None]) 
 
 
 class _PeerCall:
+    """Serves one connection of another node's sync agent, and holds its lock and transaction."""
+
     def __init__(self, node: SyncNode, channel: wire.SyncChannel, on_news: Callable[[], None]) -> None:
         self._node, self._channel, self._on_news = node, channel, on_news
         self._held = ExitStack()
@@ -57,6 +66,7 @@ class _PeerCall:
         self._called_ns = boot_ns()
 
     def run(self) -> None:
+        """Answer the peer's requests until it ends the connection, then release the lock and undo what is open."""
         request = self._channel.receive(_FIRST_S)
         try:
             with self._held:
@@ -73,6 +83,7 @@ class _PeerCall:
                 self._on_news()
 
     def _answer(self, request: Message) -> Message | FarmError:
+        """Carry out one `request` of the peer, and return the reply or the error to send."""
         try:
             match call := calls.SyncPeerCall[Any].decode(request):
                 case calls.ExchangeVersions():
@@ -102,11 +113,13 @@ class _PeerCall:
             return SYNC_FAILED.error(path="sync", me=self._node.me, cause=f"it does not understand {error}")
 
     def _tree(self, path: str) -> SharedTree:
+        """Return this node's shared tree for `path`. Raises NotFound."""
         if (tree := self._node.trees.get(path)) is None:
             raise NOT_SHARED.error(path=path, known=list(self._node.trees))
         return tree
 
     def _hear(self, call: calls.ExchangeVersions) -> PeerVersions:
+        """Record the newest versions that the peer reports, and return this node's versions."""
         before = self._node.ledger.records
         self._node.ledger.hear(call.newest)
         if self._node.ledger.records is not before:
@@ -114,6 +127,10 @@ class _PeerCall:
         return self._node.versions()
 
     def _lock(self, work: SyncWork) -> calls.LockAnswer:
+        """Take this node's lock for the peer's `work`, open a transaction, and return whether this node is ready.
+
+        A node that is catching up answers a publication as not ready, without taking the lock.
+        """
         node = self._node
         is_leader = work is SyncWork.PUBLISHING
         for left in reversed(range(round(LOCK_S / _SERVE_S) if is_leader else 1)):
@@ -130,9 +147,11 @@ class _PeerCall:
         return calls.LockAnswer(node.versions(), is_ready, has_packs=True, has_turns=True)
 
     def _report(self, step: str, **values: Any) -> None:
+        """Send a `step` of progress to the peer."""
         self._channel.send(to_json(wire.PeerStep(step, values)))
 
     def _offer(self, tree: SharedTree, call: calls.GetChanges) -> calls.ChangesSince:
+        """Return the history of `tree` and the root of its current version, for a peer that catches up."""
         node = self._node
         node.tidy(tree)
         history = node.ledger[tree.path].history
@@ -143,6 +162,7 @@ class _PeerCall:
             return calls.ChangesSince(history, None, sync_peers.unpack(node, tree, current))
 
     def _prepare(self, transaction: Transaction, call: calls.PrepareVersions) -> None:
+        """Fetch the versions that the peer offers in `call` into `transaction`, and stage and validate them."""
         node = self._node
         transaction.roll = call.roll
         if call.newest is not None:
@@ -156,13 +176,17 @@ class _PeerCall:
         transaction.prepare(may_overwrite=call.may_overwrite, keeps_additions=not call.may_overwrite)
 
     def _commit(self, transaction: Transaction) -> None:
+        """Commit `transaction`, and record the offered versions as known even if that fails."""
         try:
             transaction.commit()
         finally:
             self._node.ledger.hear(self._versions)
 
     def _send_blobs(self, call: calls.FetchBlobs) -> None:
-        """The caller, or the publication that it takes part in, holds our lock. So the store stands still."""
+        """Send the blobs that `call` asks for: first their lengths, then their bytes.
+
+        The caller, or the publication that it takes part in, holds this node's lock, so the store stands still.
+        """
         try:
             with self._node.failing(call.path):
                 lengths, pieces = self._tree(call.path).store.packs.read_many(call.digests)
@@ -175,7 +199,7 @@ class _PeerCall:
             self._channel.write(piece)
 
     def _fetch(self, call: calls.FetchVersion) -> None:
-        """For release f4aa1ade."""
+        """Send a version's files by the checksum engine, to a peer of release f4aa1ade, which has no packs."""
         node = self._node
         try:
             tree, version = self._tree(call.path), call.version

@@ -13,7 +13,7 @@ from farmd.config.shared_paths import SYNC_PORT, SharedPath
 
 @dataclass(frozen=True, slots=True)
 class SyncSettings:
-    """Plain values only."""
+    """The sync agent's settings, as plain values."""
 
     me: str
     addresses: Mapping[str, str]
@@ -37,13 +37,13 @@ class SyncSettings:
     """Differs after an upgrade, and with other keys."""
 
     def holds(self, node: str, shared: SharedPath) -> bool:
-        """Whether a member has this path's files. The others only remember its version."""
+        """Return whether the member `node` holds the files of the `shared` path. Others only remember its version."""
         return node not in self.witnesses and (not shared.nodes or node in shared.nodes)
 
     def text(self) -> str:
-        """For the file."""
+        """Return the settings as the JSON text of the agent's settings file."""
         return json.dumps(asdict(self), indent=1)
 
     def digest(self) -> str:
-        """By this farmd sees whether an agent runs with these settings."""
+        """Return a digest of the settings, by which farmd sees whether a running agent has them."""
         return hashlib.sha256(self.text().encode()).hexdigest()

@@ -60,14 +60,20 @@ class VersionStage:
         """This process has built the stage and not switched, so it holds only copies and links."""
 
     def _place(self) -> Path:
-        """Only a rename within one mount is atomic."""
+        """Return the path of the stage's folder: beside the live directory, or in it if that is a mount point.
+
+        Only a rename within one mount is atomic.
+        """
         real = self._live.real
         return real / STAGE if self._live.mount() == str(real) else real.with_name(f"{STAGE}-{real.name}"[:200])
 
     # -- before the switch ------------------------------------------------------------------------------------------
 
     def build(self, todo: Changes, files: TreeExtractor, *, has_clients: bool = True) -> int:
-        """Build what `switch` puts in place, durably. Returns how many renames that takes. Raises FarmError."""
+        """Write the changes `todo` durably into the stage, and return how many renames `switch` will take.
+
+        Raises FarmError.
+        """
         real = self._live.real
         replaced = whole(todo)
         for name in in_use.mount_points(real):
@@ -90,7 +96,10 @@ class VersionStage:
         return len(self._units)
 
     def _exchangeable(self) -> list[str]:
-        """The directory that holds all changes, and those below it; none if its exchange would harm a program."""
+        """Return the directories to replace in a single rename: the one that holds all changes, and those below it.
+
+        Return [] if one of them has an unchanged subdirectory, or if the exchange would harm a running program.
+        """
         real = self._live.real
         replaced = whole(self._todo)
         top = {os.path.commonpath(list(replaced))}
@@ -98,12 +107,13 @@ class VersionStage:
         changed = replaced.union(folders)
         for folder in folders:
             with trees.opened(real, folder) as fd, os.scandir(fd) as entries:
-                inner = (trees.joined(folder, one.name) for one in entries if one.is_dir(follow_symlinks=False))
+                inner = (trees.joined(folder, entry.name) for entry in entries if entry.is_dir(follow_symlinks=False))
                 if not changed.issuperset(inner):
                     return []
         return [] if any(is_within(name, top) for name in in_use.held(real)) else folders
 
     def _link_unchanged(self, stage: Path, folders: Iterable[str]) -> None:
+        """Hard-link the unchanged files of `folders` from the live directory into `stage`."""
         replaced = whole(self._todo)
         for folder in folders:
             with trees.opened(self._live.real, folder) as old, trees.opened(stage, folder) as new:
@@ -115,7 +125,7 @@ class VersionStage:
                             self._linked[name] = os.lstat(last, dir_fd=new).st_ino
 
     def _link_targets(self, stage: Path, names: Iterable[str]) -> Iterator[tuple[str, str]]:
-        """Yield the symbolic links among `names`, each with the name that it leads to."""
+        """Yield the symbolic links among the staged `names`, each with the name that it leads to."""
         place = self._live.place
         for name in names:
             with suppress(OSError):
@@ -147,7 +157,7 @@ class VersionStage:
     # -- the switch -------------------------------------------------------------------------------------------------
 
     def switch(self, files: TreeExtractor) -> None:
-        """Put the stage in place, durably."""
+        """Exchange the staged names with those in the live directory, durably, and put excluded entries back."""
         real = self._live.real
         units = set(self._units)
         with private_folder(self._place(), make=False) as private:
@@ -171,16 +181,19 @@ class VersionStage:
             self._put_back(stage, partial(self._renamed, stage, inverted(self._todo), old))
 
     def _exchange(self, stage: Path, units: list[str]) -> None:
+        """Exchange the names `units` between `stage` and the live directory, in order and durably."""
         real = self._live.real
         self._exchanged = []
 
         def exchange_root() -> None:
+            """Exchange the whole live directory with the stage in one rename."""
             with trees.opened(stage.parent, "") as new, scoped(open_folder(real.parent)) as old:
                 _swap(new, stage.name, old, real.name)
             self._exchanged.append("")
             trees.flush(real.parent, [""])
 
         def exchange_names() -> None:
+            """Exchange the names one by one, and flush their directories."""
             for folder, names in groupby(units, parent_of):
                 with trees.opened(stage, folder) as new, trees.opened(real, folder) as old:
                     for name in names:
@@ -200,7 +213,10 @@ class VersionStage:
         return in_use.outdated_mounts(self._live.real, self._place() / _TREE)
 
     def _rescue(self, displaced: Path, late: Changes) -> None:
-        """Put back what was written between `build` and `switch`, unless the version has taken its place."""
+        """Move the `late` changes, made between `build` and `switch`, from `displaced` back to the live directory.
+
+        Names that the version has replaced stay displaced.
+        """
         real = self._live.real
         units = set(self._units)
         replaced = whole(self._todo)
@@ -213,18 +229,22 @@ class VersionStage:
                 confined(partial(trees.move, displaced, real, name), displaced, real)
 
     def _put_back(self, displaced: Path, renamed: Callable[[str], str] = lambda _: "") -> list[str]:
-        """Move displaced excluded entries into their directories, durably. Returns those that have no place."""
+        """Move the excluded entries in `displaced` back into the live directory. Return those that have no place.
+
+        `renamed` gives a directory's new name, or "".
+        """
         real = self._live.real
         exclude = self._live.kept_patterns
         entries = trees.walk(displaced, "", exclude)
         if not (names := [name for name, _ in entries if trees.is_excluded(exclude, name)]):
             return []
         places = {name: name for name in names}
-        for old in {each for name in names for each in above(name)}:
+        for old in {parent for name in names for parent in above(name)}:
             if new := renamed(old):
                 places |= {name: new + name.removeprefix(old) for name in names if is_within(name, {old})}
 
         def move() -> Iterator[str]:
+            """Move each excluded entry back, and yield the directories that have got one."""
             for name, place in places.items():
                 with suppress(OSError):  # Its directory is gone, or its name is taken.
                     if trees.is_excluded(exclude, place) and _move_back(displaced, name, real, place):
@@ -235,7 +255,7 @@ class VersionStage:
         return [name for name in names if trees.about(displaced, name) is not None]
 
     def _renamed(self, displaced: Path, done: Changes, version: Manifest, old: str) -> str:
-        """The only added directory that has the same files as the removed directory `old`, or ""."""
+        """Return the new name of the removed directory `old`: the only added one with the same files, or ""."""
         if done.get(old) is not ChangeKind.REMOVED:
             return ""
         now_ns = time.time_ns()  # Sizes and times suffice, so no file is read.
@@ -243,13 +263,19 @@ class VersionStage:
         for name in (name for name, kind in done.items() if kind is ChangeKind.ADDED):
             if (added := version.entry(name)) is not None and version.listing(added):
                 differing = compare(Manifest(version.packs, added), displaced / old, None, (), now_ns)
-                if all(trees.is_excluded(self._live.patterns, trees.joined(old, each)) for each in differing):
+                if all(
+                    trees.is_excluded(self._live.patterns, trees.joined(old, changed_name))
+                    for changed_name in differing
+                ):
                     equal.append(name)
         return equal[0] if len(equal) == 1 else ""
 
     @contextmanager
     def displaced(self) -> Iterator[Path | None]:
-        """The tree that a switch may have displaced, for `stranded` and `unsaved`. None if there is none."""
+        """Yield the path of the tree that a switch may have displaced, or None if there is none.
+
+        The path is for `stranded` and `unsaved`.
+        """
         self._live.follow_links()
         place = self._place()
         if self._is_unused or place.is_symlink() or not trees.is_directory(place, _TREE):
@@ -259,11 +285,11 @@ class VersionStage:
             yield private / _TREE
 
     def stranded(self, displaced: Path) -> list[str]:
-        """Return the excluded entries that cannot go back. The others are put back first."""
+        """Put the excluded entries in `displaced` back, and return the names of those that have no place any more."""
         return self._put_back(displaced)
 
     def unsaved(self, displaced: Path, versions: Sequence[Manifest], copies: Sequence[Path]) -> list[str]:
-        """Return the files and links that are not in one of `versions`, in one of the trees `copies`, or still in use.
+        """Return the `displaced` files and links that are not in `versions`, in the trees `copies`, or still in use.
 
         Sizes and times decide, since any write changes a file's time. Excluded entries do not count.
         """
@@ -271,8 +297,10 @@ class VersionStage:
         now_ns = time.time_ns()
         suspects = {"": ChangeKind.CHANGED}
         for version in versions:
-            found = compare(version, displaced, suspects, patterns, now_ns)
-            suspects = {name: kind for name, kind in found.items() if kind in (ChangeKind.ADDED, ChangeKind.CHANGED)}
+            differences = compare(version, displaced, suspects, patterns, now_ns)
+            suspects = {
+                name: kind for name, kind in differences.items() if kind in (ChangeKind.ADDED, ChangeKind.CHANGED)
+            }
         unsaved = []
         for name in trees.covered(displaced, suspects, patterns):
             file = trees.about(displaced, name)
@@ -294,7 +322,7 @@ class VersionStage:
 
 
 def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool:
-    """Whether `folder` has a copy of the file or link `name` of `root`."""
+    """Return whether `folder` has a copy of the file or link `name` of `root`, whose stat result is `file`."""
     copy = trees.about(folder, name)
     if copy is None or (copy.st_mode, copy.st_size) != (file.st_mode, file.st_size):
         return False
@@ -304,7 +332,10 @@ def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool
 
 
 def _needs_mount(old: int, new: int, name: str) -> bool:
-    """Link an entry into another directory. If that cannot be, make a mount point for it and return True."""
+    """Hard-link `name` from the open directory `old` into `new`, and return False.
+
+    If it cannot be linked, create a mount point for it in `new`, and return True.
+    """
     try:
         os.link(name, name, src_dir_fd=old, dst_dir_fd=new, follow_symlinks=False)
     except FileNotFoundError:
@@ -317,10 +348,13 @@ def _needs_mount(old: int, new: int, name: str) -> bool:
 
 
 def _move_back(displaced: Path, name: str, live: Path, place: str) -> bool:
-    """Move `name` to `place`, and replace nothing. Returns False if a hard link to it is there already."""
+    """Move `name` from `displaced` to `place` in `live`, replacing nothing.
+
+    Return False if a hard link to it is there already.
+    """
     last = os.fsencode(os.path.basename(name))
     with trees.opened(displaced, parent_of(name)) as old, trees.opened(live, parent_of(place)) as new:
-        if (there := trees.about(live, place)) and os.path.samestat(there, os.lstat(last, dir_fd=old)):
+        if (existing := trees.about(live, place)) and os.path.samestat(existing, os.lstat(last, dir_fd=old)):
             os.unlink(last, dir_fd=old)  # Else it would come back after its program has deleted it.
             return False
         libc.call("renameat2", old, last, new, last, _NO_REPLACE)
@@ -328,7 +362,7 @@ def _move_back(displaced: Path, name: str, live: Path, place: str) -> bool:
 
 
 def _swap(new: int, new_name: str, old: int, old_name: str) -> None:
-    """Put one name in the place of another, and that one in its place. Either may be missing."""
+    """Exchange `new_name` in the open directory `new` with `old_name` in `old`. Either may be missing."""
     try:
         libc.call("renameat2", new, os.fsencode(new_name), old, os.fsencode(old_name), _EXCHANGE)
     except FileNotFoundError:

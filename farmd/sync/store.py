@@ -54,7 +54,7 @@ class PathRecord:
 
     @property
     def version(self) -> Version:
-        """The current version."""
+        """The version of the path that this node holds now."""
         return self.history[-1] if self.history else NO_VERSION
 
     @property
@@ -80,7 +80,10 @@ class VersionLedger:
         return self.records.get(path) or PathRecord()
 
     def update(self, fields: Mapping[str, Mapping[str, Any]], *, must: bool = True) -> None:
-        """Change these fields of these paths, in one durable step. Without `must`, a full disk changes the memory."""
+        """Set the `fields` of each path's record, and save the ledger in one durable step. Raises OSError.
+
+        Without `must`, a failed write is ignored, and only the records in memory change.
+        """
         with self._lock:
             records = self.records | {path: replace(self[path], **new) for path, new in fields.items()}
             try:
@@ -92,8 +95,8 @@ class VersionLedger:
             self.records = records
 
     def hear(self, newest: Mapping[str, Version]) -> None:
-        """Remember the versions among these that are news."""
-        if news := {path: {"heard": one} for path, one in newest.items() if one > self[path].newest}:
+        """Record those of the versions in `newest`, by path, that are newer than any this node knows of."""
+        if news := {path: {"heard": version} for path, version in newest.items() if version > self[path].newest}:
             self.update(news, must=False)
 
 
@@ -109,7 +112,7 @@ class PathStore:
         self._is_loaded = False
 
     def settle(self) -> None:
-        """Open the packs if need be, and drop what no commit has taken."""
+        """Create and load the store if need be, and drop the blobs and scratch files that no commit has taken."""
         if not self.folder.is_dir():
             self._is_loaded = False
             self.folder.mkdir(0o700, parents=True)
@@ -121,15 +124,15 @@ class PathStore:
         trees.remove(self.folder, self.scratch.name)
 
     def manifest(self, record: PathRecord, version: Version) -> Manifest:
-        """Return one version of the record's history."""
+        """Return the manifest of `version`, which must be in the history of `record`."""
         return Manifest.from_text(self.packs, record.roots[record.history.index(version)])
 
     def holds(self, record: PathRecord) -> bool:
-        """Whether the record's current version is there, judged by its root."""
+        """Return whether the store has the current version of `record`, judged by its root blob."""
         return bool(record.roots) and self.manifest(record, record.version).root.data in self.packs
 
     def prune(self, record: PathRecord) -> None:
-        """Free what no version of the record needs. This reads all their directories."""
+        """Free the blobs that no version in `record` needs. This reads the listings of all those versions."""
         if self.has_garbage and record.version:
             self.has_garbage = False
-            self.packs.retain(set(blobs_of(self.manifest(record, one) for one in record.history)))
+            self.packs.retain(set(blobs_of(self.manifest(record, version) for version in record.history)))

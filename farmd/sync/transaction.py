@@ -60,16 +60,19 @@ class ReportStep(Protocol):
     """Reports progress to the caller. Raises FarmError if the caller is gone."""
 
     def __call__(self, step: str, **values: Any) -> None:
-        """`values` are plain JSON values."""
+        """Report the progress `step` with its `values`, which are plain JSON values."""
 
 
 class _ByteCounter:
+    """Counts the bytes copied for a path, and reports the total every `_REPORT_S`."""
+
     def __init__(self, report: ReportStep, path: str) -> None:
         self._report = partial(report, "copying", path=path)
         self._due_s = time.monotonic() + _REPORT_S
         self.bytes = 0
 
     def count(self, more: int) -> None:
+        """Add `more` bytes to the total, and report it if a report is due."""
         self.bytes += more
         if (now_s := time.monotonic()) > self._due_s:
             self._due_s = now_s + _REPORT_S
@@ -78,6 +81,8 @@ class _ByteCounter:
 
 @dataclass(slots=True)
 class _PathPlan:
+    """What a transaction does to one shared path."""
+
     tree: SharedTree
     version: Version
     manifest: Manifest
@@ -95,7 +100,9 @@ class _PathPlan:
 
 
 class Transaction:
-    """Use it under the node's lock, in a `with` block. Its methods raise FarmError."""
+    """Takes this node's shared paths to other versions. Use it in a `with` block under the node's lock. Its methods
+    raise FarmError.
+    """
 
     def __init__(self, node: SyncNode, report: ReportStep) -> None:
         self._node = node
@@ -138,26 +145,34 @@ class Transaction:
         site: str | None = None,
         spared: Changes | None = None,
     ) -> None:
-        """Take a version from this node's store. The directory keeps its changes `spared`."""
+        """Add `version` of `tree`, whose `manifest` is in this node's store, to the transaction.
+
+        `site` is the folder that a deployment fills. The directory keeps its local changes `spared`.
+        """
         self._touch(tree)
         self._plans.append(_PathPlan(tree, version, manifest, site, staying=spared or {}))
 
     def snapshot(self, tree: SharedTree, version: Version, changes: Changes) -> Manifest:
-        """Make a version of these changes in this node's directory. Its other changes stay unpublished."""
+        """Record the local `changes` of `tree` as `version`, add that to the transaction, and return its manifest.
+
+        The directory's other changes stay unpublished.
+        """
         began_ns = time.time_ns() - trees.TICK_NS
         base = self._node.current(tree)
         with self._node.failing(tree.path):
             tree.live.locate()
             for old, new in tree.live.lost_exclusions(base, changes) if base else ():  # A rollback would delete it.
                 raise SYNC_EXCLUSION_LOST.error(path=tree.path, old=readable(old), new=readable(new))
-        manifest = self.record(tree, tree.live.real, lambda one: one.changed(base, changes) if base else one.whole())
+        manifest = self.record(
+            tree, tree.live.real, lambda recorder: recorder.changed(base, changes) if base else recorder.whole()
+        )
         self._plans.append(
             _PathPlan(tree, version, manifest, recorded_ns=began_ns, staying=without(tree.live.local, changes))
         )
         return manifest
 
     def record(self, tree: SharedTree, source: Path, read: Callable[[TreeRecorder], Manifest]) -> Manifest:
-        """Read a directory into the store."""
+        """Read the directory `source` into the store of `tree` by calling `read`, and return the resulting manifest."""
         self._touch(tree)
         count = _ByteCounter(self._report, tree.path).count
         with self._node.failing(tree.path), pinned_folder(source) as pinned:
@@ -167,7 +182,10 @@ class Transaction:
         return manifest
 
     def receive(self, tree: SharedTree, peer: str, offer: NewVersion) -> None:
-        """From another node. The thread that reads the peer can write only to the store."""
+        """Fetch the version `offer` of `tree` from the node `peer`, and add it to the transaction.
+
+        The thread that reads from the peer can write only to the store.
+        """
         node = self._node
         old = node.current(tree)
         self._touch(tree)
@@ -187,13 +205,17 @@ class Transaction:
         self.take(tree, offer.version, new, offer.site)
 
     def _touch(self, tree: SharedTree) -> None:
+        """Mark `tree` as changed by this transaction, so that it is tidied if there is no commit."""
         tree.is_untidy = True
         self._touched.append(tree)
 
     # -- how it gets ready ------------------------------------------------------------------------------------------
 
     def prepare(self, *, may_overwrite: bool, keeps_additions: bool) -> None:
-        """Stage the versions, and validate them. `keeps_additions`: see `changes.staying`."""
+        """Stage the transaction's versions, and run the paths' validation commands on a preview of them.
+
+        `may_overwrite` allows the loss of local changes. For `keeps_additions`, see `changes.staying`.
+        """
         node = self._node
         for plan in self._plans:
             with node.failing(plan.tree.path):
@@ -211,12 +233,15 @@ class Transaction:
             with node.failing(validated[0].path):
                 previews = [mount for plan in self._plans for mount in _preview(plan)]
             for tree in validated:
-                if said := run_command(tree.config.validate, tree.live.place, previews):
-                    kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in said else SYNC_INVALID
-                    raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=said)
+                if failure := run_command(tree.config.validate, tree.live.place, previews):
+                    kind = SYNC_LACKS_CERTIFICATE if CERTBOT_FOLDER in failure else SYNC_INVALID
+                    raise kind.error(path=tree.path, command=tree.config.validate, me=node.me, said=failure)
 
     def _find_loads(self, plan: _PathPlan) -> None:
-        """Services are restarted only on a node without clients: in its turn, or while it catches up."""
+        """Record in `plan` which services and release commands must load the new files.
+
+        Services are restarted only on a node without clients: in a rolling operation, or while it catches up.
+        """
         shared = plan.tree.config
         has_turn = bool(self.roll) or plan.site is not None
         if shared.auto and not has_turn:
@@ -231,10 +256,11 @@ class Transaction:
             plan.left_running = tuple(service.unit for service in services)
 
     def is_loaded(self) -> bool:
-        """Whether a switch reloads or restarts anything."""
+        """Return whether switching to the transaction's versions reloads or restarts anything."""
         return any(plan.pending or plan.tree.config.reload for plan in self._plans)
 
     def _stage(self, plan: _PathPlan, *, may_overwrite: bool, is_first: bool) -> None:
+        """Set aside the local changes that `plan` overwrites, and build its stage. Raises Refused on a conflict."""
         node = self._node
         tree = plan.tree
         # What the application has written to a broken version must not keep that version in use.
@@ -253,7 +279,9 @@ class Transaction:
     # -- how it gets into use ---------------------------------------------------------------------------------------
 
     def switch_tentatively(self, migrates: Collection[str] = ()) -> None:
-        """Switch and reload, while the ledger keeps the old version. After an error, only `revert` may follow.
+        """Switch the files and reload before the commit, while the ledger keeps the old versions.
+
+        After an error, only `revert` may follow.
 
         `migrates`: the paths whose migrations this node runs.
         """
@@ -289,7 +317,9 @@ class Transaction:
             raise failure
 
     def abort(self, cause: str) -> None:
-        """End without a commit, as the rolling operation wants. With a `cause`, the history lists the attempt."""
+        """End the transaction without a commit, and revert any switch. With a `cause`, the history
+        lists the attempt.
+        """
         self.roll = ""
         for plan in self._plans if cause else ():
             failed = (*self._node.ledger[plan.tree.path].failed, FailedRelease(plan.version, cause))
@@ -297,12 +327,15 @@ class Transaction:
         self.revert()
 
     def _tell(self, step: str, **values: Any) -> None:
-        """Report a step of work that must go on if the caller is gone."""
+        """Report a `step`, and ignore a failure to do so: the work must go on if the caller is gone."""
         with suppress(FarmError):
             self._report(step, **values)
 
     def _clear_release(self, plan: _PathPlan) -> list[PeerStep]:
-        """Remove a release that was switched back, but not what programs wrote to it. Returns where that is."""
+        """Remove the files of a release that was switched back, and set aside what programs wrote to them.
+
+        Return the steps that say where that is kept.
+        """
         node = self._node
         steps = []
         with suppress(FarmError, OSError):  # `tidy` tries again, but drops the release's manifest first.
@@ -316,7 +349,10 @@ class Transaction:
         return steps
 
     def commit(self) -> None:
-        """Switch and reload. If this raises, the node is left with the old versions, or goes on to the new ones."""
+        """Commit the versions to the ledger, then switch the files and reload unless that was done tentatively.
+
+        If this raises, the node is left with the old versions, or goes on to the new ones.
+        """
         node = self._node
         failures = []
         with node.switching:
@@ -338,6 +374,7 @@ class Transaction:
             raise failure
 
     def _switch(self) -> None:
+        """Put each path's staged files in place, and emit an event for overwritten local changes."""
         node = self._node
         self._has_switched = True
         for plan in self._plans:
@@ -350,11 +387,14 @@ class Transaction:
                 node.emit_kept(tree, plan.lost, plan.kept)
 
     def _report_leftovers(self, plan: _PathPlan) -> None:
+        """Report what the switch of `plan` has left behind: local changes, outdated mounts and
+        services with old code.
+        """
         path = plan.tree.path
         if plan.lost:
             self._report("kept", path=path, count=len(plan.lost), folder=str(plan.kept or ""))
-        if not plan.recorded_ns and (own := significant(plan.staying)):
-            self._report("staying", path=path, names=some_names(own))
+        if not plan.recorded_ns and (unpublished := significant(plan.staying)):
+            self._report("staying", path=path, names=some_names(unpublished))
         if mounted := plan.tree.stage.outdated_mounts():
             data = {"path": path, "names": some_names(mounted)}
             text = f"a program has mounted {data['names']} of {path}, and sees an earlier version until it is restarted"
@@ -366,13 +406,15 @@ class Transaction:
             self._report(step.step, **step.values)
 
     def _unswitched(self, plan: _PathPlan) -> dict[str, Any]:
-        """What the ledger must say before the files are switched."""
+        """Return the ledger fields to write for `plan` before its files are switched, so that a
+        crash can be repaired.
+        """
         pending = plan.pending | self._node.ledger[plan.tree.path].pending
         fields = {"unswitched": plan.todo, "owes_reload": True, "pending": pending}
         return fields if plan.recorded_ns else fields | {"since_ns": 0}
 
     def _fields(self, plan: _PathPlan) -> dict[str, Any]:
-        """What the commit changes in the ledger."""
+        """Return the ledger fields that committing `plan` changes."""
         tree = plan.tree
         record = self._node.ledger[tree.path]
         names = plan.manifest.listing(plan.manifest.root)
@@ -391,7 +433,7 @@ class Transaction:
 
 
 def _compare(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *, keeps_additions: bool) -> None:
-    """Find what must be done to the directory, and what that does to its own changes.
+    """Set the `todo`, `lost` and `staying` changes of `plan`, by comparing its version with the live directory.
 
     The folders `deployed` are left alone, unless the version changes them.
     """
@@ -399,7 +441,9 @@ def _compare(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *
     live.locate()
     if old is None:
         plan.todo = inverted(compare(plan.manifest, live.real, None, live.patterns))
-        plan.lost = {n: kind for n, kind in significant(plan.todo).items() if n and kind is not ChangeKind.ADDED}
+        plan.lost = {
+            name: kind for name, kind in significant(plan.todo).items() if name and kind is not ChangeKind.ADDED
+        }
         return
     changes = plan.manifest.changes_since(old)
     plan.staying |= staying(live.local, changes, plan.site or "", keeps_additions=keeps_additions)
@@ -410,15 +454,19 @@ def _compare(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *
 
 
 def _flush_own(plan: _PathPlan, *, is_first: bool) -> None:
-    """Make durable what the directory has of the version already. Editors do not, and a power cut would empty it."""
+    """Flush to disk the files of the version in `plan` that the live directory has already.
+
+    Editors do not sync, and a power cut would empty those files.
+    """
     live = plan.tree.live
     replaced = whole(plan.todo)
-    own = without(live.local, plan.staying)
-    if own or is_first:
-        names = trees.covered(live.real, None if is_first else own, live.patterns)
+    published = without(live.local, plan.staying)
+    if published or is_first:
+        names = trees.covered(live.real, None if is_first else published, live.patterns)
         trees.flush(live.real, (name for name in names if not is_within(name, replaced)))
         trees.flush(live.real.parent, [""])
 
 
 def _preview(plan: _PathPlan) -> list[tuple[Path, Path]]:
+    """Return the bind mounts that show the shared path of `plan` as it will be after the switch."""
     return plan.tree.stage.preview() if plan.todo else [(plan.tree.live.real, plan.tree.live.real)]

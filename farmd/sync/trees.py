@@ -36,18 +36,18 @@ _MOST_FSYNCS = 64
 
 
 def joined(folder: str, name: str) -> str:
-    """The name of an entry of the directory `folder`."""
+    """Return the relative path of the entry `name` in the directory `folder`, which is "" for the root."""
     return f"{folder}/{name}" if folder else name
 
 
 def is_excluded(patterns: Patterns, name: str) -> bool:
-    """Whether a pattern names it, or a directory above it."""
+    """Return whether one of `patterns` matches the relative path `name`, or a directory above it."""
     return bool(name) and excludes(patterns, os.fsencode(name))
 
 
 @contextmanager
 def opened(root: Path, name: str, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> Iterator[int]:
-    """A descriptor of `name`, reached through no symbolic link and no mount below `root`."""
+    """Yield a descriptor of `name` below `root`, opened through no symbolic link and across no mount."""
     with scoped(os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)) as top:
         try:
             fd = open_below(top, os.fsencode(name or "."), flags)
@@ -58,7 +58,7 @@ def opened(root: Path, name: str, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> 
 
 
 def about(root: Path | str, name: str) -> os.stat_result | None:
-    """lstat(2); None if nothing is there."""
+    """Return the `lstat` result of `name` below `root`, or None if nothing is there."""
     try:
         return os.lstat(f"{root}/{name}")
     except (FileNotFoundError, NotADirectoryError):
@@ -66,19 +66,22 @@ def about(root: Path | str, name: str) -> os.stat_result | None:
 
 
 def is_directory(root: Path, name: str) -> bool:
-    """Whether a directory is there, and not a link to one."""
-    return (found := about(root, name)) is not None and stat.S_ISDIR(found.st_mode)
+    """Return whether `name` below `root` is a directory, and not a link to one."""
+    return (status := about(root, name)) is not None and stat.S_ISDIR(status.st_mode)
 
 
 def has_entries(root: Path, patterns: Patterns) -> bool:
-    """Whether the directory exists, and holds anything that is shared."""
+    """Return whether the directory `root` exists, and has an entry that `patterns` do not exclude."""
     with SuppressGone(), os.scandir(root) as entries:
         return any(not is_excluded(patterns, entry.name) for entry in entries)
     return False
 
 
 def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, os.DirEntry[str]]]:
-    """Every entry below the directory `top`, parents first. An excluded directory is named, but not entered."""
+    """Yield the name and directory entry of everything below `top` in `root`, parents first.
+
+    A directory that `patterns` exclude is yielded, but not entered.
+    """
     left = [top]
     while left:
         folder = left.pop()
@@ -91,7 +94,7 @@ def walk(root: Path, top: str, patterns: Patterns = ()) -> Iterator[tuple[str, o
 
 
 def covered(root: Path, changes: Changes | None, patterns: Patterns = ()) -> Iterator[str]:
-    """The names in `root` that a copy of these changes writes to. None: the whole tree."""
+    """Yield the names in `root` that a copy of `changes` writes to, or all names if `changes` is None."""
     yield from directories_of(changes or {})
     for top in [""] if changes is None else whole(changes):
         if about(root, top) is not None:
@@ -101,19 +104,19 @@ def covered(root: Path, changes: Changes | None, patterns: Patterns = ()) -> Ite
 
 
 def flush(root: Path, names: Iterable[str]) -> None:
-    """Make these files and directories durable."""
+    """Sync the files and directories `names` in `root` to disk; the whole file system if they are many."""
     few = list(islice(names, _MOST_FSYNCS + 1))
     if len(few) > _MOST_FSYNCS:
         flush_all(root)
         return
     for name in few:
-        if (found := about(root, name)) and (stat.S_ISREG(found.st_mode) or stat.S_ISDIR(found.st_mode)):
+        if (status := about(root, name)) and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
             with opened(root, name, os.O_RDONLY | os.O_NONBLOCK) as fd:
                 os.fsync(fd)
 
 
 def begin_flush(fd: int) -> None:
-    """Let the disk begin with what was written to a file, so that the flush at the end has little to wait for."""
+    """Start writing the dirty pages of the file `fd` without waiting, so that the final sync has little to do."""
     with suppress(OSError):
         libc.call("sync_file_range", fd, c_int64(0), c_int64(0), _BEGIN_WRITING)
 
@@ -125,20 +128,20 @@ def flush_all(root: Path) -> None:
 
 
 def remove(root: Path, name: str) -> None:
-    """Remove a name and all below it, if it is there."""
+    """Remove `name` below `root` with everything in it, if it exists."""
     with SuppressGone(), opened(root, parent_of(name)) as folder:
         remove_at(folder, os.fsencode(os.path.basename(name)))
 
 
 def move(source: Path, target: Path, name: str) -> None:
-    """Move `name` from one tree to the same place in another."""
+    """Move `name` from the tree `source` to the same place in the tree `target`."""
     last = os.path.basename(name)
     with opened(source, parent_of(name)) as old, opened(target, parent_of(name)) as new:
         os.rename(last, last, src_dir_fd=old, dst_dir_fd=new)
 
 
 def can_move(source: Path, target: Path) -> bool:
-    """Whether two directories are on one mount and one subvolume, so that `move` works between them."""
+    """Return whether `source` and `target` are on one mount and subvolume, so that `move` works between them."""
     try:
         os.rename(f"{source}/.", f"{target}/.")  # It always fails, but the kernel compares the mounts first.
     except OSError as error:
@@ -148,7 +151,10 @@ def can_move(source: Path, target: Path) -> bool:
 
 
 def copy_directories(source: Path, target: Path, names: Iterable[str]) -> None:
-    """Give `target` these directories of `source`, with their permissions and without their entries. Parents first."""
+    """Create the directories `names` in `target` with their permissions in `source`, and without their entries.
+
+    `names` must list parents first.
+    """
     for name in names:
         if name:
             with opened(target, parent_of(name)) as parent, suppress(FileExistsError):

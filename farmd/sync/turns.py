@@ -25,7 +25,7 @@ _POLL_S = 0.1
 
 
 class SteeredTurns:
-    """The commands for one job, and how they are carried out."""
+    """Receives a rolling operation's commands for one sync job, and switches or reverts the nodes that they name."""
 
     def __init__(self, on_step: NodeStep) -> None:
         self._on_step = on_step
@@ -35,7 +35,10 @@ class SteeredTurns:
         self._unmigrated: set[str] = set()
 
     def follow(self, nodes: CommitCoordinator, checks: ResultsByNode) -> None:
-        """Follow `commands` to the commit. `checks` are the outcomes before any switch. Raises FarmError."""
+        """Report the versions as prepared, then carry out `commands` until the commit. Raises FarmError on an abort.
+
+        `checks` are the checks' outcomes before any switch.
+        """
         path, offer = next(iter(nodes.offers.items()))
         self._unmigrated = {path for path, offer in nodes.offers.items() if offer.version.has_migration}
         failing = {}
@@ -61,7 +64,10 @@ class SteeredTurns:
         raise DEPLOY_ABANDONED.error(path=path)
 
     def _await_end(self, nodes: CommitCoordinator) -> tuple[str, str]:
-        """Return `commit`, or `abort` with its cause; neither if the operation has gone silent."""
+        """Carry out switch and revert commands until the job ends, and return the final command and its cause.
+
+        That is `commit`, `abort`, or "" if the operation has gone silent.
+        """
         is_sound = True
         while time.monotonic() - self.asked_s < ABANDONED_S:
             nodes.drop_gone()
@@ -76,7 +82,9 @@ class SteeredTurns:
         return "", ""
 
     def _steer(self, nodes: CommitCoordinator, command: str, name: str) -> bool:
-        """Switch or revert one node, and report how that went. Returns False if it has failed."""
+        """Carry out `command`, `switch` or `revert`, on the node `name` and report it. Return False
+        if it has failed.
+        """
         try:
             if command == "switch":
                 has_answered = self._switch(nodes, name)
@@ -89,11 +97,14 @@ class SteeredTurns:
         return True
 
     def _switch(self, nodes: CommitCoordinator, name: str) -> bool:
+        """Switch the node `name` tentatively, with the migrations that no node has run yet. Return
+        whether it answered.
+        """
         nodes.members()
         migrates = sorted(self._unmigrated & nodes.paths_of(name))
         self._unmigrated.difference_update(migrates)
-        own = partial(nodes.transaction.switch_tentatively, migrates)
-        has_answered = name in nodes.ask([name], calls.SwitchTentatively(migrates), own)
+        switch_here = partial(nodes.transaction.switch_tentatively, migrates)
+        has_answered = name in nodes.ask([name], calls.SwitchTentatively(migrates), switch_here)
         if migrates and not has_answered:  # Another node must not run it a second time.
             raise MIGRATION_CUT_OFF.error(node=name)
         return has_answered

@@ -33,10 +33,10 @@ _SCAN_S, _BLIND_SCAN_S = 600.0, 30.0
 
 
 class SyncUpkeep:
-    """`start` runs the steps; tests call them one by one."""
+    """The sync agent's background work. `start` runs its steps in threads; tests call them one by one."""
 
     def __init__(self, node: SyncNode, on_change: Callable[[], None] = lambda: None) -> None:
-        """`on_change` is called when `paths` or the node's `sure_ns` is new."""
+        """Set up the background work for `node`. `on_change` is called when `paths` or `sure_ns` is new."""
         self._node, self._on_change = node, on_change
         self.paths: list[SharedPathData] = [node.data_of(tree) for tree in node.trees.values()]
         self.silent: dict[str, str] = {}
@@ -52,11 +52,12 @@ class SyncUpkeep:
         """The node's `sure_ns`, as it was before `paths` were read. So they include what the node has heard by then."""
 
     def start(self) -> None:
-        """Run until the process ends."""
+        """Start the three threads that repeat `follow_others`, `poll` and `survey` until the process ends."""
         for step, event in ((self.follow_others, self._woken), (self.poll, None), (self.survey, self._news)):
             threading.Thread(target=self._repeat, args=(step, event or threading.Event()), daemon=True).start()
 
     def _repeat(self, step: Callable[[], float], woken: threading.Event) -> None:
+        """Run `step` forever, pausing for the seconds that it returns or until `woken` is set. Errors are logged."""
         while True:
             woken.clear()
             try:
@@ -67,12 +68,12 @@ class SyncUpkeep:
             woken.wait(pause_s)
 
     def wake(self) -> None:
-        """The view has changed, or another node has called."""
+        """Run `follow_others` and `survey` now, because the view has changed or another node has called."""
         self._woken.set()
         self._news.set()
 
     def survey(self) -> float:
-        """Bring `paths` up to date. Returns the seconds until the next step, as the other steps do."""
+        """Update `paths`, the status of each shared path. Return the seconds until the next run."""
         node = self._node
         with node.switching:
             sure_ns = node.sure_ns
@@ -85,7 +86,7 @@ class SyncUpkeep:
         return 1.0
 
     def follow_others(self) -> float:
-        """Learn the newest versions, and fetch them."""
+        """Ask the other nodes for their versions, and fetch newer ones. Return the seconds until the next run."""
         node = self._node
         if node.work is SyncWork.PUBLISHING:
             return _ASK_SOON_S
@@ -102,17 +103,20 @@ class SyncUpkeep:
         return _ASK_SOON_S if node.members and node.sure_ns <= node.view.away_ns else _ASK_S
 
     def lagging(self) -> list[str]:
-        """The other members of the view that lack a version, by their last answer."""
+        """Return the other members of the view that lacked one of this node's versions at their last answer."""
         node = self._node
         if node.work is SyncWork.PUBLISHING:
             return []
-        heard = ((name, one) for name, one in self.heard.items() if name in node.members)
+        heard = ((name, answer) for name, answer in self.heard.items() if name in node.members)
         return sorted(
-            name for name, one in heard if any(one.held[path] < node.ledger[path].version for path in one.held)
+            name for name, answer in heard if any(answer.held[path] < node.ledger[path].version for path in answer.held)
         )
 
     def poll(self, now_s: float | None = None) -> float:
-        """Notice changes here, clear up after a transaction, repeat a failed reload, and publish for `auto`."""
+        """Detect local changes, tidy up after transactions, retry failed reloads, and publish `auto` paths.
+
+        Return the seconds until the next run.
+        """
         node, now_s = self._node, now_s or time.monotonic()
         for tree in node.trees.values():
             if tree.has_switched and now_s - node.ended_s < QUIET_S:
@@ -134,6 +138,10 @@ class SyncUpkeep:
         return _POLL_S
 
     def _inspect(self, tree: SharedTree, now_s: float) -> None:
+        """Tidy `tree`, retry a reload that it is owed, update its local changes, and prune its store.
+
+        After a failure, the tree is left alone for `_RETRY_S`.
+        """
         node = self._node
         if now_s - self._failed_s.get(tree.path, -inf) < _RETRY_S:
             return
@@ -153,6 +161,7 @@ class SyncUpkeep:
             tree.cause, self._failed_s[tree.path] = error.cause, now_s
 
     def _is_due(self, tree: SharedTree, now_s: float) -> bool:
+        """Return whether `tree` is to be published automatically now: it has changes, and they have settled."""
         live = tree.live
         if not tree.config.auto or not significant(live.local) or now_s - live.changed_s < QUIET_S:
             return False
@@ -163,6 +172,7 @@ class SyncUpkeep:
         return (tried_s < live.changed_s or now_s - tried_s > _RETRY_S) and self._node.state_of(tree) == "current"
 
     def _publish(self, due: list[SharedTree], now_s: float) -> None:
+        """Publish the `auto` trees `due`, and record the cause of a failure in each."""
         self._tried_s |= {tree.path: now_s for tree in due}
         try:
             Publication(self._node, SyncRequest([tree.path for tree in due], by="auto"), lambda *_: None).publish()

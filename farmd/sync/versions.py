@@ -41,7 +41,7 @@ class Version:
 
     @property
     def is_undo(self) -> bool:
-        """Whether farmd made it to undo the version before it."""
+        """Whether farmd has made this version to undo the one before it."""
         return self.parent_ns in self.rejected_ns or is_undo_note(self.note)
 
 
@@ -69,7 +69,9 @@ class PeerVersions:
 
 
 def is_conclusive(others: Collection[str], answers: Mapping[str, PeerVersions]) -> bool:
-    """Whether a node that was away now knows the newest versions. `others` are the other members of its view.
+    """Return whether `answers` prove that a node which was away now knows the newest versions.
+
+    `others` are the other members of its view.
 
     1. A publication begins without this node. 2. This node returns, and hears of the old version only. 3. The others
     switch. So no answer counts while a publication is under way.
@@ -80,18 +82,18 @@ def is_conclusive(others: Collection[str], answers: Mapping[str, PeerVersions]) 
 
 
 def next_version(known: Iterable[Version], now_ns: int, node: str, by: str, note: str) -> Version:
-    """A version that outranks all `known` ones, even if this node's clock is behind."""
+    """Return a new version that outranks all `known` ones, even if this node's clock is behind."""
     known = [NO_VERSION, *known]
-    return Version(max(now_ns, max(known).at_ns + 1), node, max(one.number for one in known) + 1, by, note)
+    return Version(max(now_ns, max(known).at_ns + 1), node, max(version.number for version in known) + 1, by, note)
 
 
 def is_bypassed(mine: Version, theirs: Iterable[Version]) -> bool:
-    """Whether one of the later versions `theirs` was made without knowing of `mine`, as in a partition."""
-    return any(one.parent_ns < mine.at_ns < one.at_ns for one in theirs)
+    """Return whether one of the later versions `theirs` was made without knowing of `mine`, as in a partition."""
+    return any(version.parent_ns < mine.at_ns < version.at_ns for version in theirs)
 
 
 def rejected_in(history: Sequence[Version]) -> tuple[int, ...]:
-    """The `rejected_ns` that a path's versions know of together, oldest first."""
+    """Return the `at_ns` of the last rejected versions that a path's `history` knows of, oldest first."""
     rejected: set[int] = set()
     for version in history:
         rejected.update(version.rejected_ns)
@@ -101,7 +103,7 @@ def rejected_in(history: Sequence[Version]) -> tuple[int, ...]:
 
 
 def version_before(history: Sequence[Version]) -> Version | None:
-    """Where a rollback leads by default. None: this node has no such version.
+    """Return the version in `history` to which a rollback leads by default, or None if there is none.
 
     After an undo that is the current version: the last publication is undone already, and nobody has asked for more.
     """
@@ -112,11 +114,13 @@ def version_before(history: Sequence[Version]) -> Version | None:
 
 
 def version_at(history: Sequence[Version], at_ns: int) -> Version | None:
-    """The version that a path had at a time, or its first one. None: this node has missed it, or has dropped it.
+    """Return the version that a path had at the time `at_ns`, or its first one if it had none yet.
+
+    Return None if this node has missed that version, or has dropped it.
 
     `history` are the versions that this node has held, oldest first.
     """
-    later = next((place for place, one in enumerate(history) if one.at_ns > at_ns), None)
+    later = next((place for place, version in enumerate(history) if version.at_ns > at_ns), None)
     if later is None:
         return history[-1]
     if later and history[later - 1].at_ns in (at_ns, history[later].parent_ns):

@@ -38,13 +38,13 @@ class TreeWatch:
         self.add("")
 
     def close(self) -> None:
-        """End all watches."""
+        """Close the inotify descriptor, which ends all watches."""
         if self._fd >= 0:
             os.close(self._fd)
         self._fd = -1
 
     def add(self, top: str) -> None:
-        """Watch a directory that has appeared, and all below it. Call this before looking at its entries."""
+        """Watch the new directory `top` and all directories below it. Call this before reading its entries."""
         if self.is_blind or not trees.is_directory(self._root, top) or not self._add(top):
             return
         for name, entry in trees.walk(self._root, top, self._patterns):
@@ -52,6 +52,10 @@ class TreeWatch:
                 self._add(name)
 
     def _add(self, name: str) -> bool:
+        """Add an inotify watch for the directory `name`, and return whether it is watched now.
+
+        If the kernel refuses a watch, all watches are given up, and `is_blind` is set.
+        """
         if self.is_blind or trees.is_excluded(self._patterns, name):
             return False
         mask = _EVENTS | _ONLY_DIRECTORY | _NO_FOLLOW | _NOT_UNLINKED
@@ -65,8 +69,8 @@ class TreeWatch:
         return True
 
     def take(self) -> Changes:
-        """The names that something has happened to since the last call, excluded ones too."""
-        found: Changes = {}
+        """Return the names that inotify has reported since the last call, including excluded ones."""
+        changes: Changes = {}
         moved = set()
         for number, mask, entry in self._events():
             self.has_missed |= bool(mask & _OVERFLOW)
@@ -75,24 +79,25 @@ class TreeWatch:
             elif (folder := self._names.get(number)) is not None and mask & _EVENTS:
                 name = trees.joined(folder, entry) if entry else folder
                 if not entry or (mask & _ATTRIB and mask & _IS_DIRECTORY):
-                    found.setdefault(name, ChangeKind.PERMISSIONS)
+                    changes.setdefault(name, ChangeKind.PERMISSIONS)
                 else:
-                    found[name] = ChangeKind.CHANGED
+                    changes[name] = ChangeKind.CHANGED
                 if mask & _MOVED_FROM and mask & _IS_DIRECTORY:
                     moved.add(name)
         for number in [number for number, name in self._names.items() if is_within(name, moved)] if moved else ():
             del self._names[number]
             with suppress(OSError):
                 libc.call("inotify_rm_watch", self._fd, number)
-        return found
+        return changes
 
     def _events(self) -> list[tuple[int, int, str]]:
+        """Read the pending inotify events, and return the watch number, mask and entry name of each."""
         events: list[tuple[int, int, str]] = []
         with suppress(BlockingIOError):
             while self._fd >= 0 and len(events) < 1 << 16:  # A busy writer must not keep the caller here.
-                data, at = os.read(self._fd, 1 << 16), 0
-                while at < len(data):
-                    number, mask, _, length = _HEAD.unpack_from(data, at)
-                    at += _HEAD.size + length
-                    events.append((number, mask, os.fsdecode(data[at - length : at].rstrip(b"\0"))))
+                data, offset = os.read(self._fd, 1 << 16), 0
+                while offset < len(data):
+                    number, mask, _, length = _HEAD.unpack_from(data, offset)
+                    offset += _HEAD.size + length
+                    events.append((number, mask, os.fsdecode(data[offset - length : offset].rstrip(b"\0"))))
         return events

@@ -46,12 +46,15 @@ class AgentKeys(Keys):
 
     @cache  # noqa: B019 - a process has one
     def client(self) -> ssl.SSLContext:
-        """See `Keys.client`."""
+        """Return the cached TLS context for outgoing connections. See `Keys.client`."""
         return super().client()
 
     @cache  # noqa: B019
     def server(self) -> ssl.SSLContext:
-        """Without session tickets, which nobody uses and which double the cost of a call."""
+        """Return the cached TLS context for incoming connections, without session tickets.
+
+        Nobody uses the tickets, and they double the cost of a call.
+        """
         context = super().server()
         context.num_tickets = 0
         return context
@@ -67,11 +70,14 @@ class SyncChannel:
         self._port = port
 
     def allow_stalls(self) -> None:
-        """Bear with a peer that stops reading while its disk is busy."""
+        """Raise the connection's TCP timeout, so that a peer may stop reading while its disk is busy."""
         self._tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, _STALLED_S * 1000)
 
     def for_engine(self) -> AbstractContextManager[socket.socket]:
-        """Hand the rest of the connection to the checksum engine, for release f4aa1ade."""
+        """Return a context manager for a plain socket over this connection, for the checksum engine.
+
+        Only peers of release f4aa1ade need that.
+        """
         self.allow_stalls()
         return in_plain(cast(ssl.SSLSocket, self._tls))
 
@@ -81,18 +87,18 @@ class SyncChannel:
             self._tcp.shutdown(socket.SHUT_RDWR)
 
     def send(self, message: Message | FarmError) -> None:
-        """Send a request, an answer or a refusal."""
+        """Send one framed `message` to the peer: a request, an answer or an error."""
         self.write(_FRAMING.frame(answer_line(0, message)))
 
     def write(self, data: bytes) -> None:
-        """Send raw bytes."""
+        """Send `data` to the peer as raw, unframed bytes."""
         try:
             self._tls.sendall(data)
         except OSError as error:
             raise self._broken(reason(error)) from error
 
     def receive(self, within_s: float | None = None) -> Message:
-        """The next message. Raises it if it is a refusal."""
+        """Receive the peer's next message within `within_s`. If the message is an error, raise it."""
         try:
             self._tls.settimeout(within_s)
             length = _FRAMING.length(self.read(HEADER_BYTES))
@@ -111,7 +117,7 @@ class SyncChannel:
         within_s: float | None = None,
         on_step: Callable[[PeerStep], None] | None = None,
     ) -> Reply:
-        """Send a request, and return its answer. `on_step` gets the progress that comes before that."""
+        """Send `call` to the peer, and return its reply. `on_step` gets the progress that comes before the reply."""
         self.send(call.encode())
         while "step" in (message := self.receive(within_s)):
             if on_step is not None:
@@ -119,7 +125,7 @@ class SyncChannel:
         return call.read_reply(message)
 
     def read(self, count: int) -> bytes:
-        """Receive so many raw bytes."""
+        """Receive exactly `count` raw bytes from the peer."""
         pieces = []
         try:
             while count > 0:
@@ -132,12 +138,16 @@ class SyncChannel:
         return b"".join(pieces)
 
     def _broken(self, cause: str) -> FarmError:
+        """Return the error that the peer is unreachable because of `cause`."""
         return SYNC_UNREACHABLE.error(peer=self.peer, port=self._port, cause=cause)
 
 
 @contextmanager
 def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, slack: int) -> Iterator[SyncChannel]:
-    """A connection to the agent at `address`. `slack`: see `Timing.slack`."""
+    """Connect to the sync agent of `peer` at `address` by mutual TLS, and yield the channel. Raises FarmError.
+
+    For `slack`, see `Timing.slack`.
+    """
     with ExitStack() as stack:
         try:
             raw = stack.enter_context(socket.create_connection((address, port), _CONNECT_S * slack, (own_address, 0)))
@@ -151,12 +161,16 @@ def dialled(peer: str, address: str, port: int, own_address: str, keys: Keys, sl
 
 @contextmanager
 def accepted(raw: socket.socket, peer: str, port: int, keys: Keys, slack: int) -> Iterator[SyncChannel]:
-    """The same for a call that has come in. Raises PeerError and OSError."""
+    """Secure the incoming connection `raw` of `peer` by mutual TLS, and yield the channel.
+
+    Raises PeerError and OSError.
+    """
     with raw, raw.dup() as tcp, secured(_tuned(raw, slack), keys, WITNESS, server=True) as tls:
         yield SyncChannel(tls, tcp, peer, port)
 
 
 def _tuned(raw: socket.socket, slack: int) -> socket.socket:
+    """Turn on TCP keep-alives, no-delay and a timeout for a dead peer on the socket `raw`, and return it."""
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     options = {socket.TCP_NODELAY: 1, socket.TCP_KEEPIDLE: 1, socket.TCP_KEEPINTVL: 1}
     for option, value in (options | {socket.TCP_USER_TIMEOUT: _DEAD_S * slack * 1000}).items():
