@@ -201,12 +201,12 @@ class TreeRecorder:
             self._count(BLOCK_BYTES)
         return self._packs.put(bytes(digests))
 
-    def _entry(self, found: os.stat_result, extended: dict[str, str], size: int, data: str) -> ManifestEntry:
+    def _entry(self, status: os.stat_result, extended: dict[str, str], size: int, data: str) -> ManifestEntry:
         """Build the manifest entry for a file with the stat result `status`, with its owner given by name."""
-        user = self._owners.user(found.st_uid)
-        group = self._owners.group(found.st_gid)
-        inode = found.st_ino if found.st_nlink > 1 else 0
-        return ManifestEntry(found.st_mode, user, group, extended, size, data, found.st_mtime_ns, inode)
+        user = self._owners.user(status.st_uid)
+        group = self._owners.group(status.st_gid)
+        inode = status.st_ino if status.st_nlink > 1 else 0
+        return ManifestEntry(status.st_mode, user, group, extended, size, data, status.st_mtime_ns, inode)
 
     def _unreadable(self, name: str, cause: str) -> FarmError:
         """Return the error that the entry `name` cannot be read because of `cause`."""
