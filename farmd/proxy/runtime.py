@@ -23,7 +23,9 @@ _HAS_STATUS = re.compile(r" meth=\d+ status=[2-5]\d\d ")
 _FIRST_GET = re.compile(
     r"conn_retries=0\b.*?\n +backend=\S+ [^\n]*addr=\S+:(\d+)\n.*? nice=0 .*? meth=[012] status=-1 ", re.DOTALL
 )
-"""In `show sess ID`: no repeat yet, its local port, no mark against a retry, OPTIONS, GET or HEAD, and no answer."""
+"""Matches in `show sess ID`: no retry yet, the local port, no mark against a retry, OPTIONS, GET or HEAD, and no
+answer.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,12 +54,12 @@ class ProxyReading:
     maps: Mapping[str, Mapping[str, str]]
 
     def counts(self, node: NodeId) -> RequestCounts:
-        """Return those of a node in both backends."""
+        """Return the request counts of `node`, summed over both backends."""
         return sum((servers[node].counts for servers in self.servers.values() if node in servers), NO_REQUESTS)
 
 
 async def read(site: ProxySite) -> ProxyReading:
-    """Return the counters, and all that `commands_for` may change."""
+    """Read the running HAProxy's counters, and the servers and maps that `commands_for` may change."""
     questions = ["show info", "show stat -1 4 -1", f"show map {FIRST_CHOICES}", f"show map {CHALLENGES}"]
     # An empty line ends each answer, so an empty answer is one newline.
     answers = re.findall(r"((?:.+\n)*)\n", await ask(site, questions))
@@ -72,18 +74,22 @@ async def read(site: ProxySite) -> ProxyReading:
 
 
 def _servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
+    """Parse the CSV of HAProxy's `show stat` into the servers that have an address, by backend and node."""
     head, *lines = stat.splitlines()
     columns = head.removeprefix("# ").split(",")
-    found: dict[str, dict[NodeId, ServerReading]] = {REQUESTS: {}, STREAMS: {}}
+    servers: dict[str, dict[NodeId, ServerReading]] = {REQUESTS: {}, STREAMS: {}}
     for line in lines:
-        if line.partition(",")[0] in found and f",{NO_ADDRESS}:" not in line:
+        if line.partition(",")[0] in servers and f",{NO_ADDRESS}:" not in line:
             row = dict(zip(columns, line.split(","), strict=False))
-            found[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _server(row)
-    return found
+            servers[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _server(row)
+    return servers
 
 
 def _server(row: Mapping[str, str]) -> ServerReading:
+    """Convert one row of HAProxy's `show stat` to a `ServerReading`."""
+
     def total(*columns: str) -> int:
+        """Return the sum of these numeric `columns` of the row; an empty one counts as 0."""
         return sum(int(row[column] or 0) for column in columns)
 
     counts = RequestCounts(
@@ -108,7 +114,10 @@ def _server(row: Mapping[str, str]) -> ServerReading:
 def commands_for(
     site: ProxySite, reading: ProxyReading, routing: ProxyRouting, challenges: Mapping[str, str]
 ) -> Iterator[str]:
-    """Yield the commands that make HAProxy what it should be. Servers come before others go, so one is always there."""
+    """Yield the runtime commands that bring HAProxy from `reading` to `routing` and `challenges`.
+
+    Servers are enabled before others are disabled, so that one is always there.
+    """
     for backend, servers in reading.servers.items():
         for node, address in site.addresses.items():
             server = servers.get(node)
@@ -131,7 +140,7 @@ def commands_for(
 
 
 async def repeatable_ports(site: ProxySite, node: NodeId) -> set[int]:
-    """Return the local ports of the requests that wait for a node's answer, and that HAProxy would repeat."""
+    """Return the local ports of the requests that wait for an answer of `node`, and that HAProxy would retry."""
     return {int(first_get[1]) for stream in await _requests_at(site, node) if (first_get := _FIRST_GET.search(stream))}
 
 
@@ -149,7 +158,7 @@ async def _requests_at(site: ProxySite, node: NodeId) -> list[str]:
 
 
 async def ask(site: ProxySite, commands: Sequence[str]) -> str:
-    """Return what HAProxy answers to these commands."""
+    """Send `commands` to HAProxy's runtime socket, and return its answers as one text."""
     answers = []
     for first in range(0, len(commands), _COMMANDS_AT_ONCE):
         async with asyncio.timeout(_ANSWER_S):
