@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The client of a node's API, on its socket or over HTTPS: blocking, standard library only, one connection a call.
 
-It never repeats a request. On the socket it writes HTTP by hand: importing http.client takes longer than most commands.
-It gives farmd 95 % of the caller's time limit, so that farmd's word on a silent node still arrives.
+It never retries a request. On the socket it writes HTTP by hand: importing http.client takes longer than most commands.
+It gives farmd 95 % of the caller's time limit, so that farmd's error about a silent node still arrives.
 """
 
 from __future__ import annotations
@@ -73,17 +73,17 @@ T = TypeVar("T")
 
 
 def network_socket(api_socket: Path) -> Path:
-    """The socket to which farm-web passes requests from the network. It is in the folder of `api_socket`."""
+    """Return the socket to which farm-web passes requests from the network. It is in the folder of `api_socket`."""
     return api_socket.with_name("web.sock")
 
 
 def start_failure_file(api_socket: Path) -> Path:
-    """The file in which a farmd that cannot start says why. One that starts removes it."""
+    """Return the file in which a farmd that cannot start writes the reason. A successful start removes the file."""
     return api_socket.with_name("start-failure")
 
 
 def why_not_started(api_socket: Path) -> str:
-    """Why the last start of farmd has failed; "" if it has not."""
+    """Return the reason why the last start of farmd has failed, or "" if it has not failed."""
     try:
         return start_failure_file(api_socket).read_text(errors="replace").strip().rstrip(".")
     except OSError:
@@ -91,12 +91,12 @@ def why_not_started(api_socket: Path) -> str:
 
 
 def module_path(name: str) -> str:
-    """The URL path of a module in the API."""
+    """Return the URL path of the module `name` in the API."""
     return f"/v1/modules/{quote(name, safe='')}"
 
 
 def roll_path(roll: str) -> str:
-    """The URL path of a rolling operation in the API."""
+    """Return the URL path of the rolling operation `roll` in the API."""
     return f"/v1/rolls/{quote(roll, safe='')}"
 
 
@@ -128,7 +128,7 @@ class Client:
         token: str = "",
         ca_file: Path | str | None = None,
     ) -> None:
-        """With `node`, that farmd passes each call on to this node.
+        """Create a client. With `node`, the farmd at `path` forwards each call to that node.
 
         A URL needs a `token`. Its certificate must be signed by `ca_file`, or else by an authority of this system.
         """
@@ -139,50 +139,54 @@ class Client:
         self._https = _HttpsNode(str(path), token, ca_file) if is_url else None
 
     def on(self, node: str, timeout_s: float | None = None) -> Client:
-        """A client whose calls are passed on to `node`."""
+        """Return a copy of this client whose calls are forwarded to `node`."""
         other = copy.copy(self)
         other._node, other.timeout_s = node, timeout_s or self.timeout_s
         return other
 
     def status(self) -> Answer[FarmStatus]:
-        """The farm as this node sees it."""
+        """Return the cluster's status as this node sees it."""
         return self._call("GET", "/v1/status", "FarmStatus")
 
     def other_statuses(self, status: FarmStatus, within_s: float = 2.0) -> dict[str, FarmStatus | str]:
-        """Ask the members besides the one that gave `status`, all at once. A text says why one gave no status."""
+        """Fetch in parallel the statuses of the nodes besides the one that gave `status`, by name.
+
+        A text in place of a status says why that node gave none.
+        """
         from threading import Thread
 
         from farmd.diagnosis import nodes_to_ask
 
-        said: dict[str, FarmStatus | str] = {}
+        statuses: dict[str, FarmStatus | str] = {}
 
         def ask(node: str) -> None:
+            """Store the status of `node`, or the reason why it cannot be fetched."""
             try:
-                said[node] = self.on(node, min(self.timeout_s, within_s)).status().data
+                statuses[node] = self.on(node, min(self.timeout_s, within_s)).status().data
             except FarmError as error:
-                said[node] = f"{node} cannot be asked: {error.cause}"
+                statuses[node] = f"{node} cannot be asked: {error.cause}"
 
         threads = [Thread(target=ask, args=(node,), daemon=True) for node in nodes_to_ask(status)]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join()
-        return said
+        return statuses
 
     def counters(self) -> Answer[Counters]:
-        """Packets by rule, reason and verdict."""
+        """Return the filter's packet counts on this node, by rule, reason and verdict."""
         return self._call("GET", "/v1/counters", "Counters")
 
     def traffic_history(self, seconds: int) -> Answer[TrafficHistoryData]:
-        """Each service's traffic on this node in the last `seconds`, which are at most six hours."""
+        """Return each service's traffic on this node in the last `seconds`, which are at most six hours."""
         return self._call("GET", f"/v1/traffic/history?seconds={seconds}", "TrafficHistory")
 
     def busiest_clients(self) -> Answer[BusiestClients]:
-        """The clients that send this node the most packets. It samples them for a second."""
+        """Return the clients that send this node the most packets. farmd samples them for a second."""
         return self._call("GET", "/v1/traffic/clients", "BusiestClients", extra_s=3)
 
     def events(self, after: int = 0, limit: int = 100, wait_s: float = 0.0) -> Answer[EventList]:
-        """Up to `limit` events after id `after`; when there are none, wait up to `wait_s` (60 at most) for one.
+        """Return up to `limit` events after the id `after`. If there are none, wait up to `wait_s` (60 at most).
 
         A negative `after` counts back from the last id: -20 begins with the newest 20.
         """
@@ -204,7 +208,7 @@ class Client:
         return self._change(member, "weight", {"weight": weight, "group": group})
 
     def blocks(self) -> Answer[BlockList]:
-        """The clients that all nodes refuse."""
+        """Return the blocked addresses and networks, which all nodes refuse."""
         return self._call("GET", "/v1/blocks", "BlockList", extra_s=10)
 
     def block(
@@ -243,6 +247,7 @@ class Client:
     def _change_blocks(
         self, body: dict[str, Any], file_entries: Sequence[str] | None, options: Mapping[str, object]
     ) -> Answer[BlockResult]:
+        """Post a change of the block list: `body`, with `file_entries` and those `options` that are set."""
         from farmd.compat.block_sources import send_block
 
         body |= {key: value for key, value in options.items() if value not in (None, False)}
@@ -260,10 +265,12 @@ class Client:
         packet: str | None = None,
         identification: int | None = None,
     ) -> Answer[Explanation]:
-        """Which node serves this client, and why. `packet` is a `PacketKind`; None: one that opens a connection."""
-        given = {"client": client, "port": port, "vip": vip, "vport": vport, "protocol": protocol}
-        given |= {"packet": packet, "id": identification}
-        query = urlencode({name: value for name, value in given.items() if value is not None})
+        """Explain which node serves `client`, and why. `packet` is a `PacketKind`; None means one that opens a
+        connection.
+        """
+        parameters = {"client": client, "port": port, "vip": vip, "vport": vport, "protocol": protocol}
+        parameters |= {"packet": packet, "id": identification}
+        query = urlencode({name: value for name, value in parameters.items() if value is not None})
         return self._call("GET", f"/v1/explain?{query}", "Explanation")
 
     def reload(self) -> Answer[Operation]:
@@ -271,30 +278,32 @@ class Client:
         return self._call("POST", "/v1/reload", "Operation", {})
 
     def reloaded(self) -> Answer[Operation]:
-        """`accepted` is False while farmd is about to restart, as it does for a reload."""
+        """Ask whether the last reload is over. `accepted` is False while farmd is about to restart for it."""
         return self._call("GET", "/v1/reload", "Operation")
 
     def invite(self, replaced: str = "", *, alone: bool = False) -> Answer[dict[str, Any]]:
-        """A token that lets one server into the cluster, and the address that this new server must call.
+        """Create a token that lets one server join the cluster. The answer also has the address that the server must
+        call.
 
         With `replaced` the server takes the place of that lost member; `alone`: even without a majority.
         """
         return self._call("POST", "/v1/invitations", "Invitation", {"replaced": replaced, "alone": alone})
 
     def configuration(self) -> Answer[dict[str, Any]]:
-        """The newest revision of the cluster's configuration, and whether it is in force."""
+        """Return the newest revision of the cluster's configuration, and whether it is in force."""
         return self._call("GET", "/v1/configuration", "Configuration")
 
     def revisions(self) -> Answer[dict[str, Any]]:
-        """The revisions of the configuration, oldest first."""
+        """Return the revisions of the cluster's configuration, oldest first."""
         return self._call("GET", "/v1/configuration/revisions", "RevisionList")
 
     def revision(self, number: int) -> Answer[dict[str, Any]]:
-        """One revision, and what it changed."""
+        """Return the configuration's revision `number`, and what it changed."""
         return self._call("GET", f"/v1/configuration/revisions/{number}", "Revision")
 
     def change_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
-        """Make the next revision. Without `farm_toml` or `revision` it is made of the files on that server.
+        """Create the configuration's next revision. Without `farm_toml` or `revision` it is made of the node's own
+        files.
 
         `confirm_s`: farmd undoes the change after this time, unless a call with `confirm` keeps it;
         `alone`: even without a majority;
@@ -304,7 +313,7 @@ class Client:
         return self._call("POST", "/v1/configuration", "Change", wanted)
 
     def compare_configuration(self, **wanted: Any) -> Answer[dict[str, Any]]:
-        """What `change_configuration` would change; ConfigError if it would be refused."""
+        """Return what `change_configuration` would change. Raise ConfigError if the change would be refused."""
         return self._call("POST", "/v1/configuration/difference", "Change", wanted)
 
     def send_package(self, offset: int, data: str) -> Answer[dict[str, Any]]:
@@ -316,19 +325,21 @@ class Client:
         return self._call("POST", "/v1/upgrade", "Upgrade", {"sha256": sha256})
 
     def upgrade_state(self) -> Answer[dict[str, Any]]:
-        """Which version is installed, and the state of the last upgrade."""
+        """Return which version of farmd is installed, and the state of the last upgrade."""
         return self._call("GET", "/v1/upgrade", "Upgrade")
 
     def support(self) -> Answer[SupportFileData]:
-        """An archive with the status and logs of all servers. farmd needs some seconds to collect them."""
+        """Return an archive with the status and logs of all nodes. farmd needs some seconds to collect them."""
         return self._call("GET", "/v1/support", "SupportFile")
 
     def survey_vips(self, vips: Sequence[str], services: Sequence[str] = ()) -> Answer[dict[str, Any]]:
-        """What listens at `vips` on that node, and which `services`, such as `192.0.2.1 80/tcp`, answer it."""
+        """Return what listens at `vips` on this node, and which of `services`, such as `192.0.2.1
+        80/tcp`, answer it.
+        """
         return self._call("POST", "/v1/vip-survey", "VipSurvey", {"vips": vips, "services": services}, extra_s=60)
 
     def leave(self, *, force: bool = False, within_s: int = LEAVE_WITHIN_S) -> Answer[Operation]:
-        """Let this node leave the farm as planned; connections that have not ended `within_s` are cut.
+        """Take this node out of service as planned. Connections that have not ended `within_s` are cut.
 
         Refused without `force` if nobody would serve any more.
         """
@@ -339,11 +350,11 @@ class Client:
         return self._call("POST", "/v1/certificate", "Operation", {"chain": chain, "key": key})
 
     def sync(self) -> Answer[SyncData]:
-        """This node's shared paths: their versions, and what was changed here."""
+        """Return the state of this node's shared paths: their versions, and their unpublished changes."""
         return self._call("GET", "/v1/sync", "Sync")
 
     def sync_history(self) -> Answer[SyncHistory]:
-        """The versions of the shared paths that this node can go back to."""
+        """Return the versions of the shared paths that this node can roll back to."""
         return self._call("GET", "/v1/sync/history", "SyncHistory")
 
     def begin_sync(self, action: str = "publish", paths: Sequence[str] = (), **wanted: Any) -> Answer[SyncJob]:
@@ -356,7 +367,7 @@ class Client:
         return self._call("POST", "/v1/sync", "SyncJob", {"action": action, "paths": list(paths), **wanted})
 
     def sync_job(self, job: str, after: int = 0) -> Answer[SyncJob]:
-        """The steps of a job after the first `after`. Waits up to a second for one."""
+        """Return the steps of the sync job `job` after the first `after`. Waits up to a second for a new step."""
         return self._call("GET", f"/v1/sync/jobs/{quote(job, safe='')}?after={after}", "SyncJob", extra_s=1)
 
     def steer_sync(self, job: str, command: str, node: str = "", cause: str = "") -> Answer[SyncJob]:
@@ -398,7 +409,7 @@ class Client:
         return self._call("GET", f"/v1/patch/jobs/{quote(job, safe='')}?offset={offset}", "PatchJob")
 
     def users(self) -> Answer[dict[str, Any]]:
-        """Who may use the cluster from the network."""
+        """Return the accounts that may use the cluster from the network."""
         return self._call("GET", "/v1/users", "UserList")
 
     def set_user(self, name: str, **settings: str | bool | None) -> Answer[dict[str, Any]]:
@@ -410,15 +421,17 @@ class Client:
         return self._call("DELETE", f"/v1/users/{quote(name, safe='')}", "Operation")
 
     def modules(self) -> Answer[ModuleList]:
-        """The modules on this node."""
+        """Return the status of all modules on this node."""
         return self._call("GET", "/v1/modules", "ModuleList")
 
     def module(self, name: str) -> Answer[ModuleData]:
-        """One module on this node."""
+        """Return the status of the module `name` on this node."""
         return self._call("GET", module_path(name), "Module")
 
     def module_output(self, name: str, run: str = "", offset: int = -4096) -> Answer[OutputData]:
-        """What a module's script wrote from `offset` on (negative: before its end); by default in the last `run`."""
+        """Return the output of a module's script from `offset` on (negative: before its end); by default of the last
+        `run`.
+        """
         query = urlencode({"run": run, "offset": offset})
         return self._call("GET", f"{module_path(name)}/output?{query}", "ModuleOutput")
 
@@ -450,7 +463,7 @@ class Client:
         return self._call("PUT", roll_path(roll), "Roll", body)
 
     def roll(self, roll: str) -> Answer[RollData]:
-        """This node's part in a rolling operation."""
+        """Return this node's state in the rolling operation `roll`."""
         return self._call("GET", roll_path(roll), "Roll")
 
     def steer_roll(self, roll: str, command: str, **wanted: Any) -> Answer[Operation]:
@@ -458,7 +471,7 @@ class Client:
         return self._call("POST", f"{roll_path(roll)}/{command}", "Operation", wanted)
 
     def canary(self, roll: str) -> Answer[CanaryData]:
-        """How this node's clients have fared beside those of the others, since all began to `measure`."""
+        """Compare how this node's clients have fared with those of the other nodes, since all began to `measure`."""
         return self._call("GET", f"{roll_path(roll)}/canary", "Canary")
 
     def restart_in_turn(self, module: str, **wanted: bool | int) -> Answer[Operation]:
@@ -473,11 +486,11 @@ class Client:
         return self._call("POST", f"/v1/drills/{quote(module, safe='')}", "Operation", {"standby": standby})
 
     def catalogue(self) -> Answer[CatalogueData]:
-        """The ready modules: templates that come with farmd."""
+        """Return the module templates that come with farmd."""
         return self._call("GET", "/v1/catalogue", "ModuleCatalogue")
 
     def plan_module(self, name: str, wanted: ReadyOptions) -> Answer[PlanData]:
-        """The `module.toml` of a ready module for the node behind this socket."""
+        """Generate the `module.toml` that the template `name` gives on this node with the options `wanted`."""
         body = {"vip": wanted.vip, "service": wanted.service, "with": wanted.other}
         body |= {"image": wanted.image} if wanted.image else {}
         body |= {"to": wanted.to} if wanted.to else {}
@@ -485,30 +498,32 @@ class Client:
         return self._call("POST", f"/v1/catalogue/{quote(name, safe='')}", "ModulePlan", body)
 
     def examine_mirror(self, directories: Sequence[str], other: str, mirror_port: int) -> Answer[dict[str, str]]:
-        """Whether a new mirror can begin with this node's files. `loses` says why those on `other` may be better."""
+        """Check whether a new mirror can begin with this node's files. `loses` says why those on
+        `other` may be better.
+        """
         body = {"directories": "\n".join(directories), "with": other, "mirror_port": mirror_port}
         return self._call("POST", "/v1/mirror-plan", "MirrorPlan", body)
 
     def plan_mirror_change(self, name: str, wanted: MirrorOptions) -> Answer[MirrorChangePlan]:
-        """The `module.toml` of a module after a change of its mirror; "" if it stays. Ask the module's primary."""
+        """Return a module's `module.toml` after a change of its mirror; "" if it stays. Ask the module's primary."""
         lists = {"add": wanted.add, "drop": wanted.drop, "exclude": wanted.exclude, "include": wanted.include}
         body = {key: "\n".join(words) for key, words in lists.items()} | {"image": wanted.image, "with": wanted.other}
         return self._call("POST", f"{module_path(name)}/change-plan", "MirrorChangePlan", body)
 
     def mirror_change(self, name: str) -> Answer[MirrorChangeData]:
-        """How far a module's mirror is with what its `module.toml` names. The module's command `change` begins that."""
+        """Return the progress of bringing a module's mirror in line with its `module.toml`, which `change` begins."""
         return self._call("GET", f"{module_path(name)}/change", "MirrorChange")
 
     def verdict(self) -> Answer[ClusterVerdict]:
-        """The health of the cluster and of each service, and the causes of what is wrong. Asks no other node."""
+        """Return the health of the cluster and of each service, and the causes of what is wrong. Asks no other node."""
         return self._call("GET", "/v1/verdict", "ClusterVerdict")
 
     def stories(self) -> Answer[StoryList]:
-        """Why things failed over, newest last, without timelines."""
+        """Return the stories that tell why things failed over, newest last, without their timelines."""
         return self._call("GET", "/v1/stories", "StoryList")
 
     def story(self, ident: str) -> Answer[StoryData]:
-        """One story with its timeline."""
+        """Return the failover story `ident` with its timeline."""
         return self._call("GET", f"/v1/stories/{quote(ident, safe='')}", "Story")
 
     def test_story(self) -> Answer[Operation]:
@@ -516,15 +531,15 @@ class Client:
         return self._call("POST", "/v1/stories/test", "Operation", {}, extra_s=_SEND_S)
 
     def mirrors(self) -> Answer[dict[str, Any]]:
-        """All mirrors of this server."""
+        """Return the status of all mirrors on this node."""
         return self._call("GET", "/v1/mirrors", "MirrorList")
 
     def mirror(self, name: str) -> Answer[dict[str, Any]]:
-        """The state of one mirror."""
+        """Return the status of the mirror `name` on this node."""
         return self._call("GET", f"/v1/mirrors/{quote(name, safe='')}", "MirrorStatus")
 
     def last_write(self, mirror: str) -> Answer[dict[str, Any]]:
-        """When a file of this node's replica was last written: `at`, which is None if it has no files."""
+        """Return when a file of this node's replica was last written, as `at`, which is None if it has no files."""
         return self._call("GET", f"/v1/mirrors/{quote(mirror, safe='')}/last-write", "LastWrite", extra_s=20)
 
     def create_mirror(self, mirror: str) -> Answer[dict[str, Any]]:
@@ -532,13 +547,13 @@ class Client:
         return self._call("POST", "/v1/mirrors", "Mirror", {"mirror": mirror})
 
     def order_mirror(self, name: str, verb: str, body: dict[str, Any]) -> Answer[dict[str, Any]]:
-        """Give a mirror a command."""
+        """Send the command `verb`, such as `start` or `resync`, to the mirror `name`."""
         return self._call("POST", f"/v1/mirrors/{quote(name, safe='')}/{quote(verb, safe='')}", "Operation", body)
 
     def firewall(
         self, ports: Sequence[str], *, peer: str = "", opens: bool = False, vips: Sequence[str] = ()
     ) -> Answer[Any]:
-        """Which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens`: open them.
+        """Return which `ports`, such as `80/tcp`, this node's firewall closes to clients or `peer`. `opens` opens them.
 
         `vips` has the VIP of each port, which tells the node by which interface the clients come.
         """
@@ -548,11 +563,16 @@ class Client:
         return self._call("POST", f"/v1/firewall{query}", "Firewall", body, extra_s=80.0)
 
     def _change(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
+        """Post the command `what`, such as `drain`, for the node `member`."""
         return self._call("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)
 
     def _call(
         self, method: str, target: str, kind: str, body: dict[str, Any] | None = None, *, extra_s: float = 0.0
     ) -> Answer[Any]:
+        """Send one API request, and return its answer, which must be of `kind`. Raises FarmError.
+
+        `extra_s` is added to the client's timeout.
+        """
         if self._node is not None:
             target = target.replace("/v1/", f"/v1/nodes/{quote(self._node, safe='')}/", 1)
         within_s = self.timeout_s + extra_s
@@ -575,7 +595,9 @@ class Client:
     def _exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        """The status and the body of the answer. Raises OSError, also if the answer breaks off or is not HTTP.
+        """Send one HTTP request over the unix socket, and return the status and the body of the response.
+
+        Raises OSError, also if the response breaks off or is not HTTP.
 
         `http.client` would do this as well, but importing it takes longer than running most commands.
         """
@@ -593,9 +615,13 @@ class Client:
         return int(status[1]), body
 
     def _timed_out(self, method: str) -> FarmError:
+        """Return the error for a request that timed out. Unless `method` is GET, it says that the request may have
+        worked.
+        """
         return FARMD_TIMED_OUT.error(socket=self.path, within_s=self.timeout_s, may_be_done=method != "GET")
 
     def _unreachable(self, error: OSError) -> FarmError:
+        """Translate the socket's `error` into a FarmError that says why farmd cannot be reached."""
         kind = ANSWER_LOST
         if isinstance(error, FileNotFoundError):
             kind = NO_SOCKET
@@ -610,15 +636,17 @@ class Client:
 
 
 class _HttpsNode:
-    """A node's API on the network. It imports late, so that clients of the socket do not pay for TLS."""
+    """The HTTPS transport to a node's API. It imports lazily, so that clients of the socket do not pay for TLS."""
 
     def __init__(self, url: str, token: str, ca_file: Path | str | None) -> None:
         from farmd.base.net import tls
         from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE, NOT_A_TOKEN, NOT_AN_API_URL
 
         # Neither refusal repeats the value, which may hold a secret.
-        found = re.fullmatch(r"https://(?:(?:[\w-]{1,63}\.)*[\w-]{1,63}|\[[0-9a-f:]+\])(?::(\d+))?/?", url, re.A | re.I)
-        if found is None or int(found[1] or 0) > 65535:
+        url_match = re.fullmatch(
+            r"https://(?:(?:[\w-]{1,63}\.)*[\w-]{1,63}|\[[0-9a-f:]+\])(?::(\d+))?/?", url, re.A | re.I
+        )
+        if url_match is None or int(url_match[1] or 0) > 65535:
             raise NOT_AN_API_URL.error()
         if not re.fullmatch(r"[!-~]*", token.strip()):
             raise NOT_A_TOKEN.error()
@@ -632,7 +660,7 @@ class _HttpsNode:
     def exchange(
         self, method: str, target: str, headers: Mapping[str, str], payload: bytes, within_s: float
     ) -> tuple[int, bytes]:
-        """The status and the body of the answer. Raises FarmError."""
+        """Send one request over HTTPS, and return the status and the body of the response. Raises FarmError."""
         from ssl import SSLCertVerificationError
 
         from farmd.base.net.blocking_http import HttpEndpoint

@@ -14,20 +14,22 @@ class Listed(NamedTuple):
     example: str = ""
     """The arguments of its example."""
     completes: str = ""
-    """What a Tab offers as its first argument: a `module`, `node`, `name` (either one), `template` or `topic`."""
+    """The kind of name that Tab offers as the first argument: `module`, `node`, `name` (either),
+    `template` or `topic`.
+    """
 
 
 class Alias(NamedTuple):
     """A released spelling that the help hides. It keeps its options, its JSON and its exit codes."""
 
     shown: str
-    """What to type instead."""
+    """The current spelling of the command, to be typed instead."""
     place: str = ""
-    """As in `Listed`, if the shown command differs in its arguments or its JSON."""
+    """The alias's own `MODULE[:FUNCTION]`, if the shown command differs in its arguments or its JSON."""
 
     @property
     def command(self) -> str:
-        """`shown` without its arguments."""
+        """The command that this alias stands for: `shown` without its arguments."""
         return next(path for path in COMMANDS if f"{self.shown} ".startswith(f"{path} "))
 
 
@@ -53,7 +55,7 @@ TASKS = {
     "More about a": ("module", "node", "cluster", "mirror", "user"),
     "Tools": ("debug", "lab"),
 }
-"""The other words of the top level."""
+"""The other top-level commands and groups, by their heading in `farmctl --help`."""
 
 GROUPS = {
     "sync": "Publish this node's shared files to all nodes.",
@@ -68,7 +70,7 @@ GROUPS = {
 }
 
 DEFAULT_VERBS = {"sync": "publish"}
-"""What a group does if none of its commands is named. The other groups print their help."""
+"""The command that a group runs if none is named. The other groups print their help."""
 
 COMMANDS = {
     "status": Listed("report.status", "postgresql", "name"),
@@ -178,10 +180,11 @@ COMMANDS = {
     "lab link-down": Listed("lab", "node3"),
     "lab link-up": Listed("lab", "node3"),
 }
-"""In the order of the help."""
+"""All commands, in the order of the help."""
 
 
 def _moved(group: str, names: str) -> dict[str, Alias]:
+    """Return an alias for each space-separated command in `names` that has moved from the top level into `group`."""
     return {name: Alias(f"{group} {name}") for name in names.split()}
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers a Tab in bash, zsh or fish from the table of commands, and options from the manual's page of commands.
+"""Tab completion for bash, zsh and fish: commands from the command table, options from the manual's reference page.
 
 The shells run the scripts that Typer writes, so question and answer have Typer's forms.
 """
@@ -31,50 +31,57 @@ def typed_words() -> list[str]:
 
 
 def complete(request: str) -> int | None:
-    """Answer the shell's `request`, such as `complete_bash`, and return the exit code. None: Typer must answer."""
-    *before, begun = typed_words()
-    candidates = _options(before) if begun.startswith("-") else _candidates(before)
+    """Answer the shell's completion `request`, such as `complete_bash`, and return the exit code.
+
+    Returns None if Typer must answer instead.
+    """
+    *before, prefix = typed_words()
+    candidates = _options(before) if prefix.startswith("-") else _candidates(before)
     if request not in ("complete_bash", "complete_zsh", "complete_fish") or candidates is None:
         return None
     # zsh evaluates the answer, so it has only plain words.
-    found = [word for word in candidates if word.startswith(begun) and re.fullmatch(r"[\w.-]+", word)]
+    matches = [word for word in candidates if word.startswith(prefix) and re.fullmatch(r"[\w.-]+", word)]
     if request == "complete_zsh":
-        say(f"_arguments '*: :({' '.join(found)})'" if found else "_files")
+        say(f"_arguments '*: :({' '.join(matches)})'" if matches else "_files")
     elif request == "complete_fish" and os.environ.get("_TYPER_COMPLETE_FISH_ACTION") == "is-args":
-        return 0 if found else 1
+        return 0 if matches else 1
     else:
-        say("\n".join(found))
+        say("\n".join(matches))
     return 0
 
 
 def _options(before: Sequence[str]) -> list[str] | None:
-    """The command's own options and the global ones. None if the generated page lacks the command."""
+    """Return the long options of the command in the words `before`, with the global options.
+
+    They are read from the manual's reference page. Returns None if that page is missing or lacks the command.
+    """
     path = path_in(plain_words(before))
     path = f"{path} {DEFAULT_VERBS[path]}" if path in DEFAULT_VERBS else path
     with suppress(OSError):
         common, *sections = (manual() / "reference/commands.md").read_text(encoding="utf-8").split("\n## ")
-        own = [section for section in sections if section.startswith(f"farmctl {path}\n")]
-        if own or not path:
-            records = re.findall(r"(?m)^[-|] `(-[^`]*)`", "".join([*own, common]))
+        command_sections = [section for section in sections if section.startswith(f"farmctl {path}\n")]
+        if command_sections or not path:
+            records = re.findall(r"(?m)^[-|] `(-[^`]*)`", "".join([*command_sections, common]))
             return list(dict.fromkeys(re.findall(r"--[\w-]+", " ".join(records))))
     return None
 
 
 def _candidates(before: Sequence[str]) -> list[str]:
+    """Return the subcommands or names that may follow the words `before` on the command line."""
     previous, words = "".join(before[-1:]), plain_words(before)
     if previous in ("--node", "--with"):
         return _names("node") + [ALL] * (previous == "--node")
     path = " ".join(words)
     if path == "" or path in GROUPS:
-        below = (command.split()[len(words)] for command in COMMANDS if command.split()[: len(words)] == words)
-        return list(dict.fromkeys(below))
+        subcommands = (command.split()[len(words)] for command in COMMANDS if command.split()[: len(words)] == words)
+        return list(dict.fromkeys(subcommands))
     if path != path_in(words):  # It has its first argument.
         return []
     return _names(COMMANDS[ALIASES[path].command if path in ALIASES else path].completes)
 
 
 def _names(kind: str) -> list[str]:
-    """The names of a kind that `Listed.completes` knows. Empty if farmd does not answer at once."""
+    """Return the names to offer for `kind`, a value of `Listed.completes`. Empty if farmd does not answer at once."""
     if kind == "template":
         return sorted(file.stem for file in _TEMPLATES.glob("*.toml"))
     if kind == "topic":

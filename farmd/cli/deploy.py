@@ -103,6 +103,7 @@ def deploy(
 
 
 def _real_folder(directory: Path) -> str:
+    """Return the path of the release's `directory` with symlinks resolved. Raise FarmError if it is no directory."""
     if not os.path.isdir(directory):
         raise DEPLOY_SOURCE_MISSING.error(source=directory)
     try:
@@ -112,6 +113,7 @@ def _real_folder(directory: Path) -> str:
 
 
 def _unpack() -> str:
+    """Unpack the tar or zip archive on standard input, and return the folder that holds the release."""
     if sys.stdin is None or sys.stdin.isatty():
         raise BAD_ARCHIVE.error(cause="none was piped into farmctl")
     folder, name = archive.unpack(sys.stdin.buffer)

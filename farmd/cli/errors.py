@@ -58,7 +58,7 @@ _BY_CODE = {
 
 
 def exit_code(error: FarmError) -> ExitCode:
-    """The exit code of `error`; `FAILED` if its kind has no exit code of its own."""
+    """Return the exit code for `error`; `FAILED` if its kind has no exit code of its own."""
     return _BY_CODE.get(error.code, ExitCode.FAILED)
 
 
@@ -76,10 +76,10 @@ def print_error(error: FarmError, source: str | None = None) -> None:
 
 
 def print_error_json(error: FarmError) -> None:
-    """Write `error` as the API would, in one line. Not to stdout: a script might take it for an answer."""
+    """Write `error` to stderr as one line of the API's JSON. On stdout a script might take it for an answer."""
     print(json.dumps(envelope("Error", error_data(error)), ensure_ascii=False), file=sys.stderr)
 
 
 def exit_code_table() -> str:
-    """The codes as a table for `farmctl --help`."""
+    """Return the exit codes and their meanings as a table for `farmctl help exit-codes`."""
     return "\n".join(f"  {code:>3}  {meaning}" for code, meaning in MEANING.items())

@@ -77,6 +77,7 @@ def write_new(path: Path, data: bytes) -> None:
 
 
 def _summary(config: FarmConfig) -> str:
+    """Summarize `config`: the numbers of nodes, VIPs and rules, and the timing if it is not the default."""
     from farmd.config.farm.values import TIMINGS
 
     counts = ((config.members, "node"), (config.vips, "VIP"), (config.rules, "rule"))

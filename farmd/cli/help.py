@@ -42,27 +42,29 @@ def help(  # noqa: A001 - the command's name
     `farmctl help exit-codes` the exit codes. It needs no network and no running farmd.
     """
     root, pages = context.find_root(), topics(manual())
-    asked = " ".join(words or ()).strip("[]").lower()
-    parts = [_of_command(root, asked.split())]
-    if asked == "topics":
+    query = " ".join(words or ()).strip("[]").lower()
+    parts = [_of_command(root, query.split())]
+    if query == "topics":
         parts.append(_index(pages))
-    elif asked == "exit-codes":
+    elif query == "exit-codes":
         parts.append(exit_code_table())
     else:
-        kinds = kinds_by_code().get(asked, []) if asked else []
+        kinds = kinds_by_code().get(query, []) if query else []
         parts.append(_of_finding(kinds))
-        wanted = dict.fromkeys([asked.replace(" ", "-"), *(kind.runbook for kind in kinds)])
-        parts += [_rendered(session, pages[one], pages) for one in wanted if one in pages]
+        wanted = dict.fromkeys([query.replace(" ", "-"), *(kind.runbook for kind in kinds)])
+        parts += [_rendered(session, pages[topic], pages) for topic in wanted if topic in pages]
     if not any(parts):
         commands = [path.split()[0] for path in (*COMMANDS, *ALIASES)]
-        near = difflib.get_close_matches(asked, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
-        raise NO_SUCH_TOPIC.error(topic=asked, guesses=" or ".join(f"`farmctl help {one}`" for one in near))
+        close_matches = difflib.get_close_matches(query, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
+        raise NO_SUCH_TOPIC.error(
+            topic=query, guesses=" or ".join(f"`farmctl help {guess}`" for guess in close_matches)
+        )
     text = "\n\n".join(filter(None, parts))
-    session.emit("Help", {"topic": asked, "text": text}, text)
+    session.emit("Help", {"topic": query, "text": text}, text)
 
 
 def _of_command(context: Any, words: list[str]) -> str:
-    """The help of the command that `words` name; "" if there is none."""
+    """Return the help text of the command that `words` name, or "" if there is no such command."""
     for word in words:
         if (command := getattr(context.command, "commands", {}).get(word)) is None:
             return ""
@@ -71,7 +73,7 @@ def _of_command(context: Any, words: list[str]) -> str:
 
 
 def _of_finding(kinds: list[FindingKind]) -> str:
-    """What the catalogue says of a code: each way in which farmd words it."""
+    """Return the catalogue's text and remedy for each of `kinds`, the findings that share one code."""
     wordings = (
         paragraph(
             f"{kind.code} ({kind.severity})",
@@ -84,17 +86,20 @@ def _of_finding(kinds: list[FindingKind]) -> str:
 
 
 def _index(pages: dict[str, Path]) -> str:
+    """Return the list of the manual's topics with their titles, grouped by folder."""
     width = max(map(len, pages), default=0)
     return "\n\n".join(
-        "\n".join([f"{folder.name}:", *(f"  {topic:<{width}}  {title_of(page)}" for topic, page in found)])
-        for folder, found in groupby(pages.items(), key=lambda one: one[1].parent)
+        "\n".join([f"{folder.name}:", *(f"  {topic:<{width}}  {title_of(page)}" for topic, page in folder_pages)])
+        for folder, folder_pages in groupby(pages.items(), key=lambda topic_and_page: topic_and_page[1].parent)
     )
 
 
 def _rendered(session: Session, page: Path, pages: dict[str, Path]) -> str:
+    """Render the manual's Markdown `page` as text for this terminal, with links as `farmctl help` commands."""
     from farmd.cli.terminal_text import TerminalText
 
     def reach(link: str) -> str:
+        """Return how a reader follows `link`: its URL, a `farmctl help` command, or "" if there is no way."""
         if "://" in link:
             return link
         topic = linked_topic(page, link, pages)
@@ -110,10 +115,10 @@ def version(session: Session) -> None:
     running, node = None, ""
     try:
         answer = session.client().status()
-        running, node = next((one["version"] for one in answer.data.get("machine", ())), None), answer.node
-        of_farmd = f"farmd {running or 'of an unknown version'} on {node}"
+        running, node = next((machine["version"] for machine in answer.data.get("machine", ())), None), answer.node
+        farmd_line = f"farmd {running or 'of an unknown version'} on {node}"
     except (DaemonUnreachable, NotPermitted) as error:
         if session.node is not None:
             raise
-        of_farmd = f"farmd cannot be asked: {error.cause}"
-    session.emit("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{of_farmd}", node)
+        farmd_line = f"farmd cannot be asked: {error.cause}"
+    session.emit("Versions", {"farmctl": __version__, "farmd": running}, f"farmctl {__version__}\n{farmd_line}", node)

@@ -109,7 +109,7 @@ def up(
         name=name,
         nodes=nodes if servers is None else servers,
         servers=servers is not None,
-        packages=tuple(one for one in package or () if not one.endswith(".deb")),
+        packages=tuple(package_name for package_name in package or () if not package_name.endswith(".deb")),
         debian=tuple(debian or [DEFAULT_DEBIAN]),
         network_managers=tuple(network_manager or ()),
         clients=clients,
@@ -141,6 +141,7 @@ def up(
 
 
 def _show_console(session: Session, lab: Lab, text: str) -> None:
+    """Publish the lab's consoles, and print `text` with their URLs. A lab without whole servers also gets a login."""
     from farmd.lab import console
 
     urls = console.publish(lab.plan)
@@ -158,14 +159,15 @@ def _show_console(session: Session, lab: Lab, text: str) -> None:
 
 
 def _package_files(packages: Sequence[str]) -> list[Path]:
-    """The .deb files among `packages`. Raises BadRequest if a file is missing."""
-    files = [Path(one) for one in packages if one.endswith(".deb")]
+    """Return the .deb files among `packages`. Raise BadRequest if a file is missing."""
+    files = [Path(package) for package in packages if package.endswith(".deb")]
     if missing := next((file for file in files if not file.is_file()), None):
         raise LAB_PACKAGE_MISSING.error(path=missing)
     return files
 
 
 def _install(lab: Lab, files: Sequence[Path]) -> None:
+    """Install the .deb `files` on every server of `lab`."""
     for host in lab.plan.members:
         for file in files:
             note(f"installing {file.name} on {host.name}")
@@ -187,11 +189,14 @@ def down(session: Session, name: NameOption = "lab") -> None:
 @verb()
 def status(session: Session, name: NameOption = "lab") -> None:
     """Show the lab's hosts, processes and what is broken."""
-    seen = Lab.open(name).status()
-    rows = [(one.host.name, one.host.kind, str(one.host.addresses[0].ip), one.summary) for one in seen.hosts]
-    cuts = [f"cut: {source} -> {target}" for source, target in seen.cuts]
+    lab_status = Lab.open(name).status()
+    rows = [
+        (host_status.host.name, host_status.host.kind, str(host_status.host.addresses[0].ip), host_status.summary)
+        for host_status in lab_status.hosts
+    ]
+    cuts = [f"cut: {source} -> {target}" for source, target in lab_status.cuts]
     shown = "\n".join([table(("HOST", "KIND", "ADDRESS", "RUNS"), rows), *cuts])
-    session.emit("LabStatus", _status_data(seen), shown)
+    session.emit("LabStatus", _status_data(lab_status), shown)
 
 
 @verb(context_settings={"allow_interspersed_args": False})
@@ -326,20 +331,25 @@ def heal(session: Session, name: NameOption = "lab") -> None:
 
 
 def _done(session: Session, name: str, change: str, text: str) -> None:
+    """Print `text`, or with --json the lab's `name` and the `change` that was made to it."""
     session.emit("Lab", {"name": name, "change": change}, text)
 
 
 def _status_data(seen: LabStatus) -> dict[str, Any]:
+    """Convert a lab's status to the data that `farmctl lab status --json` prints."""
     hosts = [
         {
-            "name": one.host.name,
-            "kind": one.host.kind,
-            "namespace": one.host.namespace,
-            "addresses": [str(interface.ip) for interface in one.host.addresses],
-            "present": one.present,
-            "processes": [{"pid": p.pid, "part": p.part, "stopped": p.stopped} for p in one.processes],
-            "links_down": list(one.links_down),
+            "name": host_status.host.name,
+            "kind": host_status.host.kind,
+            "namespace": host_status.host.namespace,
+            "addresses": [str(interface.ip) for interface in host_status.host.addresses],
+            "present": host_status.present,
+            "processes": [
+                {"pid": process.pid, "part": process.part, "stopped": process.stopped}
+                for process in host_status.processes
+            ],
+            "links_down": list(host_status.links_down),
         }
-        for one in seen.hosts
+        for host_status in seen.hosts
     ]
     return {"name": seen.plan.name, "hosts": hosts, "cuts": [list(pair) for pair in seen.cuts]}

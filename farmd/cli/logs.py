@@ -57,27 +57,27 @@ def logs(
 
 
 def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:
-    """Print what a module's last script wrote, and with `follow` what the next ones write."""
+    """Print the output of a module's last script, and with `follow` also that of later scripts, until interrupted."""
     client = session.client()
     answer = client.module_output(module)
     if session.json and not follow:
         say_json(answer.raw)
         return
-    shown = ""
+    current_run = ""
     while True:
         data = answer.data
-        if data["run"] != shown:
+        if data["run"] != current_run:
             note(f"--- {data['run']}")
-            shown = data["run"]
+            current_run = data["run"]
         if data["text"]:
             written = printable(data["text"]).rstrip("\n").split("\n")
             say("\n".join(written[-lines:] if lines else written))
         if not follow:
             return
         lines = None
-        following = next((run for run in data["runs"] if run > shown), "")
-        if data["text"] or not following:
+        next_run = next((run for run in data["runs"] if run > current_run), "")
+        if data["text"] or not next_run:
             time.sleep(_FOLLOW_S)
-            answer = client.module_output(module, shown, data["end"])
+            answer = client.module_output(module, current_run, data["end"])
         else:
-            answer = client.module_output(module, following, 0)
+            answer = client.module_output(module, next_run, 0)

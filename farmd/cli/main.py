@@ -46,7 +46,10 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _carry_out(arguments: Sequence[str]) -> int:
-    """Answer without Typer where that is possible: importing it takes longer than these answers."""
+    """Run the command in `arguments`, and return its exit code.
+
+    Completion, the overview and everyday commands bypass Typer, whose import takes longer than they do.
+    """
     if request := os.environ.get("_FARMCTL_COMPLETE"):
         from farmd.cli.completion import complete, typed_words
 
@@ -65,9 +68,10 @@ def _carry_out(arguments: Sequence[str]) -> int:
 
 
 def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
-    """The command in `arguments`, if it is an everyday one with global options and switches only.
+    """Parse `arguments` without Typer, and return a function that runs the command.
 
-    None: Typer must parse `arguments`.
+    This works for the commands in `_EVERYDAY`, with global options and switches only. Returns None if Typer must parse
+    `arguments`.
     """
     session = Session.from_environment()
     words: list[str] = []
@@ -100,7 +104,7 @@ def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
 
 
 def main() -> NoReturn:
-    """The console script."""
+    """Run farmctl with `sys.argv`, and exit with its code. This is the console script's entry point."""
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # The caller has closed it, as with `2>&-`.
             setattr(sys, name, open(os.devnull, "w", encoding="utf-8"))  # noqa: SIM115 - open until the end

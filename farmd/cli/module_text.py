@@ -24,7 +24,10 @@ _PATH_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
 def modules_table(
     placed: Iterable[tuple[str, str, ModuleData | str]], now: str, style: Style, *, with_steps: bool = True
 ) -> str:
-    """One line for each (module, node, its state there). A text says why a mirror module's state is not known."""
+    """Format a table with one row for each (module name, node, the module's status there) in `placed`.
+
+    A text in place of the status says why a mirror module's state is unknown. `with_steps` includes remedies.
+    """
     rows = []
     for name, node, data in placed:
         if isinstance(data, str):
@@ -38,7 +41,7 @@ def modules_table(
 
 
 def checks_table(module: ModuleData, style: Style) -> str:
-    """A module's units and VIPs, and what each of its checks has seen last."""
+    """Format a module's services and VIPs, and a table with the last result of each of its checks."""
     lines = [f"  {name:<9} {', '.join(module[name])}" for name in ("services", "vips") if module[name]]
     rows = [(printable(check["resource"]), check["state"], printable(check["text"])) for check in module["checks"]]
     if rows:
@@ -49,7 +52,10 @@ def checks_table(module: ModuleData, style: Style) -> str:
 def shared_paths_table(
     copies: Sequence[tuple[str, SharedPathData]], style: Style, is_wanted: Callable[[str, str], bool] = lambda *_: True
 ) -> str:
-    """One line for each (node, its copy of a shared path). `is_wanted` chooses them by node and path."""
+    """Format a table with one row for each (node, its status of a shared path) in `copies`.
+
+    `is_wanted` selects the rows by node and path. Returns "" if no row is left.
+    """
     rows = []
     for node, path in copies:
         # A node that has just come back has not yet heard of newer versions.

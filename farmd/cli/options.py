@@ -69,10 +69,10 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     A parameter of the function (such as `timeout`) replaces the global option of that name. Everyday verbs name `typer`
     in their annotations without importing it, so this function supplies that name.
     """
-    own = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
-    taken = {parameter.name for parameter in own}
-    if waiting := Waiting.of(own):
-        own = [waiting.offered(parameter) for parameter in own]
+    own_parameters = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
+    taken = {parameter.name for parameter in own_parameters}
+    if waiting := Waiting.of(own_parameters):
+        own_parameters = [waiting.offered(parameter) for parameter in own_parameters]
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
@@ -81,13 +81,17 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     bare_s = settings.pop("bare_s", {}) | ({"--wait": waiting.limit_s} if waiting else {})
 
     class VerbCommand(TyperCommand):
+        """A Typer command that adds the implied options, and accepts units and optional values for seconds."""
+
         def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+            """Parse `args` after adding the implied options and converting durations to seconds."""
             return super().parse_args(ctx, spelled_out(ctx, [*implied, *args], bare_s))
 
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
         added = [option.replace(annotation=_HiddenNode) if option.name == "node" else option for option in added]
 
     def run(**arguments: Any) -> None:
+        """Call the verb with a session built from the global options, once for each node with `--node all`."""
         session = (arguments["context"] if "context" in taken else arguments.pop("ctx")).obj
         session = session.override(**{parameter.name: arguments.pop(parameter.name) for parameter in added})
         if session.node is not None and not any_node:
@@ -101,7 +105,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
         else:
             function(session, **arguments)
 
-    parameters = [p.replace(kind=inspect.Parameter.KEYWORD_ONLY) for p in (*own, *added)]
+    parameters = [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in (*own_parameters, *added)]
     parameters += [] if "context" in taken else [_CONTEXT]
     run.__signature__ = inspect.Signature(parameters)  # type: ignore[attr-defined]
     run.__annotations__ = {parameter.name: parameter.annotation for parameter in parameters}
@@ -110,19 +114,25 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
 
 
 def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """At a terminal, confirm `--accept first`: on the wrong node it replaces the only data by an empty replica."""
+    """At a terminal, ask the user to confirm `--accept first`.
+
+    On the wrong node that option replaces the only data by an empty replica.
+    """
     if accept == "first" and not yes and sys.stdin.isatty():
-        here = session.node or platform.node()
-        agree(f"{here}'s files of {what} replace the other node's. Go on?")
+        node = session.node or platform.node()
+        agree(f"{node}'s files of {what} replace the other node's. Go on?")
 
 
 def promotion(accept: str, *, force: bool) -> dict[str, Any]:
-    """The body of a command that promotes a node."""
+    """Return the body of the API request that promotes a node to primary."""
     return {"accept": accept, "force": True} if force else {"accept": accept}
 
 
 def agree(question: str, *, default: bool = False) -> None:
-    """Returns if a person says yes. Raises typer.Abort if not; BadRequest if nobody is there, as in a script."""
+    """Ask the yes/no `question`, and return only if the user says yes.
+
+    Raises typer.Abort on no, and BadRequest if nobody can answer, as in a script.
+    """
     try:
         agreed = typer.confirm(question, default=default, err=True)
     except typer.Abort:
@@ -146,7 +156,7 @@ AffinityOption = Annotated[
 
 
 def parse_affinity(text: str | None) -> Affinity | None:
-    """The value of `--affinity`, if it is given. Raises BadRequest."""
+    """Parse the value of `--affinity`; None if the option is not given. Raise BadRequest for an unknown name."""
     known = (Affinity.CLIENT_IP, Affinity.CLIENT_IP_PORT, Affinity.CLIENT_NETWORK)
     if text is not None and text not in known:
         raise BAD_AFFINITY.error(text=repr(text), known=list(map(str, known)))
@@ -154,7 +164,10 @@ def parse_affinity(text: str | None) -> Affinity | None:
 
 
 def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
-    """Ask a person whether the site has sessions. None in a script, which is never asked."""
+    """Ask the user whether the site keeps sessions on its nodes, and return the affinity that fits.
+
+    Returns None without asking if `yes` or --json is set, or in a script.
+    """
     if yes or session.json or not sys.stdin.isatty():
         return None
     note(

@@ -29,12 +29,16 @@ class Style:
     colour: bool = False
 
     def __call__(self, text: str, name: str | None) -> str:
-        """`text` in the colour `name` (red, green, yellow, bold; None = as it is)."""
+        """Return `text` in the colour `name` (red, green, yellow or bold); unchanged if `name` is None or colour is
+        off.
+        """
         return f"\x1b[{_COLOURS[name]}m{text}\x1b[0m" if self.colour and name else text
 
 
 def wants_colour(environment: Mapping[str, str], no_color: bool) -> bool:
-    """Whether stdout may carry colour: it is a terminal, and colour is not switched off (https://no-color.org)."""
+    """Return whether stdout may carry colour: it is a terminal, and colour is not switched off
+    (https://no-color.org).
+    """
     return not (no_color or environment.get("NO_COLOR") or environment.get("TERM") == "dumb") and sys.stdout.isatty()
 
 
@@ -61,8 +65,8 @@ def captured() -> Iterator[HeldLines]:
 
 def say(text: str) -> None:
     """Print a line of data to stdout. Raises ReaderGone if the pipe is closed."""
-    if (keep := _captured.get()) is not None:
-        keep.append(partial(say, text))
+    if (held_lines := _captured.get()) is not None:
+        held_lines.append(partial(say, text))
         return
     try:
         print(text, flush=True)
@@ -72,8 +76,8 @@ def say(text: str) -> None:
 
 def note(text: str) -> None:
     """Print a remark for people to stderr."""
-    if (keep := _captured.get()) is not None:
-        keep.append(partial(note, text))
+    if (held_lines := _captured.get()) is not None:
+        held_lines.append(partial(note, text))
         return
     print(text, file=sys.stderr, flush=True)
 
@@ -85,7 +89,9 @@ def warn(warnings: Sequence[str]) -> None:
 
 
 def say_json(value: Any, *, stream: bool = False) -> None:
-    """JSON: indented when it is the whole output, one line when it is part of a stream or of several nodes' answers."""
+    """Print `value` as JSON to stdout: indented, or on one line if it is part of a stream or of
+    several nodes' answers.
+    """
     say(json.dumps(value, ensure_ascii=False, indent=None if stream or _captured.get() is not None else 2))
 
 
@@ -97,7 +103,9 @@ def table(
     style: Style | None = None,
     colours: Mapping[str, str] | None = None,
 ) -> str:
-    """Columns two spaces apart; those named in `right` are flush right. A cell found in `colours` gets that colour.
+    """Format `rows` under `head` as a text table with columns two spaces apart.
+
+    The columns named in `right` are right-aligned. A cell whose text is a key of `colours` gets that colour.
 
     An empty cell becomes "-", so that every line has as many fields as the head.
     """
@@ -116,7 +124,7 @@ def table(
 
 
 def age(at: str | None, now: str) -> str:
-    """How long before `now` the moment `at` was (both RFC 3339); "" if there was none."""
+    """Return as text how long before `now` the moment `at` was (both RFC 3339); "" if `at` is None."""
     if at is None:
         return ""
     seconds = (datetime.fromisoformat(now) - datetime.fromisoformat(at)).total_seconds()

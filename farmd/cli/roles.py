@@ -71,9 +71,10 @@ def promote(
 
 
 def _is_standalone_mirror(session: Session, name: str) -> bool:
+    """Return whether `name` is a mirror on this node that belongs to no module."""
     client = session.client()
     with suppress(Refused):  # A node outside of a cluster has no modules, and refuses the question.
-        if any(one["name"] == name for one in client.modules().data["modules"]):
+        if any(module["name"] == name for module in client.modules().data["modules"]):
             return False
     try:
         client.mirror(name)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`safekit` as scripts of SafeKit's packages call it: the few commands that they need, carried out by farmd.
+"""An emulation of the `safekit` command, with the few subcommands that scripts of SafeKit packages call.
 
 People use `farmctl module`. An unsupported command fails with a message, so that a script notices.
 """
@@ -34,7 +34,7 @@ _WITHOUT_VALUE = ("-n", "-l", "-v", "-lq", "-q")
 
 
 class _Call:
-    """A command line: options with their values, and what is left."""
+    """A parsed `safekit` command line: its options, its other words, and the module that it is about."""
 
     def __init__(self, arguments: Sequence[str]) -> None:
         self.options: dict[str, str] = {}
@@ -57,7 +57,7 @@ class _Call:
 
 
 def main() -> None:
-    """Entry point of the shell scripts in `farmd/modules/commands`."""
+    """Run the `safekit` command in `sys.argv`, and exit. The shell scripts in `farmd/modules/commands` call this."""
     try:
         sys.exit(run(sys.argv[1:]))
     except FarmError as error:
@@ -66,7 +66,7 @@ def main() -> None:
 
 
 def run(arguments: Sequence[str]) -> int:
-    """Carry out one command, and return its exit status. Raises FarmError."""
+    """Run one `safekit` command line, and return its exit status. Raises FarmError."""
     if arguments[:1] == ["-r"]:
         arguments = arguments[1:]  # `-r` runs one of SafeKit's inner commands.
     call = _Call(arguments)
@@ -88,24 +88,28 @@ def run(arguments: Sequence[str]) -> int:
 
 
 def _client() -> Client:
+    """Return a client for the local farmd, at `FARMCTL_SOCKET` or the default socket."""
     return Client(Path(os.environ.get("FARMCTL_SOCKET") or DEFAULT_SOCKET))
 
 
 def _set(call: _Call) -> int:
+    """Run `safekit set`: set the module's resource `-r` to the state `-v`. Return the exit status 0."""
     body = {"resource": call.options.get("-r", ""), "state": call.options.get("-v", "")}
     _client().order_module(call.module, "resources", body)
     return 0
 
 
 def _get(call: _Call) -> int:
+    """Run `safekit get`: print the state of the module's resource `-r`, or "unknown". Return the exit status 0."""
     wanted = call.options.get("-r", "")
     checks = _client().module(call.module).data["checks"]
-    found = next((check["state"] for check in checks if check["resource"] == wanted), "unknown")
-    sys.stdout.write(f"{found}\n")
+    state = next((check["state"] for check in checks if check["resource"] == wanted), "unknown")
+    sys.stdout.write(f"{state}\n")
     return 0
 
 
 def _state(call: _Call) -> int:
+    """Run `safekit state`: print the module's state, or with `-q` or `-lq` return it as the exit status."""
     data = _client().module(call.module).data
     if "-lq" in call.options or "-q" in call.options:
         return _STATUS[data["state"]]
@@ -121,8 +125,8 @@ def _xpath(call: _Call) -> int:
         raise XPATH_MISSING.error()
     path, attribute = re.fullmatch(r"(.*?)(?:/@([\w.-]+))?", call.words[1]).groups()  # type: ignore[union-attr]
     root = ElementTree.parse(call.words[2]).getroot()
-    found = root.iterfind(f".{path}" if path.startswith("//") else path.removeprefix(f"/{root.tag}/"))
-    values = [element.get(attribute) if attribute else (element.text or "").strip() for element in found]
+    elements = root.iterfind(f".{path}" if path.startswith("//") else path.removeprefix(f"/{root.tag}/"))
+    values = [element.get(attribute) if attribute else (element.text or "").strip() for element in elements]
     for value in values:
         if value is not None:
             sys.stdout.write(f"{value}\n")

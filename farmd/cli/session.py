@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every verb has in common: the global options as given, and the client."""
+"""The `Session` that every farmctl command gets: global options, a client and output. Also the `verb` decorator."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class Session(Clients):
 
     @classmethod
     def from_environment(cls) -> Session:
-        """The session without any option."""
+        """Return a session with default options, whose socket is `FARMCTL_SOCKET` if that is set."""
         return cls(Path(os.environ.get("FARMCTL_SOCKET") or DEFAULT_SOCKET))
 
     def override(
@@ -53,7 +53,7 @@ class Session(Clients):
         no_color: bool = False,
         timeout: float | None = None,
     ) -> Session:
-        """A copy of this session, in which the given options replace the present ones."""
+        """Return a copy of this session in which the options that are given replace the present ones."""
         return replace(
             self,
             socket=socket or self.socket,
@@ -65,18 +65,22 @@ class Session(Clients):
 
     @property
     def style(self) -> Style:
-        """How to write to stdout."""
+        """The `Style` for stdout, which colours text only if the terminal and the options allow it."""
         return Style(wants_colour(os.environ, self.no_color))
 
     def client(self) -> Client:
-        """A client for this session's socket and node. Waits for a farmd that systemd has just started."""
+        """Return a client for this session's socket and node. First wait for a farmd that systemd has just started."""
         wait_for_start(self.socket)
         return Clients.client(self)
 
     def follow(self, steps: Steps[T], *, stream: bool = False) -> T:
-        """Carry an operation out, and print its progress. `stream`: --json prints several answers, one a line."""
+        """Run the operation `steps`, print its progress, and return its result.
+
+        With `stream`, --json prints each answer on one line.
+        """
 
         def show(progress: Progress) -> None:
+            """Print one step of the operation: results and JSON answers to stdout, other text to stderr."""
             if self.json and progress.answer is not None:
                 say_json(progress.answer, stream=stream)
             elif progress.text and not (self.json and (progress.kind == "result" or progress.is_in_answer)):
@@ -85,7 +89,9 @@ class Session(Clients):
         return run(steps, show)
 
     def show(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
-        """Say `text`, by default the answer's own, after the answer's warnings; with --json, the answer as it came."""
+        """Print the warnings of `answer`, then `text` or else the answer's own text. With --json,
+        print the raw answer.
+        """
         if self.json:
             say_json(answer.raw, stream=stream)
         else:
@@ -93,27 +99,29 @@ class Session(Clients):
             say(answer.data["text"] if text is None else text)
 
     def emit(self, kind: str, data: Mapping[str, Any], text: str, node: str = "") -> None:
-        """Say `text`; with --json, `data` in the form of the API's answers."""
+        """Print `text`, or with --json print `data` wrapped like an API answer of the given `kind`."""
         if self.json:
             say_json(envelope(kind, data, node=node))
         else:
             say(text)
 
     def done(self, text: str, node: str = "") -> None:
-        """Say what was done."""
+        """Print `text` as the report of a finished command; with --json, as an accepted `Operation`."""
         self.emit("Operation", {"accepted": True, "text": text}, text, node)
 
 
 def names_in(status: FarmStatus) -> list[str]:
-    """The names of a cluster's nodes and services, and of the answering node's modules, mirrors and shared paths."""
-    names = [thing["name"] for thing in (*status["members"], *status.get("modules", ()), *status.get("mirrors", ()))]
+    """Return the names of a cluster's nodes and services, and of the answering node's modules, mirrors and shared
+    paths.
+    """
+    names = [named["name"] for named in (*status["members"], *status.get("modules", ()), *status.get("mirrors", ()))]
     names += [*status.get("pairs", ()), *(rule["group"] for rule in status["rules"])]
     names += [path["path"] for sync in status.get("sync", ()) for path in sync["paths"]]
     return list(dict.fromkeys(names))
 
 
 def amended(answer: Answer[T], **data: Any) -> Answer[T]:
-    """A copy of `answer` whose JSON has these keys in its data, too."""
+    """Return a copy of `answer` with `data` merged into the data of its raw JSON, which --json prints."""
     return replace(answer, raw={**answer.raw, "data": {**answer.raw["data"], **data}})
 
 
@@ -130,6 +138,7 @@ def wait_for_start(socket: Path) -> None:
 
 
 def _is_unit_active() -> bool:
+    """Return whether systemd reports farmd.service as active; False if systemctl cannot be run."""
     from farmd.base import programs
 
     with suppress(OSError):
@@ -147,6 +156,7 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     """
 
     def note_settings(function: V) -> V:
+        """Record the verb's settings in `VERBS`, and return `function` unchanged."""
         VERBS[function] = {"any_node": any_node, **settings}
         return function
 
@@ -169,6 +179,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
         raise NO_NODES_TO_ASK.error()
 
     def on_member(name: str) -> tuple[HeldLines, FarmError | None]:
+        """Run the verb for the node `name`, and return its captured output and its error, if any."""
         with captured() as held:
             try:
                 verb(session.on(name))
@@ -176,7 +187,7 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
                 return held, error
             return held, None
 
-    first: FarmError | None = None
+    first_error: FarmError | None = None
     lacking = 0
     with ThreadPoolExecutor(len(names)) as workers:
         for name, (held, error) in zip(names, workers.map(on_member, names), strict=True):
@@ -188,8 +199,8 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
                 if lacking < len(names):
                     note(f"{error.subject}: {error.cause}")
                     continue
-            if error is not None and first is not None:
+            if error is not None and first_error is not None:
                 note(f"farmctl: {error}")
-            first = first or error
-    if first is not None:
-        raise first
+            first_error = first_error or error
+    if first_error is not None:
+        raise first_error

@@ -33,6 +33,7 @@ NoteOption = Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help
 
 
 def _named(paths: list[str] | None) -> list[str]:
+    """Return `paths` with those that begin with "." made absolute. The others stay as they were typed."""
     return [os.path.abspath(path) if path.startswith(".") else path for path in paths or ()]
 
 
@@ -67,18 +68,18 @@ def publish(
 @verb(any_node=True, one_node=True)
 def status(session: Session) -> None:
     """Show each node's version of each shared path, and what was changed there."""
-    here = session.client().sync()
+    local_answer = session.client().sync()
     names = [member["name"] for member in session.client().status().data["members"] if member["role"] == "node"]
     nodes: dict[str, Any] = {}
     unasked = []
     for name in names:
         try:
-            nodes[name] = (here if name == here.node else session.on(name).client().sync()).data
+            nodes[name] = (local_answer if name == local_answer.node else session.on(name).client().sync()).data
         except FarmError as error:
             unasked.append(f"?  {name} cannot be asked: {error.cause}")
     copies = [(name, path) for name, data in nodes.items() for path in data["paths"]]
     text = shared_paths_table(copies, session.style) or "No path is shared. `farmctl help sync-files` says how."
-    session.emit("SyncNodes", {"nodes": nodes}, "\n".join([text, *unasked]), node=here.node)
+    session.emit("SyncNodes", {"nodes": nodes}, "\n".join([text, *unasked]), node=local_answer.node)
 
 
 @verb(any_node=True, one_node=True)
@@ -102,7 +103,9 @@ def rollback(
 def go_back(
     session: Session, version: int = 0, paths: Sequence[str] = (), note: str = "", accept: Sequence[str] = ()
 ) -> None:
-    """Deploy an earlier version, node by node and checked. Version 0 is the one before the newest."""
+    """Deploy an earlier `version` of the shared `paths` node by node, with checks. 0 means the one
+    before the newest.
+    """
     order = ReleaseOrder("rollback", _named(list(paths)), version=version, note=note, accept=list(accept))
     session.follow(in_turn_if_needed(session, order))
 

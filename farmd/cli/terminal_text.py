@@ -19,20 +19,24 @@ _GLUE = "\0"
 
 @dataclass(frozen=True, slots=True)
 class TerminalText:
-    """Renders pages. `reach` says how a reader follows a link; "" if there is no way."""
+    """Renders Markdown as terminal text. `reach` maps a link to how a reader follows it, or to ""
+    if there is no way.
+    """
 
     style: Style
     reach: Callable[[str], str]
 
     def render(self, markdown: str, width: int) -> str:
-        """The page in lines of at most `width` characters, where its words allow."""
+        """Render `markdown` as plain text, in lines of at most `width` characters where its words allow."""
         tree = SyntaxTreeNode(MarkdownIt("commonmark").enable("table").parse(markdown))
         return self._blocks(tree.children, width).replace(_GLUE, " ")
 
     def _blocks(self, nodes: Sequence[SyntaxTreeNode], width: int) -> str:
+        """Render the Markdown blocks `nodes`, with a blank line between them."""
         return "\n\n".join(filter(None, (self._block(node, width) for node in nodes)))
 
     def _block(self, node: SyntaxTreeNode, width: int) -> str:
+        """Render one Markdown block, such as a heading, paragraph, list or table; "" for an unsupported kind."""
         match node.type:
             case "heading":
                 text = self._words(node)
@@ -50,6 +54,7 @@ class TerminalText:
         return ""
 
     def _items(self, node: SyntaxTreeNode, width: int) -> Iterator[str]:
+        """Yield each item of the Markdown list `node` as indented text, with its bullet or number."""
         for number, item in enumerate(node.children, int(node.attrs.get("start", 1))):
             mark = f"{number}. " if node.type == "ordered_list" else "- "
             text = self._blocks(item.children, width - len(mark))
@@ -57,17 +62,20 @@ class TerminalText:
             yield mark + textwrap.indent(text, " " * len(mark)).lstrip() + gap
 
     def _records(self, table: SyntaxTreeNode, width: int) -> Iterator[str]:
-        """Each row as a paragraph: columns of sentences do not fit into a terminal."""
+        """Yield each row of a Markdown `table` as a paragraph, since columns of sentences do not
+        fit into a terminal.
+        """
         heads, *rows = (
             [self._words(cell) for cell in row.children] for part in table.children for row in part.children
         )
         for first, *cells in rows:
             fields = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
             yield "\n".join(
-                [_wrapped(first, width), *(textwrap.indent(_wrapped(one, width - 4), "    ") for one in fields)]
+                [_wrapped(first, width), *(textwrap.indent(_wrapped(field, width - 4), "    ") for field in fields)]
             )
 
     def _words(self, node: SyntaxTreeNode) -> str:
+        """Return the inline content of `node` as unwrapped text. Spaces in code and link targets become `_GLUE`."""
         inner = "".join(self._words(child) for child in node.children)
         match node.type:
             case "text":
@@ -84,4 +92,5 @@ class TerminalText:
 
 
 def _wrapped(text: str, width: int) -> str:
+    """Wrap `text` to `width` columns, but at least 20, without breaking words."""
     return textwrap.fill(text, max(width, 20), break_long_words=False, break_on_hyphens=False)

@@ -26,14 +26,14 @@ class Waiting:
 
     @classmethod
     def of(cls, parameters: Sequence[inspect.Parameter]) -> Waiting | None:
-        """How the verb with these parameters waits; None if it does not."""
+        """Return the wait settings of a verb with these `parameters`, or None if it has no parameter `wait`."""
         defaults = {parameter.name: parameter.default for parameter in parameters}
         if "wait" not in defaults:
             return None
         return cls(defaults.get("wait_duration", defaults["wait"]), is_switch="wait_duration" in defaults)
 
     def offered(self, parameter: inspect.Parameter) -> inspect.Parameter:
-        """The verb's `parameter` as the command line has it."""
+        """Return `parameter` as a Typer option if it is `wait` or `wait_duration`; any other parameter unchanged."""
         if parameter.name == "wait":
             limit = "no limit" if math.isinf(self.limit_s) else f"{self.limit_s:g}"
             text = (
@@ -49,7 +49,7 @@ class Waiting:
         return parameter.replace(annotation=Annotated[float | None, option], default=None)
 
     def arguments(self, given: dict[str, Any]) -> dict[str, Any]:
-        """What the command line has `given`, as the verb takes it."""
+        """Convert the parsed options `given` into the verb's arguments, filling in the default time to wait."""
         wait_s = self.limit_s if given["wait"] is None else given["wait"]
         if not self.is_switch:
             return given | {"wait": wait_s}
@@ -58,7 +58,7 @@ class Waiting:
 
 
 def spelled_out(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:
-    """Return a command's `words` as Typer can read them: it knows neither units nor optional values.
+    """Rewrite a command's `words` so that Typer can parse them: it knows neither units nor optional values.
 
     An option of SECONDS may have a unit, as in `--within 5m`. Those in `bare_s` get that value if they have none.
     """
@@ -81,7 +81,7 @@ def spelled_out(context: Any, words: Sequence[str], bare_s: Mapping[str, float])
 
 
 def _in_seconds(text: str) -> str:
-    """`90` for `90` or `1m30s`; "" if `text` is no duration."""
+    """Convert a duration such as `90` or `1m30s` to its number of seconds, as text; "" if `text` is no duration."""
     with suppress(ValueError):
         float(text)
         return text

@@ -183,10 +183,10 @@ def cover(
         with suppress(FarmError):  # `guard_all` reports it.
             load(state / name)  # This migrates the settings of release a8d736c1, if farmd has not yet.
     flag_unguarded_replicas(state.resolve(), at_boot=at_boot)
-    found = list(guard_all(state.resolve()))
-    guarded = [path for path, error in found if error is None]
+    outcomes = list(guard_all(state.resolve()))
+    guarded = [path for path, error in outcomes if error is None]
     session.emit("Covers", {"paths": guarded}, "\n".join(f"{path} is guarded" for path in guarded))
-    if failed := [f"{path} is not guarded: {_without_subject(error, path)}" for path, error in found if error]:
+    if failed := [f"{path} is not guarded: {_without_subject(error, path)}" for path, error in outcomes if error]:
         raise GUARD_MOUNTS_FAILED.error(cause="; ".join(failed))
 
 
@@ -227,18 +227,18 @@ def status(
     """Show who is primary, and whether both replicas are equal."""
     client = session.patient(_COMMAND_S).client()
     answer = client.mirror(name) if name else client.mirrors()
-    found: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
-    warnings = [*answer.warnings, *(text for each in found for text in warnings_of(each))]
+    statuses: list[dict[str, Any]] = [answer.data] if name else answer.data["mirrors"]
+    warnings = [*answer.warnings, *(text for mirror in statuses for text in warnings_of(mirror))]
     if session.json:
         say_json(answer.raw | {"warnings": warnings})
     else:
-        for each in found:
-            say(summary(each))
+        for mirror in statuses:
+            say(summary(mirror))
         warn(warnings)
-        if not found:
+        if not statuses:
             note("farmctl: this node has no mirror")
     if check:
-        require_ready(found)
+        require_ready(statuses)
 
 
 def require_ready(mirrors: list[dict[str, Any]]) -> None:
@@ -267,11 +267,12 @@ def promote(
 
 
 def _warn_of_dead_mounts() -> None:
+    """Warn of programs that still have files open on a mirror's mount that has ended."""
     from farmd.mirror.datapath.in_use import users_of_dead_mounts
 
-    if found := ", ".join(users_of_dead_mounts(within_s=5)):
+    if programs := ", ".join(users_of_dead_mounts(within_s=5)):
         step = "Restart those that use this mirror (`systemctl restart`, not `start`): their open files no longer work"
-        warn([f"these programs still hold files of a mount that has ended: {found}. {step}"])
+        warn([f"these programs still hold files of a mount that has ended: {programs}. {step}"])
 
 
 @with_state
@@ -286,7 +287,14 @@ def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -
 def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """On the primary: make the other node primary instead."""
     client = session.patient(_COMMAND_S).client()
-    warn([text for each in client.mirrors().data["mirrors"] if each["name"] == name for text in link_warnings(each)])
+    warn(
+        [
+            text
+            for mirror in client.mirrors().data["mirrors"]
+            if mirror["name"] == name
+            for text in link_warnings(mirror)
+        ]
+    )
     _command(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         raise MIRROR_SWITCHOVER_TIMED_OUT.error(mirror=name, cause=client.mirror(name).data.get("trouble", ""))
@@ -328,6 +336,7 @@ def resync(
     peer_lost_at_s, warned = 0.0, ""
 
     def is_in_sync() -> bool:
+        """Return whether the mirror is in sync, and draw the progress. Raise FarmError if the resync cannot finish."""
         nonlocal data, peer_lost_at_s, warned
         if (data := client.mirror(name).data)["in_sync"]:
             return True
@@ -350,7 +359,7 @@ def resync(
 
 
 def _check_resync(name: str, data: dict[str, Any]) -> None:
-    """Raise FarmError if the resync cannot go on."""
+    """Raise FarmError if the status `data` of the mirror `name` shows that its resync cannot go on."""
     if data["role"] != "primary":
         raise RESYNC_WITHOUT_PRIMARY.error(mirror=name, why=data["why"])
     if data.get("resync_halted"):
@@ -360,7 +369,7 @@ def _check_resync(name: str, data: dict[str, Any]) -> None:
 
 
 def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: float) -> bool:
-    """Wait for a probe that draws the line of progress, and then clear that line."""
+    """Poll `probe`, which draws a progress line, until it is true; then clear the line. Return False on timeout."""
     try:
         return run(wait(probe, within_s, every_s=_POLL_S, ignores=()))
     finally:
@@ -400,11 +409,16 @@ def diff(session: Session, name: MirrorArgument) -> None:
 
 
 def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+    """Run the comparison `what` (`verify` or `diff`) on the mirror `name`, then print and return its result.
+
+    Raises FarmError if the comparison fails or another replaces it.
+    """
     client = session.patient(_COMMAND_S).client()
     number = client.order_mirror(name, what, body or {}).data["job"]
     job: dict[str, Any] = {}
 
     def has_ended() -> bool:
+        """Return whether the comparison has ended or was replaced. While it runs, draw its progress."""
         nonlocal job
         data = client.mirror(name).data
         if not (job := data.get("job") or {}):
@@ -426,18 +440,19 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
 
 
 def _without_subject(error: Exception, subject: str) -> str:
-    """The words of `error`, for a sentence that names `subject` already."""
+    """Return the message of `error` without its subject, for a sentence that names `subject` already."""
     if isinstance(error, FarmError) and error.subject == subject:
         return f"{error.cause}. {error.next_step}"
     return str(error)
 
 
 def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
+    """Send the command `what` with `body` to the mirror `name`, and print farmd's answer."""
     session.show(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
 
 
 def _progress(session: Session, data: dict[str, Any] | None) -> None:
-    """Draw the line of progress for a mirror's status; without one, clear it."""
+    """Draw the progress line for the mirror status `data` on a terminal's stderr, or clear it if `data` is None."""
     if not session.json and sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K" + (bar(data) if data else ""))
         sys.stderr.flush()

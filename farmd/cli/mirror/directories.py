@@ -18,7 +18,7 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
     """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
     from farmd.mirror.datapath.directory_identity import label
 
-    found: list[Directory] = []
+    parsed: list[Directory] = []
     for word in words:
         given_name, _, rest = word.rpartition("=") if not Path(word).is_dir() else ("", "", word)
         path = Path(rest)
@@ -27,32 +27,43 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
         try:
             path = real_path(path)
             with scoped(open_folder(path)) as fd:
-                seen = label(fd)
+                identity = label(fd)
         except OSError as error:
             raise DIRECTORY_NOT_REACHED.error(path=str(error.filename), cause=reason(error)) from error
-        own = btrfs.is_mount_point(path)
-        found.append(
-            Directory(str(path), given_name, image_bytes=0 if found else image_bytes, own_mount=own, created_with=seen)
+        is_mount_point = btrfs.is_mount_point(path)
+        parsed.append(
+            Directory(
+                str(path),
+                given_name,
+                image_bytes=0 if parsed else image_bytes,
+                own_mount=is_mount_point,
+                created_with=identity,
+            )
         )
-    directories = named(tuple(found))
+    directories = named(tuple(parsed))
     _refuse_duplicates(directories)
-    names = [each.name or Path(each.path).name for each in found]  # `named` drops the name of an only directory
+    names = [
+        directory.name or Path(directory.path).name for directory in parsed
+    ]  # `named` drops the name of an only directory
     return tuple(
-        replace(each, exclude=_patterns_of(name, exclude, names)) for each, name in zip(directories, names, strict=True)
+        replace(directory, exclude=_patterns_of(name, exclude, names))
+        for directory, name in zip(directories, names, strict=True)
     )
 
 
 def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
-    """Raises BadRequest if two paths lead to one directory, for instance by a bind mount."""
-    seen: dict[tuple[int, int], str] = {}
-    for each in directories:
-        st = Path(each.path).stat()
-        if (other := seen.setdefault((st.st_dev, st.st_ino), each.path)) != each.path:
-            raise DIRECTORY_NAMED_TWICE.error(path=each.path, other=other)
+    """Raise BadRequest if two paths lead to the same directory, for instance by a bind mount."""
+    path_by_inode: dict[tuple[int, int], str] = {}
+    for directory in directories:
+        st = Path(directory.path).stat()
+        if (other := path_by_inode.setdefault((st.st_dev, st.st_ino), directory.path)) != directory.path:
+            raise DIRECTORY_NAMED_TWICE.error(path=directory.path, other=other)
 
 
 def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:
-    """The patterns for the directory `name`: those that begin with `name:`, and those without a directory's name."""
+    """Return the `exclude` patterns for the directory `name`: those prefixed `name:`, and those
+    that name no directory.
+    """
     parts = [pattern.partition(":") for pattern in exclude]
     return tuple(
         rest if before in names and colon else before + colon + rest

@@ -16,7 +16,7 @@ _ANY = ("", "*", "0.0.0.0", "::")
 
 
 def summary(data: dict[str, Any]) -> str:
-    """A mirror in `farmctl status NAME`: first the role and why, then the details."""
+    """Format a mirror's status for `farmctl status NAME`: first the role and its reason, then the details."""
     if not data["node"]:  # The mirror's settings cannot be read.
         return f"{data['name']}  {state_word(data['role'])}  {data['why']}"
     lines = [f"{data['name']}  node {data['node']}  {state_word(data['role'])}  {data['why']}"]
@@ -41,51 +41,56 @@ def summary(data: dict[str, Any]) -> str:
 
 
 def warnings_of(data: dict[str, Any]) -> list[str]:
-    """The warnings that go with a mirror's status on this node."""
+    """Return the warnings for the mirror status `data`: about mount namespaces, and links that leave the mirror."""
     from farmd.mirror.datapath.directories import namespace_warnings
 
     return [*namespace_warnings(data.get("mounted", {})), *link_warnings(data)]
 
 
 def link_warnings(data: dict[str, Any]) -> list[str]:
-    """A warning if links lead out of the mirror, to data that the other node lacks."""
+    """Return a warning if symlinks lead out of the mirror, to data that the other node lacks; else an empty list."""
     if not data.get("outside"):
         return []
     return [str(LINK_LEAVES_MIRROR(mirror=data["name"], folders=data["outside"]))]
 
 
 def _replicas(data: dict[str, Any]) -> list[str]:
-    """Where people can read this node's replica. On the primary that is the directory itself."""
+    """Return the status lines that name where this node's replica can be read, and which files were set aside.
+
+    The primary gets no line for its replica, which is the mirrored directory itself.
+    """
     places = data.get("copies", {}).values()
     replica = [f"  replica at  {', '.join(places)} (read-only)"] if places and data["role"] != "primary" else []
     return [*replica, *(f"  set aside   {place}" for place in data.get("set_aside", ()))]
 
 
 def _directories(data: dict[str, Any]) -> list[str]:
+    """Return the status lines that list the mirror's directories."""
     several = data.get("directories", ())[1:]
     if not several:
         return [f"  directory   {data['directory']}{_mode(data)}"]
-    every = data["directories"]
-    width = max(len(each["path"]) for each in every)
-    shown = [f"{each['path']:<{width}}  as {each['name']}" for each in every]
-    return [f"  directories {shown[0]}", *(f"{'':14}{each}" for each in shown[1:])]
+    directories = data["directories"]
+    width = max(len(directory["path"]) for directory in directories)
+    shown = [f"{directory['path']:<{width}}  as {directory['name']}" for directory in directories]
+    return [f"  directories {shown[0]}", *(f"{'':14}{line}" for line in shown[1:])]
 
 
 def _mode(data: dict[str, Any]) -> str:
+    """Return the remark on a mirror's image size for its status line, or "" if the mirror has no image."""
     return f" (an image of {in_bytes(data['image_bytes'])})" if data["image_bytes"] else ""
 
 
 def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
-    """The commands to run after `create` on the first node, or on the second."""
+    """Return the instructions to print after `farmctl mirror create`, on the first node or on the second."""
     start = f"farmctl mirror start {config.name}"
     promote = f"farmctl node promote {config.name} --accept first"
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
     if not is_first:
-        known = (
+        explanation = (
             "After `start` this node becomes the standby as soon as the other node is primary. What is in "
             f"{listed([str(path) for path in config.paths])} now is then set aside, and replaced."
         )
-        return f"\n{known}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
+        return f"\n{explanation}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
     keys = ""
     if config.keys:
         place = _others_keys(config, config.keys)
@@ -94,16 +99,19 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
 
 
 def _others_keys(config: MirrorConfig, keys: str) -> str:
-    """Where the other node has its keys: at the same path, unless the folder still has the name that `keygen` gave."""
+    """Return the path of the other node's key folder.
+
+    It equals this node's path `keys`, unless the folder still has the name `node-N` that `keygen` gave it.
+    """
     path = Path(keys)
     return str(path.with_name(f"node-{config.other}")) if path.name == f"node-{config.node}" else keys
 
 
 def _for_the_other(config: MirrorConfig) -> str:
-    """The `create` command for the other node, quoted for a shell."""
+    """Return the `farmctl mirror create` command to run on the other node, quoted for a shell."""
     words = ["farmctl", "mirror", "create", config.name, "--number", str(config.other)]
-    for each in config.directories:
-        words += ["--directory", f"{each.name}={each.path}" if config.several else each.path]
+    for directory in config.directories:
+        words += ["--directory", f"{directory.name}={directory.path}" if config.several else directory.path]
     host, _, port = config.listen.rpartition(":")
     words += ["--listen", config.peer, "--peer", f"HOST:{port}" if host.strip("[]") in _ANY else config.listen]
     words += ["--keys", _others_keys(config, config.keys)] if config.keys else ["--no-tls"]
@@ -116,7 +124,7 @@ def _for_the_other(config: MirrorConfig) -> str:
 
 
 def _work(data: dict[str, Any]) -> list[str]:
-    """Lines about changes to send, the running or last resync, and failures."""
+    """Return a mirror's status lines about unsent changes, the running or last resync, and failures."""
     lines = []
     if data["dirty"]:
         marked = in_bytes(data["dirty"]["bytes"])
@@ -148,7 +156,7 @@ def _work(data: dict[str, Any]) -> list[str]:
 
 
 def bar(data: dict[str, Any]) -> str:
-    """One line about the running resync or comparison: share done, bytes sent, time to go."""
+    """Return one line about a mirror's running resync or comparison: share done, bytes sent, time to go."""
     work = data["resync"]
     if work is None:
         return data["why"] or ""
@@ -164,9 +172,9 @@ def bar(data: dict[str, Any]) -> str:
 
 
 def findings(what: str, result: dict[str, Any]) -> str:
-    """The result of `verify` or `diff` as text."""
+    """Format the `result` of the comparison `what` (`verify` or `diff`): the differing files, then a total."""
     counters = result["counters"]
-    lines = [f"{one['kind']}: {one['path'] or '.'}" for one in result["findings"]]
+    lines = [f"{difference['kind']}: {difference['path'] or '.'}" for difference in result["findings"]]
     compared = f"{counted(counters['files_seen'], 'name')} compared"
     if what == "verify":
         verdict = "both replicas are equal" if result["equal"] else counted(result["differences"], "differs", "differ")
@@ -179,7 +187,7 @@ def findings(what: str, result: dict[str, Any]) -> str:
 
 
 def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> str:
-    """What to do if files still differ after `verify`, or could not be compared."""
+    """Return the advice for files that still differ after `farmctl mirror verify`, or could not be compared."""
     if result.get("disk_errors"):
         return (
             f"Do not resync here: the other node may have the only good replica. Run `farmctl switchover {name}` here"
@@ -201,10 +209,12 @@ def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> s
 
 
 def _is_repaired(result: dict[str, Any]) -> bool:
+    """Return whether a `verify` found differences and repaired them."""
     return bool(result["repaired"] and result["differences"])
 
 
 def _history(history: list[dict[str, Any]]) -> list[str]:
+    """Format the last six generations of a replica's history, one on each line."""
     return [
         f"    {entry['generation']}  {entry['cause']} on node {entry['node']} at {entry['at']}"
         for entry in history[-6:]

@@ -69,7 +69,7 @@ def edit(
     with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         draft = Path(temporary) / module
         copy_folder(folder, draft)
-        opened, macros = _files(draft), parse_settings(settings or [])
+        original_files, macros = _files(draft), parse_settings(settings or [])
         if macros and is_package(folder):
             macros = load_package(folder).macros | macros
         while not macros:
@@ -82,10 +82,10 @@ def edit(
             except ConfigError as error:
                 print_error(error, decode_anyhow(edited.read_bytes()))
                 typer.confirm("Edit it again?", default=True, abort=True, err=True)
-        if not macros and _files(draft) == opened:
+        if not macros and _files(draft) == original_files:
             session.done("nothing has changed")
             return
-        if _files(folder) != opened:
+        if _files(folder) != original_files:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
             raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
         with store.undone_if_refused(config, module):
@@ -145,6 +145,7 @@ def package(
 
 
 def _folder(config: Path, module: str) -> Path:
+    """Return the folder of the installed `module`, beside the farm.toml `config`. Raise FarmError if it is missing."""
     from farmd.config.module.folder import MODULES, name_problem
 
     folder = config.absolute().parent / MODULES / module
@@ -154,6 +155,7 @@ def _folder(config: Path, module: str) -> Path:
 
 
 def _open_editor(path: Path) -> None:
+    """Open `path` in the user's editor, and wait for it to exit. Raise FarmError if there is none, or it fails."""
     command = os.environ.get("VISUAL") or os.environ.get("EDITOR") or next(filter(shutil.which, _EDITORS), "")
     if not command:
         raise EDITOR_MISSING.error()
@@ -163,4 +165,5 @@ def _open_editor(path: Path) -> None:
 
 
 def _files(folder: Path) -> dict[Path, bytes]:
+    """Return the content of every file below `folder`, by its relative path."""
     return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}

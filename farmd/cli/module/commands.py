@@ -155,38 +155,43 @@ def boot(
 @verb(any_node=True)
 def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
     """On the primary: let the module's standby take over, and wait until the module is healthy there."""
-    here = session.client()
+    client = session.client()
     try:
-        mine = here.module(module).data
+        local_module = client.module(module).data
     except NotFound as error:
         if primary := primary_of(session, module):
             raise reworded(error, next_step=f"Run `farmctl --node {primary} switchover {module}`") from None
         raise
-    there = _other_node(session, mine) if wait else None
-    if there is None:
+    peer_client = _other_node(session, local_module) if wait else None
+    if peer_client is None:
         _command(session, module, "swap", "SECOND", wait)
         return
     answer = session.patient(_PROMOTION_S).client().order_module(module, "swap")
-    moved = {name: await_arrival(here, there, name, wait) for name in (module, *mine.get("moves_with", ()))}
+    moved = {
+        name: await_arrival(client, peer_client, name, wait) for name in (module, *local_module.get("moves_with", ()))
+    }
     where = f"On {session.node}" if session.node else "Here"
     lines = [f"{name} runs on {data['peer']} now. {where} {condition(data)}" for name, data in moved.items()]
-    for name in mine.get("single_followers", ()):
-        await_follower(here, there, name, mine["peer"], wait)
+    for name in local_module.get("single_followers", ()):
+        await_follower(client, peer_client, name, local_module["peer"], wait)
         lines.append(f"{name} has followed it")
     session.show(answer, "\n".join(lines))
 
 
 def _other_node(session: Session, data: ModuleData) -> Client | None:
-    """A client for the module's peer. None if the peer cannot be asked, as in a cluster without farm-web."""
+    """Return a client for the other node of a mirror module.
+
+    Returns None if the module has no peer or the peer cannot be asked, as in a cluster without farm-web.
+    """
     if "peer" not in data:
         return None
-    there = session.on(data["peer"]).client()
+    peer_client = session.on(data["peer"]).client()
     try:
-        there.module(data["name"])
+        peer_client.module(data["name"])
     except FarmError as error:
         note(f"farmctl: {data['peer']} cannot be asked whether {data['name']} starts there: {error.cause}")
         return None
-    return there
+    return peer_client
 
 
 @verb(any_node=True)
@@ -211,25 +216,29 @@ def waitstate(
     wait: float = 300,
 ) -> None:
     """Wait until a module on this node is in STATE. Exit status 7 if that takes too long."""
-    known = ("STOP", "WAIT", "ALONE", "UP", "PRIM", "SECOND", "Ready")
-    target = next((state for state in known if wanted.upper() in (state.upper(), state_word(state))), "")
+    states = ("STOP", "WAIT", "ALONE", "UP", "PRIM", "SECOND", "Ready")
+    target = next((state for state in states if wanted.upper() in (state.upper(), state_word(state))), "")
     if not target:
-        raise BAD_STATE.error(text=repr(wanted), known=list(map(state_word, known)))
+        raise BAD_STATE.error(text=repr(wanted), known=list(map(state_word, states)))
     data = _wait(session, module, target, wait, ends_early=False)
     session.emit("Module", data, condition(data))
 
 
 def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
-    """Wait until the module is in the state `target` or, with `ends_early`, until its start fails. Raises TimedOut."""
+    """Wait until `module` is in the state `target` or, with `ends_early`, until its start fails.
+
+    Returns the module's last status. Raises TimedOut after `wait_s`.
+    """
     client = session.client()
     data = client.module(module).data
     report_at_s, reported = time.monotonic() + _QUIET_S, ""
 
     def is_settled() -> bool:
+        """Poll the module, and return whether the wait is over. Print what a slow start is waiting for."""
         nonlocal data, reported
         data = client.module(module).data
-        is_there = target in (data["readiness"], data["state"])
-        if (is_there and (target == "Ready" or data["readiness"] != "Transient")) or (
+        is_at_target = target in (data["readiness"], data["state"])
+        if (is_at_target and (target == "Ready" or data["readiness"] != "Transient")) or (
             ends_early and start_failure(data)
         ):
             return True
@@ -253,6 +262,10 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
 def _command(
     session: Session, module: str, verb_: str, target: str = "", wait_s: float = 0, body: dict[str, Any] | None = None
 ) -> None:
+    """Send the command `verb_` to `module`, wait up to `wait_s` for the state `target`, and print the outcome.
+
+    With a `wait_s` of 0 it does not wait. Raises FarmError if the module fails to start, or the time is up.
+    """
     patient = session.patient(_PROMOTION_S) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, body)
     data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None

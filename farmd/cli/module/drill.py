@@ -45,8 +45,8 @@ def drill(
     client = session.client()
     if not yes and not standby:
         agree(f"{module} goes to its other node and back. Now?")
-    seen = client.events(-1, 1).data["events"]
-    last = seen[-1]["id"] if seen else 0
+    latest_events = client.events(-1, 1).data["events"]
+    last = latest_events[-1]["id"] if latest_events else 0
     client.drill(module, standby=standby)
     if standby:
         note("farmctl: the standby clones its replica and reads the data, so this takes longer with more data")

@@ -75,18 +75,22 @@ def keepalived(
     """
     cluster = reader.load(config) if os.path.exists(config) else None
     nodes = [node.name for node in cluster.nodes] if cluster else []
-    given = _node_files(files, nodes)
-    outside = [one for one in given if nodes and one.node not in nodes]
-    for one in outside:
-        if not any(line.code.startswith("virtual_server") for line in ConfLines(one.path, one.config_id, home).read()):
-            raise FILE_OF_NO_NODE.error(file=f"{one.node}={one.path}", nodes=listed(nodes))
-    servers = dict(_real_server(one, nodes) for one in real_servers or ())
-    imported = import_files(given, nodes, home, _default_user(), cluster=cluster, real_servers=servers)
-    write_import(output, imported, [one.node for one in given if one not in outside], overwrite=force)
+    node_files = _node_files(files, nodes)
+    outside = [node_file for node_file in node_files if nodes and node_file.node not in nodes]
+    for director in outside:
+        if not any(
+            line.code.startswith("virtual_server") for line in ConfLines(director.path, director.config_id, home).read()
+        ):
+            raise FILE_OF_NO_NODE.error(file=f"{director.node}={director.path}", nodes=listed(nodes))
+    servers = dict(_real_server(option, nodes) for option in real_servers or ())
+    imported = import_files(node_files, nodes, home, _default_user(), cluster=cluster, real_servers=servers)
+    write_import(
+        output, imported, [node_file.node for node_file in node_files if node_file not in outside], overwrite=force
+    )
     report = {
         "folder": str(output),
-        "modules": [one.name for one in imported.modules],
-        "lines": [asdict(one) for one in imported.notes],
+        "modules": [module.name for module in imported.modules],
+        "lines": [asdict(line_note) for line_note in imported.notes],
         "advice": list(imported.advice),
     }
     session.emit("KeepalivedImport", report, _explained(imported, output))
@@ -116,6 +120,7 @@ def take_over(
         _refuse_foreign_networks(folder)
 
     def steps() -> Steps[None]:
+        """Take the VIPs over, then rehearse a failover if the user wants that. Yields the progress."""
         result = yield from from_keepalived.take_over(session, config, wanted, operator)
         survey = from_keepalived.floating_survey(session, config, wanted)
         if survey.modules and (rehearses or (operator.is_present and not yes)):
@@ -150,6 +155,7 @@ def rehearse(
 
 
 def _wants(question: str) -> bool:
+    """Ask the yes/no `question`, and return whether the user agreed."""
     try:
         agree(question)
     except typer.Abort:
@@ -158,6 +164,7 @@ def _wants(question: str) -> bool:
 
 
 def _ports(texts: Sequence[str] | None) -> Ports:
+    """Parse options such as `80` or `123/udp` into ports with their protocols. Raise FarmError if one is invalid."""
     ports = set()
     for text in texts or ():
         try:
@@ -168,6 +175,7 @@ def _ports(texts: Sequence[str] | None) -> Ports:
 
 
 def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
+    """Parse `NODE=ADDRESS` into the address and the node. Raise FarmError if it is malformed or the node is unknown."""
     node, _, address = text.partition("=")
     with suppress(ValueError):
         if node in nodes or (node and not nodes):
@@ -176,17 +184,21 @@ def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
 
 
 def _refuse_foreign_networks(folder: Path) -> None:
-    """keepalived's address brings a route to its network. A VIP of farmd does not."""
+    """Raise FarmError if this node has no address of its own in a network of the imported VIPs.
+
+    keepalived's address brings a route to its network, but a VIP of farmd does not.
+    """
     record = read_import(folder)
     vips = {vip for name in record.modules for vip in load_any(folder / name).vips}
-    own = [address for address, _ in with_networks() if address.ip not in vips]
+    own_addresses = [address for address, _ in with_networks() if address.ip not in vips]
     for network in record.networks:
-        if not any(ip_network(network).network_address in address.network for address in own):
+        if not any(ip_network(network).network_address in address.network for address in own_addresses):
             cause = f"this node has no address of its own in {network}, so only keepalived's VIP gives it a route there"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Give each node an address there, or add --force")
 
 
 def _default_user() -> str:
+    """Return the user as which keepalived runs scripts by default, or "" if that user does not exist."""
     try:
         return pwd.getpwnam(_SCRIPT_USER).pw_name
     except KeyError:
@@ -194,35 +206,44 @@ def _default_user() -> str:
 
 
 def _node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile]:
-    """`nodes`: those of the cluster; none on a server outside of one."""
-    found: list[NodeFile] = []
+    """Parse the `[NODE[@ID]=]FILE` arguments into one keepalived.conf for each node.
+
+    `nodes` names the cluster's nodes, and is empty outside a cluster. Without NODE, a sole file is for all nodes;
+    otherwise the node is guessed from the name of the file or its folder. Raises FarmError if a file fits no node, or a
+    node gets two.
+    """
+    node_files: list[NodeFile] = []
     for argument in arguments:
-        who, _, file = (
+        node_and_id, _, file = (
             ("", "", argument) if os.path.exists(argument) or "=" not in argument else argument.partition("=")
         )
-        (node, _, config_id), path = who.partition("@"), Path(file)
-        guesses = [one for one in (path.stem, path.absolute().parent.name) if one != "keepalived"]
+        (node, _, config_id), path = node_and_id.partition("@"), Path(file)
+        guesses = [guess for guess in (path.stem, path.absolute().parent.name) if guess != "keepalived"]
         if node:
             names = [node]
         elif len(arguments) == 1:
             names = list(nodes) or [os.uname().nodename]
         else:
-            names = [one for one in guesses if one in nodes or not nodes][:1]
-        if not names or any(one.node in names for one in found):
+            names = [guess for guess in guesses if guess in nodes or not nodes][:1]
+        if not names or any(earlier.node in names for earlier in node_files):
             raise FILE_OF_NO_NODE.error(file=argument, nodes=listed(nodes) or "their host names")
-        found += [NodeFile(name, path, config_id or name.partition(".")[0]) for name in names]
-    return found
+        node_files += [NodeFile(name, path, config_id or name.partition(".")[0]) for name in names]
+    return node_files
 
 
 def _explained(imported: Imported, output: Path) -> str:
+    """Return the report of an import: what became of each line of keepalived's files, advice, and the next step."""
     parts = []
-    files = list(dict.fromkeys(one.file for one in imported.notes))
-    notes = sorted(imported.notes, key=lambda one: (files.index(one.file), one.line))
-    for file, each in groupby(notes, key=lambda one: one.file):
-        rows = [(str(one.line), printable(_short(one.text)), str(one.fate), printable(one.says)) for one in each]
+    files = list(dict.fromkeys(line_note.file for line_note in imported.notes))
+    notes = sorted(imported.notes, key=lambda line_note: (files.index(line_note.file), line_note.line))
+    for file, file_notes in groupby(notes, key=lambda line_note: line_note.file):
+        rows = [
+            (str(line_note.line), printable(_short(line_note.text)), str(line_note.fate), printable(line_note.says))
+            for line_note in file_notes
+        ]
         parts.append(f"{printable(file)}\n{table(('LINE', 'TEXT', 'FATE', 'IN FARMD'), rows, right=('LINE',))}")
     parts.append("\n".join(f"{printable(line)}." for line in imported.advice))
-    lost = sum(one.fate == "lost" for one in notes)
+    lost = sum(line_note.fate == "lost" for line_note in notes)
     result = f"Wrote {counted(len(imported.modules), 'module')} to {output}"
     result += f", without {counted(lost, 'lost line')}" if lost else ""
     force = " (with --force, if you can do without what is lost)" if lost else ""
@@ -230,4 +251,5 @@ def _explained(imported: Imported, output: Path) -> str:
 
 
 def _short(text: str) -> str:
+    """Cut `text` to `_SHOWN` characters for a table cell, ending it with "..." if it was longer."""
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."

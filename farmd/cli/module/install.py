@@ -82,7 +82,7 @@ ImageOption = Annotated[
 
 
 def terminal_operator(session: Session, yes: bool) -> Operator:
-    """Return the person at this terminal."""
+    """Return the `Operator` through which an operation asks its questions of the user at this terminal."""
     return Operator(
         yes=yes,
         is_present=sys.stdin is not None and sys.stdin.isatty(),
@@ -95,6 +95,7 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
 
 
 def _check_containers(module: ModuleConfig) -> None:
+    """Raise FarmError if a container of `module` mounts data that the module does not mirror."""
     import asyncio
 
     from farmd.host import containers
@@ -123,27 +124,30 @@ def check(
     warnings: list[Finding] = []
 
     def warn(finding: Finding) -> None:
+        """Print `finding` as a warning, and collect it for the report."""
         warnings.append(finding)
         warn_of(finding)
 
     with store.copied(source, macros, warn) as staged:
         lines = explain(staged)[0] if is_package(staged) else []
         if lines and not session.json:
-            rows = [(str(one.line), printable(one.word), str(one.effect), one.says) for one in lines]
+            rows = [(str(line.line), printable(line.word), str(line.effect), line.says) for line in lines]
             note(table(("LINE", "WORD", "HERE", "WHAT IT DOES"), rows, right=("LINE",)) + "\n")
         module = review(staged, warn)
         scripts = [path.name for path in called_scripts(module)]
-        if wrong := name_problem(module.name):
-            warn(BAD_NAME(cause=wrong[0]))
+        if name_error := name_problem(module.name):
+            warn(BAD_NAME(cause=name_error[0]))
         elif os.access(config, os.R_OK):
             try:
                 with store.named_as(source, staged):
                     store.fit(config, staged, macros)
             except FarmError as error:
                 warn(DOES_NOT_FIT(cause=f"{error.subject}: {error.cause}", step=error.next_step.rstrip(".")))
-    explained = [{"line": one.line, "word": one.word, "effect": str(one.effect), "text": one.says} for one in lines]
+    explained = [
+        {"line": line.line, "word": line.word, "effect": str(line.effect), "text": line.says} for line in lines
+    ]
     report = {"valid": True, "name": module.name, "words": explained, "scripts": scripts}
-    report["warnings"] = [one.as_problem() for one in warnings]
+    report["warnings"] = [warning.as_problem() for warning in warnings]
     verdict = f"valid, with {counted(len(warnings), 'warning')}" if warnings else "valid"
     text = f"{source}: {verdict}. {module.summary}"
     if scripts:
@@ -153,7 +157,7 @@ def check(
 
 
 def warn_of(finding: Finding) -> None:
-    """Print what a person should know about a module's files."""
+    """Print `finding`, a warning about a module's files, with its remedy to stderr."""
     note(printable(f"farmctl: warning: {finding.text}. {finding.remedy}."))
 
 
@@ -217,7 +221,7 @@ def remove(
 
 
 def show_ready(session: Session) -> None:
-    """List the ready modules."""
+    """Print the table of the module templates that come with farmd."""
     answer = session.client().catalogue()
     modes = answer.data.get("modes", {})
     rows = [(name, modes.get(name, ""), title) for name, title in answer.data["modules"].items()]

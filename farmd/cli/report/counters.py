@@ -24,14 +24,20 @@ def counters(session: Session) -> None:
     Last come the clients that have hit a limit.
     """
     answer = session.client().counters()
-    ordered = sorted(answer.data["counters"], key=lambda one: (one["rule"] or "", one["verdict"], one["reason"]))
-    rows = [(one["rule"] or "", one["verdict"], one["reason"], str(one["packets"])) for one in ordered]
+    ordered = sorted(
+        answer.data["counters"], key=lambda counter: (counter["rule"] or "", counter["verdict"], counter["reason"])
+    )
+    rows = [
+        (counter["rule"] or "", counter["verdict"], counter["reason"], str(counter["packets"])) for counter in ordered
+    ]
     shown = table(("RULE", "VERDICT", "REASON", "PACKETS"), rows, right=("PACKETS",))
     if traffic := answer.data.get("traffic"):
-        rules = [_traffic_row(one["rule"], one, one["answers"]) for one in traffic]
+        rules = [_traffic_row(rule_traffic["rule"], rule_traffic, rule_traffic["answers"]) for rule_traffic in traffic]
         shown += "\n\n" + table(("RULE", *_TRAFFIC), rules, right=_TRAFFIC)
-    if used := [one for one in answer.data.get("services", ()) if one["bytes_in"] or one["connections"]]:
-        services = [_traffic_row(one["service"], one, sum(one["answers_by_time"])) for one in used]
+    if used := [
+        service for service in answer.data.get("services", ()) if service["bytes_in"] or service["connections"]
+    ]:
+        services = [_traffic_row(service["service"], service, sum(service["answers_by_time"])) for service in used]
         shown += f"\n\nIn the {duration(used[0]['seconds'])} since farmd started, with the errors in access logs:\n"
         shown += table(("SERVICE", *_TRAFFIC), services, right=_TRAFFIC)
     for limit in answer.data.get("limits", ()):
@@ -40,10 +46,11 @@ def counters(session: Session) -> None:
 
 
 def _limit_text(limit: LimitData) -> str:
-    fate = "would have been refused, but this is a dry run" if limit["dry_run"] else "were refused"
+    """Describe how many connection attempts exceeded a client limit, with a table of the clients that hit it."""
+    outcome = "would have been refused, but this is a dry run" if limit["dry_run"] else "were refused"
     text = (
         f"Limits of {limit['name']}: {limit['over_connections']:,} attempts beyond the open connections "
-        f"and {limit['over_connections_per_second']:,} beyond the rate {fate}."
+        f"and {limit['over_connections_per_second']:,} beyond the rate {outcome}."
     )
     rows = [(client["client"], str(client["connections"]), str(client["attempts"])) for client in limit["clients"]]
     head = ("CLIENT", "OPEN", "ATTEMPTS")
@@ -51,6 +58,7 @@ def _limit_text(limit: LimitData) -> str:
 
 
 def _traffic_row(name: str, one: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:
+    """Return the table cells for the traffic counters of the rule or service `name`, with the mean response time."""
     counts = (one["connections"], one["bytes_in"], one["bytes_out"], one["resets"], one["errors"], one["waiting"])
     mean = f"{1000 * one['response_seconds'] / answers:.1f} ms" if answers else ""
     return (name, *map(str, counts), str(answers), mean)

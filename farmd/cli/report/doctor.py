@@ -63,7 +63,7 @@ def doctor(
 
 
 def render(findings: list[Diagnosis], style: Style) -> str:
-    """The findings as text, in the given order. Each fix is on a line of its own."""
+    """Format the doctor's `findings` in the given order, each fix on its own line, and a count by level at the end."""
     width = max((len(finding.check) for finding in findings), default=0)
     lines = []
     for finding in findings:

@@ -80,11 +80,12 @@ def events(
 
 
 def _about(name: str | None, page: Sequence[EventData]) -> list[EventData]:
+    """Return the events in `page` that concern the module, mirror, group or node `name`; all if `name` is None."""
     return [event for event in page if name is None or name in map(event["data"].get, _SUBJECT_KEYS)]
 
 
 def _next(client: Client, after: int) -> Sequence[EventData]:
-    """Wait for further events. If farmd restarts, say so on stderr, and go on."""
+    """Long-poll for the events after the id `after`; empty if none comes. If farmd restarts, say so and retry."""
     ask = partial(client.events, after, _PAGE, _LONG_POLL_S)
     try:
         return ask().data["events"]
@@ -94,6 +95,7 @@ def _next(client: Client, after: int) -> Sequence[EventData]:
 
 
 def _print(session: Session, page: Sequence[EventData]) -> None:
+    """Print each event in `page` on one line, as text or as JSON."""
     for event in page:
         if session.json:
             say_json(event, stream=True)
@@ -102,5 +104,6 @@ def _print(session: Session, page: Sequence[EventData]) -> None:
 
 
 def _text(event: EventData) -> str:
+    """Return the text of `event`, with the name of whoever caused it, if known."""
     by = event["data"].get("by")
     return f"{event['text']} (by {by})" if by else event["text"]

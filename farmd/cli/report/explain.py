@@ -98,7 +98,7 @@ def explain(
 
 
 def parse_endpoint(text: str) -> Endpoint:
-    """An address with or without a port; IPv6 with a port needs brackets. BadRequest if it is none."""
+    """Parse an IP address with an optional port; IPv6 with a port needs brackets. Raise BadRequest if it is invalid."""
     host, port = text, ""
     if text.startswith("["):
         host, bracket, port = text[1:].partition("]")
@@ -131,7 +131,7 @@ def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str |
 
 
 def render(data: Explanation, node: str, style: Style) -> str:
-    """The explanation as text; `node` is the one that answered."""
+    """Format farmd's explanation of which node serves a client as text. `node` is the node that answered."""
     client = Endpoint(data["client"], data["port"])
     owner = style(data["owner"], "bold") if data["owner"] else "no node"
     ignored = "  (the port does not count)" if data["affinity"] == Affinity.CLIENT_IP else ""
@@ -168,6 +168,9 @@ def render(data: Explanation, node: str, style: Style) -> str:
 
 
 def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
+    """Yield the lines of an explanation that tell which blocks, allowances and connection limits
+    apply to the client.
+    """
     block = data.get("block")
     for hold in data.get("holds", [block] if block else []):
         entry = hold["networks"][0]
@@ -193,9 +196,11 @@ def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
 
 
 def _line(name: str, text: str) -> str:
+    """Return an indented line with the label `name` in a fixed-width column, followed by `text`."""
     return f"  {name:<8}  {text}"
 
 
 def _bitmaps(bitmaps: PlanesData) -> str:
-    held = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
-    return f"bucket is {' and '.join(held)}" if held else "bucket is neither owned nor held"
+    """Describe whether the node's filter has the client's bucket marked as own, held or fresh."""
+    marks = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
+    return f"bucket is {' and '.join(marks)}" if marks else "bucket is neither owned nor held"

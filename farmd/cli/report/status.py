@@ -110,13 +110,17 @@ def modules(session: Session, module: Annotated[str | None, typer.Argument(metav
 
 
 def _ask(session: Session) -> StatusText:
+    """Fetch the status of all nodes, diagnose the cluster, and return both ready for printing."""
     answer = session.client().status()
-    said = session.client().other_statuses(answer.data)
-    return StatusText(answer, said, diagnose(answer.data, said), session.style)
+    peer_statuses = session.client().other_statuses(answer.data)
+    return StatusText(answer, peer_statuses, diagnose(answer.data, peer_statuses), session.style)
 
 
 def _print(session: Session, text: StatusText, *, stream: bool = False) -> dict[str, Any]:
-    """Print the status. Returns what this node has of the `module` and the `mirror` that are named."""
+    """Print the status `text`, with the details of the module or mirror that it names, if any.
+
+    Returns this node's data for that name under the keys `module` and `mirror`, as far as they exist.
+    """
     details: dict[str, Any] = {}
     blocks, answer = [str(text)], text.answer
     if text.name is not None:
@@ -140,7 +144,7 @@ def _print(session: Session, text: StatusText, *, stream: bool = False) -> dict[
 
 
 def _mirror_texts(session: Session, mirrors: Sequence[Any]) -> list[str]:
-    """All about these mirrors. Prints their warnings."""
+    """Return the detailed status text of each of `mirrors`, and print their warnings to stderr unless --json is set."""
     from farmd.cli.mirror.render import summary, warnings_of
 
     if not session.json:
@@ -162,11 +166,15 @@ def _print_what_runs(session: Session) -> None:
 
 
 def _wait_until_healthy(session: Session, wait_s: float) -> Steps[StatusText]:
-    """The first healthy status, or the last one when the time is up; raises the error if the last request failed."""
+    """Poll until the cluster is healthy or `wait_s` is over, and return the last status.
+
+    Yields progress meanwhile. Raises the error of the last request if that failed.
+    """
     last: StatusText | FarmError | None = None
     shown = ""
 
     def is_healthy() -> Steps[bool]:
+        """Fetch the status, yield progress if its summary has changed, and return whether the cluster is healthy."""
         nonlocal last, shown
         try:
             last = _ask(session)

@@ -31,11 +31,11 @@ _FIGURES = ("REQ/s", "BYTE/s", "TIME", "ERR", "CONNECTIONS", "WEIGHT", "SHARE")
 
 @dataclass(frozen=True, slots=True)
 class StatusText:
-    """What the nodes have said, its diagnosis, and how much of it to show."""
+    """The statuses of all nodes with their diagnosis. `str()` renders them as the output of `farmctl status`."""
 
     answer: Answer[FarmStatus]
     said: Mapping[str, FarmStatus | str]
-    """By other node: its status, or why it gave none."""
+    """The status of each other node by its name, or a text that says why the node gave none."""
     diagnosis: ClusterDiagnosis
     style: Style
     verbose: bool = False
@@ -59,21 +59,27 @@ class StatusText:
 
     @property
     def _is_detailed(self) -> bool:
+        """Whether to show the detailed tables, as with --verbose or a NAME."""
         return self.verbose or self.name is not None
 
     def _is_wanted(self, *names: str) -> bool:
+        """Return whether a row about `names` is shown: no NAME was given, or it is among them."""
         return self.name is None or self.name in names
 
     def _age(self, at: str | None) -> str:
+        """Return the time from `at` to this status as text; "" if `at` is None."""
         return age(at, self.answer.generated_at)
 
     def _ago(self, at: str) -> str:
+        """Return a phrase such as "5 s ago" for the moment `at`."""
         return f"{self._age(at)} ago"
 
     def _table(self, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+        """Format a table with coloured states and right-aligned figures; "" if there are no rows."""
         return table(head, rows, right=_FIGURES, style=self.style, colours=STATE_COLOURS) if rows else ""
 
     def _headline(self) -> str:
+        """Return the status's first line: the cluster, the answering node, and whether the cluster is healthy."""
         status, style = self.answer.data, self.style
         health = style("healthy", "green")
         if not self.diagnosis.is_healthy:
@@ -89,12 +95,15 @@ class StatusText:
         return f"{node} is in no cluster"
 
     def _problems(self) -> Iterator[str]:
-        """Each cause with its consequences beneath it. Causes with the same remedy stand together, above it."""
-        found = [(cause.problem, cause.consequences) for cause in self.diagnosis.causes]
-        placed = [problem for cause, consequences in found for problem in (cause, *consequences)]
-        found += [(problem, ()) for problem in self.diagnosis.problems if problem not in placed]
+        """Yield the lines of each cause with its consequences beneath it, errors first.
+
+        Causes with the same remedy stand together, above that remedy.
+        """
+        causes = [(cause.problem, cause.consequences) for cause in self.diagnosis.causes]
+        placed = [problem for cause, consequences in causes for problem in (cause, *consequences)]
+        causes += [(problem, ()) for problem in self.diagnosis.problems if problem not in placed]
         by_remedy: dict[tuple[bool, str], list[str]] = {}
-        for cause, consequences in found:
+        for cause, consequences in causes:
             is_error = any(problem["severity"] == "error" for problem in (cause, *consequences))
             mark = self.style("!!", "red") if is_error else self.style("! ", "yellow")
             lines = by_remedy.setdefault((is_error, cause["next_step"]), [])
@@ -104,11 +113,11 @@ class StatusText:
             yield from lines
             if remedy:
                 yield f"   -> {remedy}"
-        if code := next((cause["code"] for cause, _ in found if cause.get("runbook")), ""):
+        if code := next((cause["code"] for cause, _ in causes if cause.get("runbook")), ""):
             yield f"   More: farmctl help {code}"
 
     def _services(self) -> str:
-        """One line a service, with its traffic if any service has some."""
+        """Return the table of services with their verdicts, and with traffic columns if any service has traffic."""
         services = [row for row in self.diagnosis.rows if self._is_wanted(row.name)]
         has_traffic = any(row.traffic and row.traffic.bytes_per_second for row in services)
         rows = []
@@ -122,7 +131,7 @@ class StatusText:
         return self._table(("SERVICE", "VERDICT", "VIP", *(_FIGURES[:4] if has_traffic else ()), "CAUSE"), rows)
 
     def _nodes(self) -> str:
-        """One line a node, with its part in each service."""
+        """Return the table of nodes, with each node's state and its part in each service."""
         parts: dict[str, list[str]] = {}
         for service in self.diagnosis.rows:
             for row in service.nodes:
@@ -136,48 +145,59 @@ class StatusText:
         for member in self.answer.data["members"]:
             name, connections, heard_s = member["name"], member["connections"], member["last_heard_seconds"]
             heard = "self" if member["self"] else "never" if heard_s is None else duration(round(heard_s, 2))
-            does = ", ".join(parts.get(name, ())) if member["role"] == Role.NODE else member["role"]
+            duties = ", ".join(parts.get(name, ())) if member["role"] == Role.NODE else member["role"]
             cells = [name, member["state"].upper(), self._age(member["since"]), *[heard] * self.verbose]
             if self._is_wanted(name) or name in parts:
-                rows.append([*cells, "" if connections is None else str(connections), does])
+                rows.append([*cells, "" if connections is None else str(connections), duties])
         return self._table(("NODE", "STATE", "SINCE", *["HEARD"] * self.verbose, "CONNECTIONS", "SERVICES"), rows)
 
     def _placed_modules(self) -> list[tuple[str, str, ModuleData | str]]:
-        """(module, node, its state there). A text says why the state of a mirror module is not known."""
-        found: dict[tuple[str, str], ModuleData | str] = {}
+        """Return (module name, node, the module's status there) for each module and node to show.
+
+        A text in place of the status says why the state of a mirror module is unknown.
+        """
+        by_module_and_node: dict[tuple[str, str], ModuleData | str] = {}
         for node, status in {**self.said, self.answer.node: self.answer.data}.items():
             if not isinstance(status, str):
-                found |= {(module["name"], node): module for module in status.get("modules", ())}
+                by_module_and_node |= {(module["name"], node): module for module in status.get("modules", ())}
         others = {member["name"]: member for member in self.answer.data["members"] if not member["self"]}
         for name, pair in self.answer.data.get("pairs", {}).items():
             for node in others.keys() & pair:
-                found.setdefault((name, node), _why_unknown(others[node], self.said.get(node)))
-        return [(*place, found[place]) for place in sorted(found) if self._is_wanted(*place)]
+                by_module_and_node.setdefault((name, node), _why_unknown(others[node], self.said.get(node)))
+        return [(*place, by_module_and_node[place]) for place in sorted(by_module_and_node) if self._is_wanted(*place)]
 
     def _modules(self, *, is_detailed: bool) -> str:
-        """Without details, only the modules that are not ready on some node."""
+        """Return the table of modules. Unless `is_detailed`, it has only those that are not ready or faulty on some
+        node.
+        """
         placed = self._placed_modules()
-        odd = {
+        troubled = {
             name for name, _, data in placed if isinstance(data, str) or data["readiness"] != "Ready" or fault_of(data)
         }
-        shown = [module for module in placed if is_detailed or module[0] in odd]
+        shown = [module for module in placed if is_detailed or module[0] in troubled]
         return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
 
     def _mirrors(self) -> str:
-        """This node's mirrors that belong to no module. The details have more about each."""
+        """Return the table of this node's mirrors that belong to no module; "" in the detailed view, which has more."""
         status = self.answer.data
-        alone = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in status.get("pairs", ())]
-        rows = [(mirror["name"], state_word(mirror["role"]), mirror["directory"], mirror["why"]) for mirror in alone]
+        standalone = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in status.get("pairs", ())]
+        rows = [
+            (mirror["name"], state_word(mirror["role"]), mirror["directory"], mirror["why"]) for mirror in standalone
+        ]
         return "" if self._is_detailed else self._table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows)
 
     def _shared_paths(self) -> str:
+        """Return the table of each node's version and state of the shared paths."""
         statuses = self.diagnosis.statuses
         paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
         websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
         return shared_paths_table(paths, self.style, lambda node, path: self._is_wanted(node, path, *websites))
 
     def _shares(self) -> str:
-        """Weights and shares in the groups that have a rule. A view without a lease gives nobody a share."""
+        """Return the table of each node's weight and share in the groups that have a rule.
+
+        The share stays empty for a silent node, and for all if the view has no valid lease.
+        """
         view = self.diagnosis.view
         used = {rule["group"] for rule in view["rules"]}
         rows = []
@@ -190,6 +210,7 @@ class StatusText:
         return self._table(("GROUP", "NODE", "WEIGHT", "SHARE"), sorted(rows))
 
     def _rules(self) -> str:
+        """Return the table of rules with their VIPs, ports, affinities and groups."""
         rows = [
             (rule["name"], rule["vip"], f"{rule['ports']}/{rule['protocol']}", rule["affinity"], rule["group"])
             for rule in self.answer.data["rules"]
@@ -198,14 +219,17 @@ class StatusText:
         return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
 
     def _facts(self) -> str:
-        """Those of the node that is named, or else of the answering one."""
+        """Return the lines about view, lease and filter of the named node, or else of the answering node.
+
+        Returns "" if the name is no node, or that node gave no status.
+        """
         status = self.answer.data if self._is_wanted(self.answer.node) else self.said.get(self.name or "", "")
         if isinstance(status, str):
             return ""
         return "\n".join(f"  {name:<9} {text}" for name, text in facts(status, self.answer.generated_at) if text)
 
     def _share_notes(self) -> Iterator[str]:
-        """The connections for which a drain waits, and the weights that farmd has lowered."""
+        """Yield a line for each node that still serves moved clients, and for each weight that farmd has lowered."""
         for member in self.answer.data["members"]:
             if count := member["held_connections"]:
                 kept = counted(count, "connection")
@@ -218,7 +242,10 @@ class StatusText:
                 yield f"{node} takes {percent} % of its weight in {limit['group']}: {printable(limit['reason'])}"
 
     def _drills(self) -> Iterator[str]:
-        """The age of each last good drill and backup. The details have the results that are not among the problems."""
+        """Yield lines with the age of each module's last good drill and backup.
+
+        The detailed view adds the results that are not among the problems.
+        """
         placed = self._placed_modules()
         for drill in self.answer.data.get("drills", ()):
             if self._is_detailed and any(name == drill["module"] for name, _, _ in placed):
@@ -235,6 +262,7 @@ class StatusText:
         yield from filter(None, dict.fromkeys(backup_summary(module, self._ago) for module in modules))
 
     def _last_story(self) -> Iterator[str]:
+        """Yield one line about the latest failover that concerns the shown names, if there was any."""
         stories = [
             story for story in self.answer.data.get("stories", ()) if self._is_wanted(story["about"], *story["nodes"])
         ]
@@ -243,7 +271,7 @@ class StatusText:
 
 
 def _why_unknown(member: MemberData, said: FarmStatus | str | None) -> str:
-    """Why a node has not reported a mirror module. `said` is None if that node was not asked."""
+    """Return why the node `member` has not reported a mirror module. `node_status` is None if it was not asked."""
     node, state = member["name"], member["state"]
     if said is not None:
         return said if isinstance(said, str) else f"farmd on {node} does not manage it"
@@ -253,11 +281,12 @@ def _why_unknown(member: MemberData, said: FarmStatus | str | None) -> str:
 
 
 def _with_code(problem: ProblemData) -> str:
+    """Return the text of `problem`, followed by its code in brackets if it has one."""
     return f"{problem['text']} [{problem['code']}]" if problem.get("code") else problem["text"]
 
 
 def facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
-    """Yield a name and a text for each part of one node's machinery: its view, lease, filter and open conditions."""
+    """Yield (label, text) pairs about one node's internals: its view, lease, voters, filter and open conditions."""
     view, lease, members = status["view"], status["lease"], status["members"]
     if view is None:
         yield "view", "none yet"
@@ -288,9 +317,11 @@ def facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
     for attached in status["filter"]:
         reason = f" ({attached['reason']})" if attached["reason"] else ""
         yield "filter", f"{attached['interface']} {attached['mode']}{reason}"
-    here = {module["name"] for module in status.get("modules", ())}
-    used = here | {rule["group"] for rule in status["rules"]}
+    local_modules = {module["name"] for module in status.get("modules", ())}
+    used = local_modules | {rule["group"] for rule in status["rules"]}
     for condition in status.get("conditions", ()):
         name, group, finding = condition["name"], condition["group"], condition["finding"]
-        if finding and group in (here if name == "module" else used):  # Another node's module is never met here.
+        if finding and group in (
+            local_modules if name == "module" else used
+        ):  # Another node's module is never met here.
             yield "condition", f"{name} of {group} is {condition['state']}: {printable(finding['text'])}"

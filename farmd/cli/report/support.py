@@ -31,10 +31,10 @@ def support(
     names nodes and clients. farmctl sends it nowhere.
     """
     note("asking all nodes; this takes some seconds")
-    found = replace(session, timeout_s=_ANSWER_S).client().support().data
-    for silent in found["silent"]:
+    archive = replace(session, timeout_s=_ANSWER_S).client().support().data
+    for silent in archive["silent"]:
         note(f"farmctl: {silent}")
-    path = file or Path(found["name"])
-    write_new(path, b64decode(found["file"]))
+    path = file or Path(archive["name"])
+    write_new(path, b64decode(archive["file"]))
     text = f"{path} is written. Read it before you give it away: it names nodes and clients."
-    session.emit("SupportFile", {"path": str(path), "nodes": found["nodes"]}, text)
+    session.emit("SupportFile", {"path": str(path), "nodes": archive["nodes"]}, text)

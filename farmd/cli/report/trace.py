@@ -81,7 +81,7 @@ def trace(
 
 
 def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[str]:
-    """Check these options, and return them as arguments for the tracer. Raises BadRequest."""
+    """Validate --client, --vip and --verdict, and return them as arguments for the tracer. Raises BadRequest."""
     checked = []
     try:
         checked += ["--client", str(ip_network(client, strict=False))] if client else []
@@ -91,10 +91,10 @@ def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[s
         checked += ["--vip", str(ip_address(vip))] if vip else []
     except ValueError as error:
         raise BAD_TRACED_VIP.error(vip=vip) from error
-    for each in verdicts:
-        if each not in _VERDICTS:
-            raise BAD_VERDICT.error(verdict=each, known=_VERDICTS)
-        checked += ["--verdict", each]
+    for verdict in verdicts:
+        if verdict not in _VERDICTS:
+            raise BAD_VERDICT.error(verdict=verdict, known=_VERDICTS)
+        checked += ["--verdict", verdict]
     return checked
 
 
@@ -126,15 +126,17 @@ def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: I
 
 
 def _print_stderr(complaints: IO[str]) -> None:
+    """Print the last lines of `complaints`, the file that holds the tracer's stderr."""
     complaints.seek(0)
     for line in complaints.read().splitlines()[-_LAST_LINES:]:
         note(line)
 
 
 def _show(event: dict[str, Any], style: Style) -> None:
+    """Print one event of the tracer: packets to stdout, the start and the summary to stderr."""
     if event["type"] == "start":
-        for each in event["interfaces"]:
-            note(f"tracing {event['node']}: {each['interface']}, {each['mode']} mode")
+        for attachment in event["interfaces"]:
+            note(f"tracing {event['node']}: {attachment['interface']}, {attachment['mode']} mode")
     elif event["type"] == "summary":
         note(_summary(event))
     else:
@@ -142,8 +144,9 @@ def _show(event: dict[str, Any], style: Style) -> None:
 
 
 def _line(event: dict[str, Any], style: Style) -> str:
+    """Format a traced packet or connection event as one line: time, endpoints, verdict, reason, rule and bucket."""
     place = f"bucket {event['bucket']} of {event['owner'] or 'no node'}" if event["bucket"] is not None else ""
-    what = event["type"] if event["type"] != "verdict" else event["verdict"]
+    label = event["type"] if event["type"] != "verdict" else event["verdict"]
     why = (
         event["detail"] if event["type"] != "verdict" else event["reason"] or "reason unknown: buckets moved meanwhile"
     )
@@ -151,7 +154,7 @@ def _line(event: dict[str, Any], style: Style) -> str:
         _clock(event["at"]),
         f"{Endpoint(event['client'], event['port'])} > {Endpoint(event['vip'], event['vport'])}",
         f"{event['protocol']} {event['flags']}".strip(),
-        style(what, _COLOURS.get(what, "red")),
+        style(label, _COLOURS.get(label, "red")),
         why,
         event["rule"],
         place,
@@ -160,11 +163,16 @@ def _line(event: dict[str, Any], style: Style) -> str:
 
 
 def _clock(at: str) -> str:
+    """Format `at` (RFC 3339) as the local time of day with milliseconds."""
     return f"{local_clock(at)}.{at.partition('.')[2][:3]}"
 
 
 def _summary(event: dict[str, Any]) -> str:
-    held = sum(event["suppressed"].values())
-    lines = [f"{event['events']} events" + (f"; {held} more were not shown: raise --rate" if held else "")]
-    lines += [f"  counted  {each['rule'] or '-'}  {each['reason']}  {each['packets']}" for each in event["counted"]]
+    """Format the tracer's last event: the numbers of shown and suppressed events, and the filter's packet counts."""
+    suppressed = sum(event["suppressed"].values())
+    lines = [f"{event['events']} events" + (f"; {suppressed} more were not shown: raise --rate" if suppressed else "")]
+    lines += [
+        f"  counted  {counter['rule'] or '-'}  {counter['reason']}  {counter['packets']}"
+        for counter in event["counted"]
+    ]
     return "\n".join(lines)

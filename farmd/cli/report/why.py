@@ -37,8 +37,10 @@ def why(
     answer = client.stories()
     stories = answer.data["stories"]
     if name not in (None, "last"):
-        stories = [told for told in stories if name in (told["about"], *told["nodes"])]
-    rows = [(told["id"], f"{age(told['at'], answer.generated_at)} ago", told["text"]) for told in stories]
+        stories = [failover for failover in stories if name in (failover["about"], *failover["nodes"])]
+    rows = [
+        (failover["id"], f"{age(failover['at'], answer.generated_at)} ago", failover["text"]) for failover in stories
+    ]
     listing = table(("ID", "WHEN", "WHY"), rows) if rows else ""
     if name not in (None, "last"):
         with suppress(NotFound, Refused):  # It is no module of this node.
@@ -78,7 +80,7 @@ def notify(session: Session) -> None:
 
 
 def _decided(module: ModuleData) -> str:
-    """farmd's decisions about a module on one node, newest last, and what the module waits for now."""
+    """Format farmd's decisions about a module on one node, newest last, and what the module waits for now."""
     lines = []
     for decision in module["decisions"]:
         values = ", ".join(f"{name} = {value}" for name, value in decision["resources"].items())
@@ -93,17 +95,21 @@ def _decided(module: ModuleData) -> str:
 
 
 def _print_story(session: Session, story_id: str) -> None:
+    """Fetch the failover story `story_id`, and print it with its timeline."""
     answer = session.client().story(story_id)
     session.show(answer, render(answer.data))
 
 
 def render(told: StoryData) -> str:
-    """A story as text: the sentence, then the timeline."""
+    """Format the story of a failover as text: its summary sentence, then the timeline and where the time went."""
     lines = [told["text"], "", f"{told['at']}, times in milliseconds from there"]
     rows = [(str(row["at_ms"]), row["who"], row["what"]) for row in told["rows"]]
     lines.append(table(("MS", "WHO", "WHAT"), rows, right=("MS",)))
     if told["budget"]:
-        lines += ["", table(("MS", "WHERE THE TIME WENT"), [(str(b["ms"]), b["what"]) for b in told["budget"]])]
+        lines += [
+            "",
+            table(("MS", "WHERE THE TIME WENT"), [(str(phase["ms"]), phase["what"]) for phase in told["budget"]]),
+        ]
     if told["silent"]:
         lines += ["", f"{listed(told['silent'])} could not be asked. The story may change when a lost node is back."]
     return "\n".join(lines)

@@ -55,6 +55,7 @@ def top(
     pause_s = None if once else interval
 
     def show(reading: TopReading) -> None:
+        """Print `reading` once, as JSON or as text, without the live screen."""
         if session.json:
             say_json(envelope("Top", reading.as_data(), node=reading.seen.asked), stream=bool(pause_s))
             return

@@ -27,7 +27,7 @@ _LOOK_S = 0.1
 
 
 class LiveTop:
-    """The screen, from its first reading until the person quits."""
+    """The interactive screen of `farmctl top`, which redraws with each reading until the user quits."""
 
     def __init__(self, console: Console, poller: TopPoller, first: TopReading, every_s: float) -> None:
         self._console = console
@@ -40,7 +40,7 @@ class LiveTop:
         self._is_outdated = True
 
     def run(self) -> None:
-        """Draw until `q`, and leave the terminal as it was."""
+        """Draw the screen and handle keys until the user presses `q`, then restore the terminal."""
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         Thread(target=self._poll, daemon=True).start()
         size = None
@@ -60,11 +60,13 @@ class LiveTop:
                         self._press(key)
 
     def _why_old(self) -> str:
+        """Return a warning if the last poll has failed, else "". Re-raise a failure that is no FarmError."""
         if (failure := self._failure) is not None and not isinstance(failure, FarmError):
             raise failure
         return f"The figures are old. {failure}" if failure else ""
 
     def _press(self, key: str) -> None:
+        """Apply a pressed `key` to the user's display choices, and mark the screen for redrawing."""
         choices = self._choices
         choices.scroll += _SCROLLS.get(key, 0)
         match key:
@@ -81,6 +83,7 @@ class LiveTop:
         self._is_outdated = True
 
     def _poll(self) -> None:
+        """Fetch a new reading at each interval, or sooner on request. Runs in a background thread."""
         while True:
             self._poll_now.wait(self._every_s)
             self._poll_now.clear()
@@ -94,7 +97,7 @@ class LiveTop:
 
 @contextmanager
 def _single_keys() -> Iterator[int]:
-    """Let stdin give each key at once, without echo. Yields its descriptor."""
+    """Put stdin into cbreak mode, so that each key arrives at once and without echo. Yields its file descriptor."""
     keyboard = sys.stdin.fileno()
     before = termios.tcgetattr(keyboard)
     try:

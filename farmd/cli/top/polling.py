@@ -28,7 +28,7 @@ _SHOWN_EVENTS = 10
 
 @dataclass(frozen=True, slots=True)
 class BusyClient:
-    """What one address sends to a service, on all nodes together."""
+    """The traffic that one client address sends to a service, summed over all nodes."""
 
     address: str
     service: str
@@ -41,14 +41,14 @@ class BusyClient:
 
 @dataclass(frozen=True)
 class TopReading:
-    """All that one screen shows."""
+    """The result of one poll of the cluster: all data that one screen of `farmctl top` shows."""
 
     seen: Seen
     history: ClusterHistory = field(default_factory=ClusterHistory)
     gaps: Sequence[str] = ()
     """A sentence for each thing that could not be asked."""
     clients: Sequence[BusyClient] | None = None
-    """None if nobody has asked for them."""
+    """The busiest clients; None if they were not requested."""
 
     @cached_property
     def events(self) -> list[EventLine]:
@@ -56,19 +56,19 @@ class TopReading:
         return latest(self.seen, _SHOWN_EVENTS)
 
     def as_data(self) -> dict[str, Any]:
-        """Return it for --json."""
+        """Return this reading as the data that `farmctl top --json` prints."""
         causes = [
-            {"code": one.code, "impact": one.impact, "nodes": one.nodes, "services": one.services}
-            | {key: one.problem.get(key, "") for key in ("text", "next_step", "runbook")}
-            for one in self.seen.causes
+            {"code": cause.code, "impact": cause.impact, "nodes": cause.nodes, "services": cause.services}
+            | {key: cause.problem.get(key, "") for key in ("text", "next_step", "runbook")}
+            for cause in self.seen.causes
         ]
         return {
             "farm": self.seen.status["farm"],
             "healthy": self.seen.health.is_healthy,
             "causes": causes,
-            "services": [asdict(one) for one in self.seen.rows.values()],
-            "events": [{"at": utc_text(one.at), "text": one.text, "by": one.by} for one in self.events],
-            "clients": None if self.clients is None else [asdict(one) for one in self.clients],
+            "services": [asdict(service) for service in self.seen.rows.values()],
+            "events": [{"at": utc_text(event.at), "text": event.text, "by": event.by} for event in self.events],
+            "clients": None if self.clients is None else [asdict(client) for client in self.clients],
             "gaps": self.gaps,
         }
 
@@ -83,24 +83,32 @@ class TopPoller:
         self._events: dict[str, list[EventData]] = {}
 
     def poll(self, *, with_clients: bool) -> TopReading:
-        """Raises FarmError only if the first node does not answer."""
-        here = self._client.status()
-        said = self._client.other_statuses(here.data, _OTHERS_S)
-        others = {node: one for node, one in said.items() if not isinstance(one, str)}
-        statuses = {here.node: here.data, **others}
-        gaps = [why for why in said.values() if isinstance(why, str)]
+        """Ask all nodes for status, new events and traffic history, and with `with_clients` for their busiest clients.
+
+        Raises FarmError only if the node of the session's client does not answer.
+        """
+        local_status = self._client.status()
+        replies = self._client.other_statuses(local_status.data, _OTHERS_S)
+        others = {node: reply for node, reply in replies.items() if not isinstance(reply, str)}
+        statuses = {local_status.node: local_status.data, **others}
+        gaps = [why for why in replies.values() if isinstance(why, str)]
         samples: dict[str, list[BusyClientData]] = {}
         now_s = time.monotonic()
         if is_due := now_s - self._history_s >= STEPS_S[0] / 2:
             self._history_s = now_s
 
         def ask(node: str) -> None:
-            client = self._client if node == here.node else Client(self._client.path, _OTHERS_S, node)
+            """Fetch the new events of `node`, its traffic history when that is due, and its busiest
+            clients if wanted.
+            """
+            client = self._client if node == local_status.node else Client(self._client.path, _OTHERS_S, node)
             measures = "traffic" in statuses[node]
-            with suppress(FarmError):  # The next poll says so.
-                known = self._events.get(node, [])
-                news = client.events(known[-1]["id"] if known else -_KEPT_EVENTS, _KEPT_EVENTS).data["events"]
-                self._events[node] = [*known, *news][-_KEPT_EVENTS:]
+            with suppress(FarmError):  # The next poll reports a node that does not answer.
+                known_events = self._events.get(node, [])
+                news = client.events(known_events[-1]["id"] if known_events else -_KEPT_EVENTS, _KEPT_EVENTS).data[
+                    "events"
+                ]
+                self._events[node] = [*known_events, *news][-_KEPT_EVENTS:]
                 if is_due and measures:
                     self._history.note(node, client.traffic_history(GRAPH_POINTS * STEPS_S[0]).data, now_s)
             if with_clients and measures:
@@ -112,25 +120,26 @@ class TopPoller:
         # Not a pool: Python would wait for its threads when the person quits.
         for _, outcome in [in_thread(partial(ask, node)) for node in statuses]:
             outcome.result()
-        seen = Seen(here.node, here.generated_at, here.data, others, dict(self._events))
+        seen = Seen(local_status.node, local_status.generated_at, local_status.data, others, dict(self._events))
         return TopReading(seen, self._history, sorted(gaps), _busiest(samples) if with_clients else None)
 
 
 def _busiest(samples: Mapping[str, Iterable[BusyClientData]]) -> list[BusyClient]:
+    """Sum the nodes' `samples` by client and service, and sort them: most waiting requests first, then most packets."""
     by_client: dict[tuple[str, str], dict[str, BusyClientData]] = {}
     for node, clients in samples.items():
-        for one in clients:
-            by_client.setdefault((one["address"], one["service"]), {})[node] = one
-    found = (
+        for sample in clients:
+            by_client.setdefault((sample["address"], sample["service"]), {})[node] = sample
+    merged = (
         BusyClient(
             address,
             service,
             sorted(parts),
-            sum(one["packets_per_second"] for one in parts.values()),
-            sum(one["bytes_per_second"] for one in parts.values()),
-            sum(one["connections_per_second"] for one in parts.values()),
+            sum(part["packets_per_second"] for part in parts.values()),
+            sum(part["bytes_per_second"] for part in parts.values()),
+            sum(part["connections_per_second"] for part in parts.values()),
             sum(part.get("waiting", 0) for part in parts.values()),
         )
         for (address, service), parts in by_client.items()
     )
-    return sorted(found, key=lambda client: (-client.waiting, -client.packets_per_second, client.address))
+    return sorted(merged, key=lambda client: (-client.waiting, -client.packets_per_second, client.address))

@@ -30,33 +30,36 @@ _MOST_CLIENTS = 20
 
 @dataclass(slots=True)
 class TopChoices:
-    """What the person has chosen with the keys."""
+    """The display options that the user has chosen with the keys."""
 
     shows_clients: bool = False
     shows_problems: bool = False
-    """Every cause with its whole remedy, in place of the table."""
+    """Show every cause with its whole remedy, in place of the table."""
     shows_nodes: bool | None = None
-    """None: as many as fit."""
+    """Whether to show the rows of nodes. None shows as many as fit."""
     graph: int = 0
     scroll: int = 0
     is_folded: bool = False
-    """Set by `screen`: it has left nodes out."""
+    """Whether the last drawn screen left nodes out."""
 
 
 def report(reading: TopReading, width: int) -> list[Text]:
-    """Return everything, for --once."""
+    """Return the lines of the whole `reading` without a height limit, for output that is not the live screen."""
     services = _ordered(reading)
     table = TopTable(services, reading.history, width, 0)
-    rows = [line for one in services for line in table.lines(one, one.nodes)]
+    rows = [line for service in services for line in table.lines(service, service.nodes)]
     top = [_headline(reading, width), *_problems(reading, width), Text(), _bar(table.head(), width)]
     below = _events(reading, width) if reading.clients is None else _clients(reading, width)
     return [*top, *rows, *_remarks(reading), Text(), *below]
 
 
 def screen(reading: TopReading, choices: TopChoices, width: int, height: int, failure: str = "") -> list[Text]:
-    """Return `height` lines. `failure` says why `reading` is old. It keeps `choices.scroll` within the rows."""
+    """Lay `reading` out as the `height` lines of the live screen. `failure` says why `reading` is out of date.
+
+    Also updates `choices`: it keeps `scroll` within the rows, and sets `is_folded`.
+    """
     top = [_headline(reading, width, is_old=bool(failure)), *_wrapped(failure, "!!", "bold red", width, 2)]
-    fresh = len(top)
+    header_height = len(top)
     below = []
     if choices.shows_problems:
         rows = _problems(reading, width) or [Text("Nothing is wrong.")]
@@ -69,19 +72,22 @@ def screen(reading: TopReading, choices: TopChoices, width: int, height: int, fa
         below = _clients(reading, width) if choices.shows_clients else _events(reading, width)
         room = max(1, height - len(top) - 1 - min(len(below), height // (3 if choices.shows_clients else 8)))
         nodes = _unfolded(services, choices, room)
-        choices.is_folded = any(len(nodes[one.name]) < len(one.nodes) for one in services)
-        rows = [*(line for one in services for line in table.lines(one, nodes[one.name])), *_remarks(reading)]
+        choices.is_folded = any(len(nodes[service.name]) < len(service.nodes) for service in services)
+        rows = [
+            *(line for service in services for line in table.lines(service, nodes[service.name])),
+            *_remarks(reading),
+        ]
     choices.scroll = max(0, min(choices.scroll, len(rows) - room))
     place = f"{choices.scroll + 1}-{choices.scroll + room} of {len(rows)}" if len(rows) > room else ""
     lines = [*top, *[*rows, Text()][choices.scroll : choices.scroll + room], *below, *[Text()] * height][: height - 1]
     if failure:
-        lines[fresh:] = (Text(line.plain, "dim") for line in lines[fresh:])
-    keys = Text("  ").join(Text.assemble((key, "bold cyan"), (f" {does}", "dim")) for key, does in _KEYS.items())
+        lines[header_height:] = (Text(line.plain, "dim") for line in lines[header_height:])
+    keys = Text("  ").join(Text.assemble((key, "bold cyan"), (f" {action}", "dim")) for key, action in _KEYS.items())
     return [*lines, _spread(keys, Text(place, "yellow"), width)]
 
 
 def as_text(lines: Sequence[Text], *, is_ascii: bool = False) -> Text:
-    """Join the lines. A console cuts each at its width."""
+    """Join `lines` into one text whose lines are cut at the console's width. `is_ascii` replaces other characters."""
     text = Text("\n", no_wrap=True, overflow="crop" if is_ascii else "ellipsis").join(lines)
     if is_ascii:
         text.plain = text.plain.translate(_ASCII).encode("ascii", "replace").decode()
@@ -89,6 +95,7 @@ def as_text(lines: Sequence[Text], *, is_ascii: bool = False) -> Text:
 
 
 def _headline(reading: TopReading, width: int, *, is_old: bool = False) -> Text:
+    """Return the top line: a health badge, the cluster's name, counts of nodes and services, and the time."""
     seen = reading.seen
     badge = ("HEALTHY", "green") if seen.health.is_healthy else ("NOT HEALTHY", "red")
     word, colour = ("NO ANSWER", "red") if is_old else badge
@@ -102,6 +109,7 @@ def _ordered(reading: TopReading) -> list[ServiceRow]:
     """Return the services, those in trouble first. Traffic does not count, or rows would jump."""
 
     def urgency(service: ServiceRow) -> tuple[bool, bool, bool]:
+        """Return the sort key of `service`: whether it is down, is at risk, or has a node with a problem."""
         has_cause = any(row.code for row in service.nodes)
         return service.state is ServiceState.DOWN, service.state is ServiceState.AT_RISK, has_cause
 
@@ -109,19 +117,25 @@ def _ordered(reading: TopReading) -> list[ServiceRow]:
 
 
 def _unfolded(services: Sequence[ServiceRow], choices: TopChoices, room: int) -> dict[str, Sequence[NodeRow]]:
-    """Return the nodes to show of each service: those in trouble, and then all of as many services as fit."""
+    """Return the nodes to show for each service: those in trouble, then all nodes of as many services as fit `room`.
+
+    The user's choice in `choices.shows_nodes` overrides that.
+    """
     if choices.shows_nodes is not None:
-        return {one.name: one.nodes if choices.shows_nodes else () for one in services}
-    shown: dict[str, Sequence[NodeRow]] = {one.name: [row for row in one.nodes if row.code] for one in services}
+        return {service.name: service.nodes if choices.shows_nodes else () for service in services}
+    shown: dict[str, Sequence[NodeRow]] = {
+        service.name: [row for row in service.nodes if row.code] for service in services
+    }
     room -= len(services) + sum(map(len, shown.values()))
-    for one in services:
-        if (more := len(one.nodes) - len(shown[one.name])) <= room or len(services) == 1:
-            shown[one.name] = one.nodes if more <= room else sorted(one.nodes, key=lambda row: not row.code)
+    for service in services:
+        if (more := len(service.nodes) - len(shown[service.name])) <= room or len(services) == 1:
+            shown[service.name] = service.nodes if more <= room else sorted(service.nodes, key=lambda row: not row.code)
             room -= more
     return shown
 
 
 def _problems(reading: TopReading, width: int) -> list[Text]:
+    """Return the lines of all causes with their whole remedies, and of what could not be asked."""
     lines = []
     for cause in reading.seen.causes:
         lines += [*_cause(cause, width), *_remedy(cause, width)]
@@ -131,7 +145,7 @@ def _problems(reading: TopReading, width: int) -> list[Text]:
 
 
 def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
-    """Return the gravest cause with its remedy, and as much of each of the others as fits."""
+    """Return at most `room` lines: the gravest cause with its remedy, and as much of the other causes as fits."""
     causes = reading.seen.causes
     gaps = [line for gap in reading.gaps for line in _wrapped(gap, "?", "bold yellow", width, 1)]
     lines = _cause(causes[0], width, 3) if causes else []
@@ -148,6 +162,7 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
 
 
 def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
+    """Return the description of `cause`, marked by its impact and wrapped to at most `most` lines of `width`."""
     mark, style = _MARKS[cause.impact]
     title = " on ".join(filter(None, (cause.code, some_of(cause.nodes, 3))))
     lines = _wrapped(f"{title}: {cause.text}", mark, style, width)
@@ -158,10 +173,12 @@ def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Tex
 
 
 def _remedy(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
+    """Return the remedy for `cause`, dimmed and wrapped to at most `most` lines of `width`."""
     return [Text(line.plain, "dim") for line in _wrapped(cause.problem["next_step"], " →", "", width, most)]
 
 
 def _remarks(reading: TopReading) -> Iterator[Text]:
+    """Yield a remark if the table can show no traffic: there is no service, or the forwarding mode is `external`."""
     if not reading.seen.rows:
         yield Text("There is no service yet. `farmctl module add` lists ready ones.", "dim")
     elif reading.seen.status["delivery"] == "external":
@@ -169,30 +186,38 @@ def _remarks(reading: TopReading) -> Iterator[Text]:
 
 
 def _events(reading: TopReading, width: int) -> list[Text]:
+    """Return a heading and one line for each of the cluster's latest events."""
     lines = [Text.assemble(("EVENTS ", "bold"), ("─" * (width - 7), "dim"))]
-    for one in reading.events:
-        is_today = f"{one.at:%F}" == local_clock(reading.seen.at, "%F")
-        when = f"{one.at:%H:%M:%S}" if is_today else f"{one.at:%b %d}  "
-        style = {"down": "red", "served": "green"}.get(one.mark, "")
-        text = _plain(f"{one.text} (by {one.by})" if one.by else one.text)
-        lines.append(Text.assemble((when, "dim"), " ", (text, style), (f"  {one.nodes}", "dim")))
+    for event in reading.events:
+        is_today = f"{event.at:%F}" == local_clock(reading.seen.at, "%F")
+        when = f"{event.at:%H:%M:%S}" if is_today else f"{event.at:%b %d}  "
+        style = {"down": "red", "served": "green"}.get(event.mark, "")
+        text = _plain(f"{event.text} (by {event.by})" if event.by else event.text)
+        lines.append(Text.assemble((when, "dim"), " ", (text, style), (f"  {event.nodes}", "dim")))
     return lines
 
 
 def _clients(reading: TopReading, width: int) -> list[Text]:
+    """Return the table of the busiest clients, or its heading and a remark if there are none."""
     clients = (reading.clients or ())[:_MOST_CLIENTS]
-    address_width = max([15, *(len(one.address) for one in clients)])
-    service_width = max([7, *(len(one.service) for one in clients)])
+    address_width = max([15, *(len(client.address) for client in clients)])
+    service_width = max([7, *(len(client.service) for client in clients)])
 
     def line(address: str, service: str, figures: Sequence[str], nodes: str) -> Text:
-        numbers = "".join(f"{one:>7}" for one in figures)
+        """Return one aligned row of the table of clients."""
+        numbers = "".join(f"{figure:>7}" for figure in figures)
         return Text(f"{address:<{address_width}}  {service:<{service_width}}{numbers}  {nodes}")
 
     lines = [_bar(line("BUSIEST CLIENTS", "SERVICE", ("PKT/s", "BYTE/s", "CONN/s", "WAIT"), "NODES"), width)]
-    for one in clients:
-        figures = (one.packets_per_second, one.bytes_per_second, one.connections_per_second)
+    for client in clients:
+        figures = (client.packets_per_second, client.bytes_per_second, client.connections_per_second)
         lines.append(
-            line(one.address, one.service, [*map(count_text, figures), str(one.waiting)], ", ".join(one.nodes))
+            line(
+                client.address,
+                client.service,
+                [*map(count_text, figures), str(client.waiting)],
+                ", ".join(client.nodes),
+            )
         )
     if not clients:
         lines.append(Text("Sampling…" if reading.clients is None else "No packet came in the sampled second.", "dim"))
@@ -200,19 +225,22 @@ def _clients(reading: TopReading, width: int) -> list[Text]:
 
 
 def _wrapped(text: str, mark: str, style: str, width: int, most: int | None = None) -> list[Text]:
+    """Wrap `text` to at most `most` lines of `width`, indented behind `mark`, which is drawn in `style`."""
     parts = textwrap.wrap(_plain(text), max(10, width - 3), max_lines=most, placeholder=" …", break_on_hyphens=False)
-    return [Text.assemble(("   " if at else f"{mark:<3}", style), part) for at, part in enumerate(parts)]
+    return [Text.assemble(("   " if index else f"{mark:<3}", style), part) for index, part in enumerate(parts)]
 
 
 def _bar(head: Text, width: int) -> Text:
+    """Return the table heading `head` as a coloured bar that is `width` columns wide."""
     return Text(head.plain.ljust(width), "black on cyan")
 
 
 def _spread(left: Text, right: Text, width: int) -> Text:
+    """Return a line of `width` with `left` and `right` at its two ends; only `left` if both do not fit."""
     gap = width - left.cell_len - right.cell_len
     return Text.assemble(left, " " * gap, right) if gap > 0 else left
 
 
 def _plain(text: str) -> str:
-    """Return other people's text as one harmless line."""
+    """Return untrusted `text` as a single line without control characters."""
     return " ".join(printable(text).split()).replace(" %", "%")

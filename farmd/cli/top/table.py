@@ -32,7 +32,7 @@ _NOTABLE_ERRORS = 0.05
 
 @dataclass(frozen=True, slots=True)
 class TopColumn:
-    """A figure. It shows if the terminal has a width in `widths`."""
+    """A column of traffic figures, shown only if the terminal's width is in `widths`."""
 
     head: str
     cell: Callable[[TrafficRates], str]
@@ -40,29 +40,29 @@ class TopColumn:
 
     @property
     def width(self) -> int:
-        """With the space before it."""
+        """The column's width in characters, including the space before it."""
         return 1 + max(5, len(self.head))
 
 
 _WIDE = range(100, 10_000)
 _WIDER = range(132, 10_000)
 _COLUMNS = (
-    TopColumn("CONN/s", lambda one: count_text(one.connections_per_second), range(68, 10_000)),
-    TopColumn("REQ/s", lambda one: count_text(one.requests_per_second)),
-    TopColumn("BYTE/s", lambda one: count_text(one.bytes_per_second), range(60, _WIDE.start)),
-    TopColumn("IN/s", lambda one: count_text(one.bytes_in_per_second, unit="B"), _WIDE),
-    TopColumn("OUT/s", lambda one: count_text(one.bytes_out_per_second, unit="B"), _WIDE),
-    TopColumn("TIME", lambda one: time_text(one.response_mean_seconds)),
-    TopColumn("P95", lambda one: time_text(one.response_p95_seconds), _WIDE),
-    TopColumn("WAIT", lambda one: count_text(one.waiting).removesuffix(".0"), _WIDE),
-    TopColumn("RST/s", lambda one: count_text(one.resets_per_second), _WIDER),
-    TopColumn("ERR", lambda one: percent_text(one.error_ratio)),
+    TopColumn("CONN/s", lambda rates: count_text(rates.connections_per_second), range(68, 10_000)),
+    TopColumn("REQ/s", lambda rates: count_text(rates.requests_per_second)),
+    TopColumn("BYTE/s", lambda rates: count_text(rates.bytes_per_second), range(60, _WIDE.start)),
+    TopColumn("IN/s", lambda rates: count_text(rates.bytes_in_per_second, unit="B"), _WIDE),
+    TopColumn("OUT/s", lambda rates: count_text(rates.bytes_out_per_second, unit="B"), _WIDE),
+    TopColumn("TIME", lambda rates: time_text(rates.response_mean_seconds)),
+    TopColumn("P95", lambda rates: time_text(rates.response_p95_seconds), _WIDE),
+    TopColumn("WAIT", lambda rates: count_text(rates.waiting).removesuffix(".0"), _WIDE),
+    TopColumn("RST/s", lambda rates: count_text(rates.resets_per_second), _WIDER),
+    TopColumn("ERR", lambda rates: percent_text(rates.error_ratio)),
 )
 
 
 @dataclass(frozen=True, slots=True)
 class TopGraph:
-    """What a graph shows."""
+    """A kind of sparkline: its heading, its colour, and the value that it plots for each point."""
 
     head: str
     style: str
@@ -78,25 +78,30 @@ GRAPHS = (
 
 
 class TopTable:
-    """Lays the rows out for one width."""
+    """Lays out the rows of services and nodes for one terminal width."""
 
     def __init__(self, services: Sequence[ServiceRow], history: ClusterHistory, width: int, graph: int) -> None:
-        """`graph` is the place in `GRAPHS` of the first graph. A wide terminal has the next one beside it."""
-        names = [len(one.name) for one in services] + [len(row.node) + 2 for one in services for row in one.nodes]
+        """Choose the columns and graphs that fit into `width`.
+
+        `graph` is the index in `GRAPHS` of the first graph. A wide terminal shows the next graph beside it.
+        """
+        names = [len(service.name) for service in services] + [
+            len(row.node) + 2 for service in services for row in service.nodes
+        ]
         self._name_width = 1 + min(max([len("SERVICE"), *names]), width // 4)
         self._history = history
-        self._columns = [one for one in _COLUMNS if width in one.widths]
-        room = width - self._name_width - _STATE_WIDTH - _SHARES_WIDTH - sum(one.width for one in self._columns)
+        self._columns = [column for column in _COLUMNS if width in column.widths]
+        room = width - self._name_width - _STATE_WIDTH - _SHARES_WIDTH - sum(column.width for column in self._columns)
         count = 2 if room >= 3 * _LEAST_GRAPH else int(room > _LEAST_GRAPH / 2)
-        self._graphs = [GRAPHS[(graph + at) % len(GRAPHS)] for at in range(count)]
+        self._graphs = [GRAPHS[(graph + offset) % len(GRAPHS)] for offset in range(count)]
         self._points = min(GRAPH_POINTS, room // max(1, count) - 2)
 
     def head(self) -> Text:
-        """Return the names of the columns."""
+        """Return the table's heading line, with the names of its columns and graphs."""
         head = f"{'SERVICE':<{self._name_width}}{'STATE':<{_STATE_WIDTH}}{'SHARE':>6}{'REAL':>5}"
-        head += "".join(one.head.rjust(one.width) for one in self._columns)
+        head += "".join(column.head.rjust(column.width) for column in self._columns)
         span = f", {self._points * STEPS_S[0]} s" if self._points >= _LEAST_GRAPH else ""
-        return Text(head + "".join(f"  {one.head + span:<{self._points}}" for one in self._graphs))
+        return Text(head + "".join(f"  {graph.head + span:<{self._points}}" for graph in self._graphs))
 
     def lines(self, service: ServiceRow, nodes: Sequence[NodeRow]) -> list[Text]:
         """Return a service's line, and below it those of `nodes`. The graphs of its nodes have one scale."""
@@ -113,6 +118,9 @@ class TopTable:
         return lines
 
     def _start(self, name: Text, state: str) -> Text:
+        """Return the first two cells of a row: `name`, shortened in the middle if it is too long, and the coloured
+        `state`.
+        """
         if len(name) >= self._name_width:  # Names of servers often differ only at their ends.
             kept = self._name_width - 2
             name = name[: kept - kept // 2] + "…" + name[len(name) - kept // 2 :]
@@ -120,17 +128,25 @@ class TopTable:
         return Text.assemble(name, gap, (state.ljust(_STATE_WIDTH), _STATE_STYLES.get(state, "yellow")))
 
     def _figures(self, rates: TrafficRates | None, style: str = "", *, is_slow: bool = False) -> Text:
+        """Return a row's cells of traffic figures. `is_slow` highlights the response times and waiting requests."""
         styles = {"ERR": "bold red"} | dict.fromkeys(("TIME", "P95", "WAIT") if is_slow else (), "bold yellow")
         cells = (
-            _cell(one.cell(rates) if rates else "", one.width, styles.get(one.head, style)) for one in self._columns
+            _cell(column.cell(rates) if rates else "", column.width, styles.get(column.head, style))
+            for column in self._columns
         )
         return Text.assemble(*cells)
 
     def _graph_cells(self, series: TrafficSeries, scale: Sequence[TrafficSeries], state: str = "") -> Text:
-        """`state` is that of a node. Its graphs are fainter than its service's, unless it is in trouble."""
+        """Return a row's sparklines of `series`, scaled to the highest value in `scale`.
+
+        `state` is given for a node's row. A node's graphs are fainter than its service's, unless it is in trouble.
+        """
         line = Text()
         for graph in self._graphs:
-            top = max((graph.value(point) for one in scale for point in one[-self._points :] if point), default=0)
+            peak = max(
+                (graph.value(point) for scale_series in scale for point in scale_series[-self._points :] if point),
+                default=0,
+            )
             style = _GRAPH_STYLES.get(state, f"dim {graph.style}") if state else graph.style
             shown = series[-self._points :]
             line.append(" " * (2 + self._points - len(shown)))
@@ -139,9 +155,10 @@ class TopTable:
                     line.append(" " if point is None else "·", "dim")
                 else:
                     has_errors = point.errors > _NOTABLE_ERRORS * point.requests
-                    line.append(BARS[round((len(BARS) - 1) * value / top)], "red" if has_errors else style)
+                    line.append(BARS[round((len(BARS) - 1) * value / peak)], "red" if has_errors else style)
         return line
 
 
 def _cell(text: str, width: int, style: str = "") -> Text:
+    """Return `text` right-aligned in `width`, dimmed if it is zero, and a dimmed "-" if it is empty."""
     return Text.assemble(((text or "-").rjust(width), "dim" if text in ("", "0", "0%", "0B") else style))
