@@ -79,14 +79,14 @@ class Session(Clients):
         With `stream`, --json prints each answer on one line.
         """
 
-        def show(progress: Progress) -> None:
+        def print_progress(progress: Progress) -> None:
             """Print one step of the operation: results and JSON answers to stdout, other text to stderr."""
             if self.json and progress.answer is not None:
                 say_json(progress.answer, stream=stream)
             elif progress.text and not (self.json and (progress.kind == "result" or progress.is_in_answer)):
                 (say if progress.kind == "result" else note)(progress.line)
 
-        return run(steps, show)
+        return run(steps, print_progress)
 
     def show(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
         """Print the warnings of `answer`, then `text` or else the answer's own text. With --json,
@@ -155,12 +155,12 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     A parameter `wait` becomes the options of `farmd.cli.waiting`. `bare_s`: the value of an option that has none.
     """
 
-    def note_settings(function: V) -> V:
+    def register(function: V) -> V:
         """Record the verb's settings in `VERBS`, and return `function` unchanged."""
         VERBS[function] = {"any_node": any_node, **settings}
         return function
 
-    return note_settings
+    return register
 
 
 def on_all(session: Session, verb: Callable[[Session], None]) -> None:

@@ -57,8 +57,15 @@ def _limit_text(limit: LimitData) -> str:
     return f"{text}\n{table(head, rows, right=head[1:])}" if rows else text
 
 
-def _traffic_row(name: str, one: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:
+def _traffic_row(name: str, traffic: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:
     """Return the table cells for the traffic counters of the rule or service `name`, with the mean response time."""
-    counts = (one["connections"], one["bytes_in"], one["bytes_out"], one["resets"], one["errors"], one["waiting"])
-    mean = f"{1000 * one['response_seconds'] / answers:.1f} ms" if answers else ""
+    counts = (
+        traffic["connections"],
+        traffic["bytes_in"],
+        traffic["bytes_out"],
+        traffic["resets"],
+        traffic["errors"],
+        traffic["waiting"],
+    )
+    mean = f"{1000 * traffic['response_seconds'] / answers:.1f} ms" if answers else ""
     return (name, *map(str, counts), str(answers), mean)

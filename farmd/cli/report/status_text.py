@@ -270,11 +270,11 @@ class StatusText:
             yield f"{self._age(story['at'])} ago: {self.diagnosis.updated(story)['text']} (farmctl why {story['id']})"
 
 
-def _why_unknown(member: MemberData, said: FarmStatus | str | None) -> str:
+def _why_unknown(member: MemberData, node_status: FarmStatus | str | None) -> str:
     """Return why the node `member` has not reported a mirror module. `node_status` is None if it was not asked."""
     node, state = member["name"], member["state"]
-    if said is not None:
-        return said if isinstance(said, str) else f"farmd on {node} does not manage it"
+    if node_status is not None:
+        return node_status if isinstance(node_status, str) else f"farmd on {node} does not manage it"
     if state not in SILENT:
         return f"farmd does not run on {node}"
     return f"{node} has left" if state == MemberState.LEFT else f"{node} is {state}"

@@ -54,7 +54,7 @@ def top(
         return
     pause_s = None if once else interval
 
-    def show(reading: TopReading) -> None:
+    def print_reading(reading: TopReading) -> None:
         """Print `reading` once, as JSON or as text, without the live screen."""
         if session.json:
             say_json(envelope("Top", reading.as_data(), node=reading.seen.asked), stream=bool(pause_s))
@@ -63,10 +63,10 @@ def top(
             console.print(as_text(report(reading, console.width), is_ascii=console.options.ascii_only))
         say("\n".join(line.rstrip() for line in captured.get().splitlines()) + "\n" * bool(pause_s))
 
-    show(first)
+    print_reading(first)
     while pause_s:
         time.sleep(pause_s)
         try:
-            show(poller.poll(with_clients=clients))
+            print_reading(poller.poll(with_clients=clients))
         except FarmError as error:
             note(f"farmctl: {error}")

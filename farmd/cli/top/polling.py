@@ -97,7 +97,7 @@ class TopPoller:
         if is_due := now_s - self._history_s >= STEPS_S[0] / 2:
             self._history_s = now_s
 
-        def ask(node: str) -> None:
+        def poll_node(node: str) -> None:
             """Fetch the new events of `node`, its traffic history when that is due, and its busiest
             clients if wanted.
             """
@@ -118,7 +118,7 @@ class TopPoller:
                     gaps.append(f"the clients of {node} are missing: {error.cause}")
 
         # Not a pool: Python would wait for its threads when the person quits.
-        for _, outcome in [in_thread(partial(ask, node)) for node in statuses]:
+        for _, outcome in [in_thread(partial(poll_node, node)) for node in statuses]:
             outcome.result()
         seen = Seen(local_status.node, local_status.generated_at, local_status.data, others, dict(self._events))
         return TopReading(seen, self._history, sorted(gaps), _busiest(samples) if with_clients else None)
