@@ -47,13 +47,15 @@ class BlockLedger:
     """Both are heaps of the time at which a change ends, and its serial."""
 
     def order(self, change: BlockChange) -> None:
-        """Take a change made just now. It counts as newer than all known ones, even from a clock that is ahead."""
+        """Add a `change` that was made just now, as newer than all known ones, even those from a
+        clock that is ahead.
+        """
         now_ns = change.at_ns
         change.at_ns = max(now_ns, self._last_at_ns + 1)
         self.merge(change, now_ns)
 
     def merge(self, change: BlockChange, now_ns: int) -> None:
-        """Take a change from a peer, or with its serial from the disk."""
+        """Merge a `change` from a peer or from the disk into the ledger. For each network, the newest change wins."""
         self._last_at_ns = max(self._last_at_ns, change.at_ns)
         record = self._records[change.source]
         if change.source not in (ALLOWED, EVERY_SOURCE):
@@ -83,7 +85,7 @@ class BlockLedger:
             heapq.heappush(self._running, (change.until_ns, change.serial))
 
     def expire(self, now_ns: int) -> int:
-        """End the blocks whose time is over, and forget old ends. Returns when the next block ends."""
+        """End the blocks whose time is over, and forget old ones. Return when the next block ends, in nanoseconds."""
         while self._running and self._running[0][0] <= now_ns:
             if change := self.changes.get(heapq.heappop(self._running)[1]):
                 self._end(change)
@@ -111,11 +113,11 @@ class BlockLedger:
         return later[::-1]
 
     def held_by(self, source: BlockSource) -> Set[PackedNetwork]:
-        """Return the networks that a source holds now. The set changes with the ledger."""
+        """Return the networks that `source` holds now. The returned set changes with the ledger."""
         return self._records[source].held if source in self._records else frozenset()
 
     def held_only_by(self, source: BlockSource, networks: Set[PackedNetwork]) -> Set[PackedNetwork]:
-        """Return those of `networks` that no other source blocks."""
+        """Return those of `networks` that no source but `source` blocks."""
         for other, record in self._records.items():
             if other not in (source, ALLOWED) and not record.held.isdisjoint(networks):
                 networks = networks - record.held
@@ -132,7 +134,7 @@ class BlockLedger:
         return max(running, key=lambda change: change.at_ns, default=None)
 
     def holds_on(self, client: PackedNetwork) -> list[tuple[PackedNetwork, BlockChange]]:
-        """Return each held network around `client` with its change: the narrowest first, then the longest."""
+        """Return each held network that contains `client`, with its change: narrowest first, then longest-lasting."""
         holds = []
         allowed = self.held_by(ALLOWED)
         for network in networks_around(client):
@@ -143,22 +145,26 @@ class BlockLedger:
         return holds
 
     def _overrule(self, record: _SourceRecord, change: BlockChange) -> set[PackedNetwork]:
-        """Take `change`'s networks out of the record's older changes. Returns the networks for which it is outdated."""
+        """Remove the networks of `change` from the older changes in `record`.
+
+        Return the networks for which `record` has a newer change, so that `change` is outdated.
+        """
         networks_by_change = defaultdict(list)
         for network in record.newest.keys() & change.networks:
             networks_by_change[record.newest[network]].append(network)
         outdated: set[PackedNetwork] = set()
-        for known, networks in networks_by_change.items():
-            if not change.is_newer_than(known):
+        for previous, networks in networks_by_change.items():
+            if not change.is_newer_than(previous):
                 outdated.update(networks)
                 continue
-            known.networks.difference_update(networks)
-            self.unsaved.add(known.serial)
-            if not known.networks:
-                del self.changes[known.serial]
+            previous.networks.difference_update(networks)
+            self.unsaved.add(previous.serial)
+            if not previous.networks:
+                del self.changes[previous.serial]
         return outdated
 
     def _remove_from_all_sources(self, removal: BlockChange) -> None:
+        """Release the networks of `removal` in each blocking source whose hold on them is older."""
         for source, record in self._records.items():
             if source in (ALLOWED, EVERY_SOURCE):
                 continue
@@ -168,6 +174,7 @@ class BlockLedger:
                 del record.newest[network]
 
     def _end(self, change: BlockChange) -> None:
+        """Release the networks of an expired `change`, and unblock those that no other source holds."""
         self._records[change.source].held -= change.networks
         if change.source != ALLOWED:
             freed = self.held_only_by(change.source, change.networks & self.blocked)

@@ -38,7 +38,9 @@ class ChangesPage(TypedDict):
 
 
 class BlockReplica:
-    """Its methods block, and any thread may call them. They raise KernelError if the filter cannot be written."""
+    """This node's copy of the block list. Its methods block, and any thread may call them. They raise KernelError if
+    the filter cannot be written.
+    """
 
     def __init__(self, config: FarmConfig) -> None:
         self._config = config
@@ -55,27 +57,30 @@ class BlockReplica:
         self.own_networks: frozenset[PackedNetwork] = frozenset()
         self._passing: set[PackedNetwork] = set()
         self.has_new_blocks = False
-        """Its owner clears this."""
+        """The filter refuses more than before. The replica's owner clears this."""
         self.version = 0
         """It rises whenever `copy_networks` would return something else."""
 
     @property
     def count(self) -> int:
-        """How many networks are blocked."""
+        """The number of blocked networks."""
         return len(self._ledger.blocked)
 
     @property
     def has_changes(self) -> bool:
-        """Whether there is anything that a peer may lack."""
+        """Whether the ledger has any change that a peer may lack."""
         return bool(self._ledger.changes)
 
     def block(self, order: BlockOrder) -> int:
-        """Block or allow networks. Returns how many a list has dropped. Raises Refused: see `orders.hold`."""
+        """Block or allow the networks of `order`. Return how many networks a replaced list has dropped.
+
+        Raises Refused: see `orders.hold`.
+        """
         with self._current() as ledger:
             return orders.hold(ledger, order, self._config.me.name, time.time_ns())
 
     def unblock(self, order: BlockOrder) -> int:
-        """End a source's hold on networks. Returns how many it held."""
+        """End the hold of the source in `order` on its networks. Return how many of them the source held."""
         with self._current() as ledger:
             return orders.release(ledger, order, self._config.me.name, time.time_ns())
 
@@ -102,13 +107,16 @@ class BlockReplica:
             return [_block_data(change, change.networks) for change in running]
 
     def holds_on(self, client: PackedNetwork) -> list[BlockData]:
-        """Return the blocks and allowances around an address or network, the narrowest first. A node has none."""
+        """Return the blocks and allowances that contain the address or network `client`, the narrowest first.
+
+        A node's own address has none.
+        """
         with self._lock:
             holds = [] if client in self._node_addresses() else self._ledger.holds_on(client)
         return [_block_data(change, [network]) for network, change in holds]
 
     def block_of(self, client: PackedNetwork) -> BlockData | None:
-        """Return the narrowest block for which the filter refuses this address or network."""
+        """Return the narrowest block for which the filter refuses `client`, or None if the client passes."""
         holds = self.holds_on(client)
         return holds[0] if holds and all(hold["source"] is not SourceKind.ALLOWED for hold in holds) else None
 
@@ -118,12 +126,12 @@ class BlockReplica:
             return frozenset(ledger.blocked), frozenset(self._passing_networks())
 
     def serial_of(self, peer: str) -> int:
-        """Return up to which serial this node has a peer's changes."""
+        """Return the serial up to which this node has merged the changes of `peer`."""
         with self._current():
             return self._peers.get(peer, BlockPeer()).serial
 
     def page_after(self, serial: int) -> ChangesPage:
-        """Return the next changes for a peer."""
+        """Return the next page of this node's changes after `serial`, for a peer that fetches them."""
         with self._current() as ledger:
             if serial > ledger.last_serial:  # This node has lost changes, and its clock may have gone back.
                 serial = 0
@@ -141,7 +149,7 @@ class BlockReplica:
         return page
 
     def merge(self, peer: str, page: ChangesPage) -> None:
-        """Take a peer's answer to `page_after`."""
+        """Merge the `page` of changes that `peer` has returned from `page_after`, and record the peer's addresses."""
         with self._current() as ledger:
             for at_ns, node, author, until_ns, networks in page["changes"]:
                 ledger.merge(decode_change((at_ns, node, author, until_ns, b64decode(networks))), time.time_ns())
@@ -149,7 +157,7 @@ class BlockReplica:
             self._peers[peer] = BlockPeer(page["serial"], addresses, node_networks)
 
     def save(self) -> None:
-        """Write what the disk lacks. A disk that hangs holds up no other method. Raises OSError."""
+        """Write the unsaved changes and peers to disk. A hanging disk holds up no other method. Raises OSError."""
         with self._saving:
             is_stored = self._path.exists()
             with self._lock:
@@ -172,7 +180,7 @@ class BlockReplica:
 
     @contextmanager
     def _current(self) -> Iterator[BlockLedger]:
-        """Lend the ledger, and afterwards bring the filter up to it."""
+        """Yield the ledger under the lock, and afterwards write its changes to the filter."""
         with self._lock:
             if not self._is_loaded:
                 self._load()
@@ -186,12 +194,15 @@ class BlockReplica:
             self._passing = passing
 
     def _passing_networks(self) -> set[PackedNetwork]:
+        """Return the networks that pass in spite of a block: the nodes' addresses and the allowed networks."""
         return self._node_addresses().union(self._ledger.held_by(ALLOWED))
 
     def _node_addresses(self) -> set[PackedNetwork]:
+        """Return the addresses of all nodes: the configured ones, and those that the nodes have reported."""
         return self._members.union(self.own_addresses, *(peer.addresses for peer in self._peers.values()))
 
     def _load(self) -> None:
+        """Load the ledger and the peers from disk. If that fails, start empty."""
         self._is_loaded = True
         with suppress(OSError):  # The peers have the list, too.
             changes, self._saved_peers = store.load(self._path)
@@ -201,6 +212,7 @@ class BlockReplica:
 
 
 def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> BlockData:
+    """Return the API's description of the block `change`, limited to `networks`."""
     return BlockData(
         networks=list(map(network_text, sorted(networks))),
         by=change.by,
@@ -213,8 +225,10 @@ def _block_data(change: BlockChange, networks: Collection[PackedNetwork]) -> Blo
 
 
 def _encoded(networks: Collection[PackedNetwork]) -> str:
+    """Return the packed `networks`, joined, as base64 text."""
     return b64encode(b"".join(networks)).decode()
 
 
 def _decoded(text: str) -> frozenset[PackedNetwork]:
+    """Parse the base64 `text` of `_encoded` into packed networks."""
     return frozenset(split_networks(b64decode(text)))

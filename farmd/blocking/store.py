@@ -34,7 +34,10 @@ class BlockPeer:
 
 
 def load(path: Path) -> tuple[list[BlockChange], dict[str, BlockPeer]]:
-    """Return the changes in their order, and the peers. A damaged file is set aside. Raises OSError."""
+    """Read the block list's changes, in order, and the peers from the database `path`. Raises OSError.
+
+    A damaged file is set aside.
+    """
     if not path.exists():
         return [], {}
     with _transaction(path) as database:
@@ -66,6 +69,10 @@ def save(path: Path, changes: Mapping[int, BlockChange | None], peers: Mapping[s
 
 @contextmanager
 def _transaction(path: Path) -> Iterator[sqlite3.Connection]:
+    """Yield a connection to the SQLite file `path` inside a transaction. Raises OSError.
+
+    A corrupt file is renamed to `.damaged`.
+    """
     if not path.exists():
         path.touch(0o600)
     try:

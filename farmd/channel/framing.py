@@ -15,11 +15,11 @@ class Framing(NamedTuple):
     most_bytes: int
 
     def frame(self, data: bytes) -> bytes:
-        """Return the message with its header."""
+        """Return the message `data` with its length in front."""
         return len(data).to_bytes(HEADER_BYTES, self.order) + data
 
     def length(self, header: bytes | bytearray) -> int:
-        """Return how many bytes follow a header. Raises ValueError if they are too many."""
+        """Return the length of the message that follows `header`. Raises ValueError if it exceeds `most_bytes`."""
         if (length := int.from_bytes(header, self.order)) > self.most_bytes:
             raise ValueError(f"a message of {length} bytes")
         return length

@@ -37,7 +37,7 @@ AUTHORITY, CERTIFICATE, KEY = _FILES = "ca.pem", "node.pem", "node.key"
 
 
 def node_name(node: int) -> str:
-    """The name in node `node`'s certificate."""
+    """Return the DNS name in the certificate of the mirror's node number `node`."""
     return f"mirror-node-{node}"
 
 
@@ -48,7 +48,7 @@ class Keys:
     folder: Path
 
     def check(self, node: int) -> None:
-        """Raises BadRequest if a file cannot be used, or the certificate is not node `node`'s.
+        """Raise BadRequest if a key file cannot be used, or the certificate is not that of the mirror's node `node`.
 
         Only farmd calls this. In an agent the import of `cryptography` would cost 50 ms at each start, and 11 MB.
         """
@@ -68,7 +68,7 @@ class Keys:
             raise KEYS_OF_ANOTHER_NODE.error(folder=self.folder, names=names or ["nobody"], wanted=wanted, number=node)
 
     def _is_signed(self) -> bool:
-        """Whether an authority in `ca.pem` has signed this node's certificate. TLS checks only the other side's."""
+        """Return whether an authority in `ca.pem` has signed this node's certificate. TLS checks only the peer's."""
         from cryptography import x509
         from cryptography.exceptions import InvalidSignature
 
@@ -80,7 +80,7 @@ class Keys:
         return False
 
     def names(self) -> list[str]:
-        """Whom the certificate is for. Raises OSError or ValueError."""
+        """Return the DNS names in this node's certificate. Raises OSError or ValueError."""
         from cryptography import x509
 
         certificate = x509.load_pem_x509_certificate((self.folder / CERTIFICATE).read_bytes())
@@ -91,46 +91,51 @@ class Keys:
         return names.value.get_values_for_type(x509.DNSName)
 
     def written_ns(self) -> int:
-        """When the certificate was written, in nanoseconds since 1970; 0 while the folder is being replaced."""
+        """Return when the certificate was written, in nanoseconds since 1970; 0 while the folder is being replaced."""
         try:
             return (self.folder / CERTIFICATE).stat().st_mtime_ns
         except FileNotFoundError:
             return 0
 
     def client(self) -> ssl.SSLContext:
-        """TLS for the side that calls. Give it the other side's name as `server_hostname`."""
+        """Return the TLS context for outgoing connections. Pass the peer's name to it as `server_hostname`."""
         return mutual(self.folder / CERTIFICATE, self.folder / KEY, self.folder / AUTHORITY, is_server=False)
 
     def server(self) -> ssl.SSLContext:
-        """TLS for the side that is called. The caller must have a certificate of the same authority.
+        """Return the TLS context for incoming connections, whose clients need a certificate of the same authority.
 
         Unauthenticated clients may call, and reading the keys is slow. So all callers share one context, until a file
         changes.
         """
-        found = [(self.folder / name).stat() for name in _FILES]
-        return _server(self.folder, tuple((each.st_ino, each.st_ctime_ns, each.st_size) for each in found))
+        statuses = [(self.folder / name).stat() for name in _FILES]
+        return _server(self.folder, tuple((status.st_ino, status.st_ctime_ns, status.st_size) for status in statuses))
 
     def for_data_path(self, peer: int) -> dict[str, str]:
-        """The paths of the key files and the peer's name, as fields for a command to the data path or the receiver."""
+        """Return the key files' paths and the name of `peer`, as fields of a command to the data
+        path or the receiver.
+        """
         files = {"certificate": CERTIFICATE, "key": KEY, "authority": AUTHORITY}
-        return {what: str(self.folder / file) for what, file in files.items()} | {"peer_name": node_name(peer)}
+        return {field: str(self.folder / file) for field, file in files.items()} | {"peer_name": node_name(peer)}
 
 
 @lru_cache(maxsize=1)
 def _server(folder: Path, _versions: object) -> ssl.SSLContext:
-    """`_versions` is only a part of the cache's key: when a file changes, the context is made again."""
+    """Return the cached server TLS context for the keys in `folder`.
+
+    `_versions` is only a part of the cache's key: when a file changes, the context is made again.
+    """
     return mutual(folder / CERTIFICATE, folder / KEY, folder / AUTHORITY, is_server=True)
 
 
 def _why_unusable(path: Path) -> str:
-    """Why this file cannot be read, or is not PEM; empty if it is usable."""
+    """Return why the key or certificate file `path` cannot be read or parsed; "" if it is usable."""
     from cryptography import x509
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
     try:
         text = path.read_text()
     except FileNotFoundError:
-        inside = sorted(each.name for each in path.parent.glob("node-*/")) if path.parent.is_dir() else []
+        inside = sorted(subfolder.name for subfolder in path.parent.glob("node-*/")) if path.parent.is_dir() else []
         hint = f"there is no such file; the folder has {', '.join(inside)}: give the one for this node"
         return hint if inside else "no such file"
     except PermissionError as error:
@@ -153,8 +158,8 @@ def _why_unusable(path: Path) -> str:
 
 def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
     """Raise PeerError if the other side's certificate is for none of `wanted`."""
-    known: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
-    names = [value for kind, value in known if kind == "DNS"]
+    alternative_names: Any = (tls.getpeercert() or {}).get("subjectAltName", ())
+    names = [value for kind, value in alternative_names if kind == "DNS"]
     if not set(wanted) & set(names):
         raise PEER_CERTIFICATE_MISNAMED.error(names=names or ["nobody"], wanted=" or ".join(wanted))
 
@@ -171,6 +176,7 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
     def derive(secret: bytes, info: bytes) -> bytes:
+        """Derive 48 bytes from a cluster `secret` by HKDF, for the purpose `info`."""
         return HKDF(hashes.SHA256(), 48, farm.encode(), info).derive(secret)
 
     # 384 bits modulo a number of 256 bits: every key is practically equally likely.
@@ -226,6 +232,6 @@ def make(folder: Path, name: str, authority_key: EllipticCurvePrivateKey | None 
 
 
 def check_keys(config: MirrorConfig) -> None:
-    """Raise what `Keys.check` raises for this node's keys. A mirror without keys passes."""
+    """Check the key files of the mirror `config` with `Keys.check`, which raises. A mirror without keys passes."""
     if config.keys:
         Keys(Path(config.keys)).check(config.node)

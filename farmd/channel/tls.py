@@ -22,7 +22,10 @@ _LAST_BYTES_S = 5.0
 
 @contextlib.contextmanager
 def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) -> Iterator[socket.socket]:
-    """The socket to use with `peer`: with TLS if there are keys. For one thread only. Closes `sock` at the end."""
+    """Yield the socket to use with `peer`: `sock` wrapped in TLS if there are `keys`, else `sock` itself.
+
+    It is for one thread only, and is closed at the end.
+    """
     with sock if keys is None else _shake_hands(sock, keys, peer, server=server) as connection:
         connection.settimeout(None)
         yield connection
@@ -30,22 +33,22 @@ def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) 
 
 @contextlib.contextmanager
 def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Iterator[socket.socket]:
-    """A plain socket for the checksum engine. A thread copies bytes both ways between it and TLS on `sock`."""
+    """Yield a plain socket for the checksum engine, whose bytes a thread relays over TLS on `sock`."""
     with _shake_hands(sock, keys, peer, server=server) as tls, in_plain(tls) as plain:
         yield plain
 
 
 @contextlib.contextmanager
 def in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
-    """`pumped` for a connection that has shaken hands already."""
-    ours, theirs = socket.socketpair()
-    pump = threading.Thread(target=_pump, args=(theirs, tls), name="mirror-tls")
+    """Yield a plain socket whose bytes a thread relays both ways over the established connection `tls`."""
+    caller_end, pump_end = socket.socketpair()
+    pump = threading.Thread(target=_pump, args=(pump_end, tls), name="mirror-tls")
     pump.start()
-    with theirs:
+    with pump_end:
         try:
-            yield ours
+            yield caller_end
         finally:
-            ours.close()
+            caller_end.close()
             pump.join(_LAST_BYTES_S)
             if pump.is_alive():
                 # Not `tls.shutdown`: that first switches TLS off, and the pump could send plain text.
@@ -55,6 +58,7 @@ def in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
 
 
 def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> ssl.SSLSocket:
+    """Do a mutual TLS handshake on `sock`, verify that the certificate names `peer`, and return the TLS socket."""
     sock.settimeout(_HANDSHAKE_S)
     context = keys.server() if server else keys.client()
     try:
@@ -72,16 +76,19 @@ def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) ->
 
 
 def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
-    """Copy bytes in both directions. One thread does both: two threads must not share a TLS connection."""
+    """Copy bytes between `plain` and `tls` in both directions, until either ends.
+
+    One thread does both: two threads must not share a TLS connection.
+    """
     plain.setblocking(False)
     tls.setblocking(False)
     out, into = b"", b""  # from plain to TLS, from TLS to plain
     with contextlib.suppress(OSError):
         while True:
             poll = select.poll()  # not select(): it refuses descriptors above 1023, and a receiver may have those
-            for each, to_send, received in ((tls, out, into), (plain, into, out)):
+            for end, to_send, received in ((tls, out, into), (plain, into, out)):
                 if wanted := (select.POLLOUT if to_send else 0) | (0 if received else select.POLLIN):
-                    poll.register(each, wanted)
+                    poll.register(end, wanted)
             poll.poll(0 if tls.pending() and not into else 60_000)
             if not out:
                 with contextlib.suppress(BlockingIOError):
@@ -106,7 +113,7 @@ def _pump(plain: socket.socket, tls: ssl.SSLSocket) -> None:
 
 
 def _send_close_notify(tls: ssl.SSLSocket) -> None:
-    """End the stream as TLS wants it, without waiting for the peer's answer.
+    """Send TLS's close_notify on `tls`, without waiting for the peer's answer.
 
     OpenSSL 3 answers a bare end with an alert. If that cannot be sent, Python 3.13 raises BrokenPipeError in the read.
     """

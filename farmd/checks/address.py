@@ -21,7 +21,7 @@ class AddressCheck(ModuleProbe):
         self._address = address
 
     async def poll(self) -> str:
-        """Says that this server has the address."""
+        """Check that this server has the address, and return a message. Raises CheckFailed if it has not."""
         family = socket.AF_INET if self._address.version == 4 else socket.AF_INET6
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
             try:

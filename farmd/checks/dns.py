@@ -29,7 +29,7 @@ class DnsCheck(ModuleProbe):
         self._expected = expected
 
     async def poll(self) -> str:
-        """Says that the server answers for the name."""
+        """Query the name server, and return a message. Raises CheckFailed for an error or an unexpected address."""
         version = 4 if self._expected is None else self._expected.version
         ident = secrets.randbits(16)
         loop = asyncio.get_running_loop()
@@ -43,41 +43,48 @@ class DnsCheck(ModuleProbe):
         except OSError as error:
             raise CheckFailed(f"{self._server}:{self._port} does not answer: {reason(error)}") from None
         try:
-            found = addresses(answer)
+            answered_addresses = addresses(answer)
         except (struct.error, IndexError, ValueError):
             raise CheckFailed(f"{self._server}:{self._port} sent no DNS answer") from None
-        if self._expected is not None and self._expected not in found:
-            named = ", ".join(map(str, found)) or "nothing"
+        if self._expected is not None and self._expected not in answered_addresses:
+            named = ", ".join(map(str, answered_addresses)) or "nothing"
             raise CheckFailed(f"{self._server} says {named} for {self._name}, not {self._expected}")
         return f"{self._server} answers for {self._name}"
 
 
 def question(ident: int, name: str, kind: int) -> bytes:
-    """A query for records of `kind`, recursion desired (RFC 1035, 4.1)."""
+    """Return a DNS query with the id `ident` for the records of type `kind` of `name` (RFC 1035, 4.1).
+
+    The query asks for recursion.
+    """
     labels = b"".join(bytes([len(label)]) + label for label in name.rstrip(".").encode("idna").split(b"."))
     return _HEADER.pack(ident, 0x0100, 1, 0, 0, 0) + labels + b"\0" + struct.pack("!HH", kind, 1)
 
 
 def addresses(answer: bytes) -> list[IPv4Address | IPv6Address]:
-    """All addresses in an answer. Raises CheckFailed if the server says no, ValueError and others for garbage."""
+    """Return the IPv4 and IPv6 addresses in a DNS `answer`.
+
+    Raises CheckFailed if the server reports an error, and ValueError and others for garbage.
+    """
     _, flags, questions, records, _, _ = _HEADER.unpack_from(answer)
     if code := flags & 0xF:
         raise CheckFailed(f"the server says: {_CODES.get(code, f'error {code}')}")
     at = _HEADER.size
     for _ in range(questions):
         at = _after_name(answer, at) + 4
-    found: list[IPv4Address | IPv6Address] = []
+    parsed: list[IPv4Address | IPv6Address] = []
     for _ in range(records):
         at = _after_name(answer, at)
         kind, _, _, length = _RECORD.unpack_from(answer, at)
         at += _RECORD.size
         if kind in _TYPES.values():
-            found.append(ip_address(answer[at : at + length]))
+            parsed.append(ip_address(answer[at : at + length]))
         at += length
-    return found
+    return parsed
 
 
 def _after_name(answer: bytes, at: int) -> int:
+    """Return the offset just past the domain name that begins at offset `at` of a DNS `answer`."""
     while length := answer[at]:
         if length >= 0xC0:  # A pointer ends a name.
             return at + 2

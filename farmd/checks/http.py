@@ -45,7 +45,9 @@ class HttpCheck(ModuleProbe):
         host: str = "",
         entry: PublicEntry | None = None,
     ) -> None:
-        """Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
+        """Set up a check of the page at `url`.
+
+        Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
 
         `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
         `host`: the site's name, for the Host header and SNI, if it is not that in `url`. Without `status`, redirects
@@ -79,7 +81,7 @@ class HttpCheck(ModuleProbe):
         self._lasts_s = lasts_s
 
     async def poll(self) -> str:
-        """The status and how long the answer took."""
+        """Request the page, and return its status and response time as text. Raises CheckFailed for a bad answer."""
         began = time.monotonic()
         asked = [self._path]
         answer = await self._ask(self._path)
@@ -100,7 +102,10 @@ class HttpCheck(ModuleProbe):
         return f"{status} in {took_s * 1000:.0f} ms"
 
     def _note_redirect(self, path: str, answer: HttpAnswer) -> None:
-        """Set `blinding_redirect` from a good poll's last answer. With `status` or `text`, a redirect is meant."""
+        """Set `blinding_redirect` from a good poll's last `answer`, which was for `path`.
+
+        A check with `status` or `text` is taken to expect its redirect.
+        """
         is_blind = 300 <= answer.status < 400 and self._status is None and self._text is None
         self._redirected_polls = self._redirected_polls + 1 if is_blind else 0
         # The query is left out: that of a login page changes with each request, and may have a secret.
@@ -108,6 +113,7 @@ class HttpCheck(ModuleProbe):
         self.blinding_redirect = target if self._redirected_polls >= _BLIND_POLLS else ""
 
     async def _ask(self, path: str) -> HttpAnswer:
+        """Send one GET for `path` on a new connection, and return the answer. Raises CheckFailed."""
         reader, writer = await self._connect()
         try:
             if self._lasts_s is not None:
@@ -122,7 +128,10 @@ class HttpCheck(ModuleProbe):
             hang_up(writer)
 
     def _redirect(self, path: str, answer: HttpAnswer) -> str:
-        """The path to follow, or "" unless the answer leads to the same scheme, name and port."""
+        """Return the path to which the `answer` for `path` redirects, if the check is to follow it; else "".
+
+        Only redirects to the same scheme, name and port are followed.
+        """
         if not (self._follows and 300 <= answer.status < 400):
             return ""
         target = self._target_of(path, answer)
@@ -138,21 +147,23 @@ class HttpCheck(ModuleProbe):
         return ""
 
     async def _connect(self) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to the checked server, with unverified TLS for an HTTPS URL. Raises CheckFailed."""
         if not self._secure:
             return await connect(self._host, self._port)
         return await connect(self._host, self._port, ssl=tls.unchecked(), server_hostname=self._server_name)
 
     def _check_certificate(self, writer: asyncio.StreamWriter) -> None:
+        """Raise CheckFailed if the server's certificate on this connection expires within `lasts_s`."""
         from cryptography.x509 import load_der_x509_certificate  # Slow to import, and few checks need it.
 
-        seen = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-        end = load_der_x509_certificate(seen).not_valid_after_utc
+        certificate_der = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+        end = load_der_x509_certificate(certificate_der).not_valid_after_utc
         if end.timestamp() < time.time() + (self._lasts_s or 0):
             raise CheckFailed(f"the certificate of {self._name} ends on {end:%Y-%m-%d}")
 
 
 def _symptom(answer: HttpAnswer) -> CheckSymptom:
-    """What a bad answer says about the application, which may be behind a proxy."""
+    """Classify a bad HTTP `answer`: the application behind a proxy may be dead, refuses on purpose, or errs."""
     if answer.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.GATEWAY_TIMEOUT):
         return CheckSymptom.UNKNOWN
     refuses = answer.status in (HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.TOO_MANY_REQUESTS)

@@ -20,18 +20,18 @@ class InterfaceCheck(ModuleProbe):
         self._name = "" if _is_address(target) else target
 
     async def poll(self) -> str:
-        """Says that the interface is up and has a carrier."""
+        """Check that the interface is up and has a carrier, and return a message. Raises CheckFailed otherwise."""
         if not self._name:
             try:
                 self._name = interfaces.facts([ip_address(self._target)])[0].name
             except FarmError as error:
                 raise CheckFailed(f"{self._target}: {error.cause}") from None
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-            found = carrier_of(self._name, ask)
-        if found is None:
+            flags = carrier_of(self._name, ask)
+        if flags is None:
             name, self._name = self._name, "" if _is_address(self._target) else self._name
             raise CheckFailed(f"there is no interface {name}")
-        is_up, has_carrier = found
+        is_up, has_carrier = flags
         if not is_up:
             raise CheckFailed(f"{self._name} is switched off")
         if not has_carrier:
@@ -40,6 +40,7 @@ class InterfaceCheck(ModuleProbe):
 
 
 def _is_address(text: str) -> bool:
+    """Return whether `text` is an IPv4 or IPv6 address."""
     try:
         ip_address(text)
     except ValueError:

@@ -30,7 +30,7 @@ _SPEAKING: dict[str, type[DatabaseProbe]] = {"mysql": MysqlCheck, "postgresql": 
 
 
 def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
-    """The probe that looks at the target of `check`."""
+    """Build the probe for the configured `check`, with what it needs of its module in `around`."""
     return _MAKERS[check.kind](check, around)
 
 
@@ -42,7 +42,7 @@ def subject_of(check: ModuleCheck) -> str:
 
 
 async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
-    """Return what one poll of `check` has seen. Raises CheckFailed, also at the check's timeout."""
+    """Run `check` once, and return its message. Raises CheckFailed, also at the check's timeout."""
     try:
         async with asyncio.timeout(check.timeout_s):
             return await build(check, around).poll()
@@ -51,6 +51,7 @@ async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
 
 
 def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
+    """Build the probe for a `tcp` check: a plain connect, a TLS handshake, or the protocol that it `speaks`."""
     host, port = check.endpoint()
     if not check.speaks:
         return TcpCheck(around.reached(host), port, check.timeout_s)
@@ -60,7 +61,10 @@ def _tcp(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
+    """Build the probe for an `http` check."""
+
     def reached(host: str) -> str:
+        """Return the address to connect to for the URL's `host`."""
         # The proxies send their requests to a node's own address, not to the VIP.
         return around.reached(THIS_NODE if check.entry and host not in LOOPBACK_HOSTS else host)
 
@@ -69,21 +73,24 @@ def _http(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def _dns(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
+    """Build the probe for a `dns` check."""
     name, expected = check.dns_question()
     host, port = check.endpoint()
     return DnsCheck(name, around.reached(host), port, expected)
 
 
 _MAKERS: dict[CheckKind, Callable[[ModuleCheck, CheckContext], ModuleProbe]] = {
-    CheckKind.PROCESS: lambda one, _: ProcessCheck(one.target, one.argument_pattern(), one.at_least, one.at_most),
-    CheckKind.SERVICE: lambda one, _: ServiceCheck(one.target),
+    CheckKind.PROCESS: lambda check, _: ProcessCheck(
+        check.target, check.argument_pattern(), check.at_least, check.at_most
+    ),
+    CheckKind.SERVICE: lambda check, _: ServiceCheck(check.target),
     CheckKind.TCP: _tcp,
     CheckKind.HTTP: _http,
-    CheckKind.PING: lambda one, _: PingCheck(ip_address(one.target)),
-    CheckKind.INTERFACE: lambda one, _: InterfaceCheck(one.target),
-    CheckKind.ADDRESS: lambda one, _: AddressCheck(ip_address(one.target)),
+    CheckKind.PING: lambda check, _: PingCheck(ip_address(check.target)),
+    CheckKind.INTERFACE: lambda check, _: InterfaceCheck(check.target),
+    CheckKind.ADDRESS: lambda check, _: AddressCheck(ip_address(check.target)),
     CheckKind.SCRIPT: ScriptCheck,
-    CheckKind.MODULE: lambda one, around: ModuleStateCheck(one.target, around.module_state),
+    CheckKind.MODULE: lambda check, around: ModuleStateCheck(check.target, around.module_state),
     CheckKind.DNS: _dns,
     CheckKind.COMMAND: CommandCheck,
 }

@@ -40,7 +40,10 @@ class LoopingScript:
         first_s: float = 0.0,
         was_held: WasHeld | None = None,
     ) -> None:
-        """`group`: where the script and what it starts run; nothing else does. `first_s`: as in `PollPace`."""
+        """Start the checker script `argv` in the control group `group`, which nothing else uses.
+
+        `news` is called at each change. For `first_s`, see `PollPace`.
+        """
         self._argv = argv
         self._group = group
         self._environment = environment
@@ -58,7 +61,7 @@ class LoopingScript:
         self._task = asyncio.create_task(self._run(), name="checker")
 
     def set(self, state: ResourceState) -> None:
-        """The script says how things are."""
+        """Record the `state` that the script reports. A "down" waits while farmd holds up the application's writes."""
         if state is ResourceState.DOWN and self._was_held is not None:
             if self._doubting is None or self._doubting.done():
                 self._doubting = asyncio.create_task(self._take_down(self._was_held), name="checker")
@@ -67,16 +70,19 @@ class LoopingScript:
             self._take(state)
 
     async def _take_down(self, was_held: WasHeld) -> None:
+        """Record the state "down" once `was_held` says that farmd has not held up the application's writes lately."""
         while await was_held(_ROUND_S):  # noqa: ASYNC110 - another process knows
             await asyncio.sleep(_ASK_S)
         self._take(ResourceState.DOWN)
 
     def _end_doubt(self) -> None:
+        """Cancel a report of "down" that is still waiting to count."""
         doubting, self._doubting = self._doubting, None
         if doubting is not None:
             doubting.cancel()
 
     def _take(self, state: ResourceState) -> None:
+        """Apply the reported `state`, and notify the owner. A "down" during the application's start is put off."""
         self._heard_s = time.monotonic()
         self.text = f"{Path(self._argv[0]).name} says {state}"
         self._is_early = state is ResourceState.DOWN and self._heard_s < self._starts_until_s
@@ -87,7 +93,7 @@ class LoopingScript:
         self._news()
 
     def stop(self) -> None:
-        """End the script."""
+        """Kill the checker script and its children, and stop restarting it."""
         self._task.cancel()
         self._end_doubt()
         self._group.end()
@@ -96,6 +102,7 @@ class LoopingScript:
             self._process.wait()
 
     async def _run(self) -> None:
+        """Keep the checker script running: start it, and start it again `_AGAIN_S` after each end."""
         while True:
             self._group.make()
             try:
@@ -115,6 +122,7 @@ class LoopingScript:
             await asyncio.sleep(_AGAIN_S)
 
     async def _end_of(self, pid: int) -> None:
+        """Wait until the checker process `pid` ends. Kill the checker if a signal has stopped one of its processes."""
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_POLL_S):
@@ -125,6 +133,7 @@ class LoopingScript:
             self._bear_silence()
 
     def _bear_silence(self) -> None:
+        """Apply the timeouts: count an early "down" once the start is over, and a long silence as a pass."""
         if self._is_early and time.monotonic() >= self._starts_until_s:
             self._take(ResourceState.DOWN)
         if self.good is None and time.monotonic() - self._heard_s > _SILENT_S:
@@ -133,6 +142,7 @@ class LoopingScript:
             self._news()
 
     def _start(self) -> subprocess.Popen[bytes]:
+        """Spawn the checker script in its control group, outside farmd's sandbox."""
         name = Path(self._argv[0])
         command = self._group.command(self._argv)
         return subprocess.Popen(

@@ -10,14 +10,14 @@ from farmd.config.module.values import OtherModule
 
 
 class ModuleStateCheck(ModuleProbe):
-    """For modules that need each other."""
+    """Checks that another module, which this one needs, is ready on this node."""
 
     def __init__(self, name: str, state: Callable[[str], OtherModule]) -> None:
         self._name = name
         self._state = state
 
     async def poll(self) -> str:
-        """The other module's state, if that module is ready."""
+        """Return a message with the other module's state. Raises CheckFailed if that module is not ready."""
         other = self._state(self._name)
         if not other.is_ready:
             raise CheckFailed(f"module {self._name} is {other.state}")

@@ -27,13 +27,13 @@ class MysqlCheck(DatabaseProbe):
     title = "MySQL"
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Wait for its greeting."""
+        """Read the MySQL server's greeting. Raises CheckFailed if it is an error that means the database is ill."""
         greeting = await reader.readexactly(5)
         if greeting[4] == _REFUSAL:
             (code,) = struct.unpack("<H", await reader.readexactly(2))
             if code not in (_TOO_MANY, _HOST_NOT_ALLOWED):
-                said = await reader.read(200)
-                raise CheckFailed(f"MySQL says: {said.decode(errors='replace')}")
+                message = await reader.read(200)
+                raise CheckFailed(f"MySQL says: {message.decode(errors='replace')}")
         elif b"MariaDB" in await reader.read(_LONGEST):
             # MariaDB logs a warning for each client that leaves without naming a user, and for each failed login.
             writer.write(len(_INTRODUCTION).to_bytes(3, "little") + b"\1" + _INTRODUCTION)

@@ -17,7 +17,7 @@ _DEAD_BAND = 10
 
 
 def percentage_in(line: str) -> int:
-    """Return the last word of the form `40%`, rounded up, and at most 100. Without such a word it is 100."""
+    """Return the percentage in the last word of `line` like `40%`, rounded up and at most 100; 100 if none."""
     words = [word for word in re.split(r"[\s,]+", line) if re.fullmatch(r"[0-9]+(\.[0-9]+)?%", word)]
     return math.ceil(min(float(words[-1][:-1]), 100)) if words else 100
 
@@ -30,7 +30,7 @@ class SteadyPercentage:
         self._last: deque[int] = deque(maxlen=_RUNS)
 
     def add(self, printed: int) -> int:
-        """Take one more run into account, and return what counts after it."""
+        """Record the percentage that one run has `printed`, and return the steadied percentage."""
         self._last.append(printed)
         lowest = min(self._last)
         is_far = abs(lowest - self.percent) >= _DEAD_BAND
@@ -49,7 +49,7 @@ class PercentageCheck(ModuleProbe):
         self._steady = SteadyPercentage()
 
     async def poll(self) -> str:
-        """The check's last line."""
+        """Run the wrapped check, pass a changed percentage to `on_change`, and return the check's last line."""
         line = await self._check.poll()
         before = self._steady.percent
         if self._steady.add(percentage_in(unmarked(line))) != before:
@@ -57,9 +57,9 @@ class PercentageCheck(ModuleProbe):
         return line
 
     async def changed(self) -> None:
-        """As the check's own."""
+        """Wait for the wrapped check's hint of a change."""
         await self._check.changed()
 
     def expire(self) -> None:
-        """As the check's own."""
+        """Keep the wrapped check's next poll from using an earlier result."""
         self._check.expire()

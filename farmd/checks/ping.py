@@ -27,7 +27,7 @@ class PingCheck(ModuleProbe):
         self._sequence = 0
 
     async def poll(self) -> str:
-        """Says that the address has answered."""
+        """Send an ICMP echo request, and return a message once it is answered. Raises CheckFailed on a send error."""
         family, protocol = _FAMILY[self._address.version]
         request, reply = _ECHO[self._address.version]
         self._sequence = self._sequence + 1 & 0xFFFF
@@ -47,7 +47,10 @@ class PingCheck(ModuleProbe):
 
 
 def _packet(kind: int, sequence: int, token: bytes, *, checksum: bool) -> bytes:
-    """An echo request. The kernel fills in the checksum of ICMPv6 by itself."""
+    """Return an ICMP echo request of type `kind` with `token` as its payload.
+
+    `checksum` is False for ICMPv6, where the kernel fills it in.
+    """
     identity = os.getpid() & 0xFFFF
     packet = _HEADER.pack(kind, 0, 0, identity, sequence) + token
     if not checksum:

@@ -35,8 +35,8 @@ class PostgresqlCheck(DatabaseProbe):
             if kind == b"Z" or (kind == b"R" and body != bytes(4)):
                 return  # PostgreSQL waits for a query, or for a password.
             if kind == b"E":
-                said = {part[:1]: part[1:].decode(errors="replace") for part in body.split(b"\0") if part}
-                if said.get(b"C", "").startswith(_FINE):
+                error_fields = {part[:1]: part[1:].decode(errors="replace") for part in body.split(b"\0") if part}
+                if error_fields.get(b"C", "").startswith(_FINE):
                     return
-                failure = ComingBack if said.get(b"C") == _RECOVERS else CheckFailed
-                raise failure(f"PostgreSQL says: {said.get(b'M', 'nothing')}")
+                failure = ComingBack if error_fields.get(b"C") == _RECOVERS else CheckFailed
+                raise failure(f"PostgreSQL says: {error_fields.get(b'M', 'nothing')}")

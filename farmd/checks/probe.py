@@ -41,19 +41,19 @@ class CheckNotRun(RuntimeError):
 
 
 class ModuleProbe:
-    """One poll of one thing."""
+    """The base class of all checks: `poll` tests one subject once."""
 
     keeps_time = False
     """`poll` itself raises TimeoutError at the check's timeout. Otherwise the caller bounds the time."""
     blinding_redirect = ""
-    """The URL that it is redirected to, if its good polls end in a redirect and so see no page."""
+    """The URL to which the check is redirected, if its good polls end in a redirect and so see no page."""
 
     async def poll(self) -> str:
-        """What was seen, in a few words. Raises CheckFailed or CheckNotRun."""
+        """Test the subject once, and return the result in a few words. Raises CheckFailed or CheckNotRun."""
         raise NotImplementedError
 
     async def changed(self) -> None:
-        """Returns as soon as the kernel knows of a change; a check that has no such hint never returns."""
+        """Wait until the kernel hints that the subject has changed. A check without such hints waits forever."""
         await asyncio.Event().wait()
 
     def expire(self) -> None:
@@ -67,7 +67,7 @@ class BrokenCheck(ModuleProbe):
         self._cause = cause
 
     async def poll(self) -> str:
-        """Raises CheckFailed."""
+        """Raise CheckFailed with the reason why the check cannot be built."""
         raise CheckFailed(self._cause)
 
 

@@ -27,32 +27,35 @@ class ProcessCheck(ModuleProbe):
         """A poll has found enough processes. A script that ends with `program &` returns before the program runs."""
 
     async def poll(self) -> str:
-        """The number of processes, if it is right."""
-        found = self._pids
+        """Count the matching processes, and return the count as text. Raises CheckFailed for too few or too many."""
+        pids = self._pids
         if self._ended or self._at_most is not None or not self._enough():
-            found = [one.pid for one in processes.every() if self._fits(one)]
+            pids = [process.pid for process in processes.every() if self._fits(process)]
         self._ended = False
-        self._pids = found[:_WATCHED]
-        count = f"{len(found)} process{'' if len(found) == 1 else 'es'} {self._name.pattern}"
-        if len(found) < self._at_least:
-            missing = f"{count}, fewer than {self._at_least}" if found else f"no process {self._name.pattern} runs"
+        self._pids = pids[:_WATCHED]
+        count = f"{len(pids)} process{'' if len(pids) == 1 else 'es'} {self._name.pattern}"
+        if len(pids) < self._at_least:
+            missing = f"{count}, fewer than {self._at_least}" if pids else f"no process {self._name.pattern} runs"
             raise CheckFailed(missing) if self._came else ComingBack(missing)
         self._came = True
-        if self._at_most is not None and len(found) > self._at_most:
+        if self._at_most is not None and len(pids) > self._at_most:
             raise CheckFailed(f"{count}, more than {self._at_most}")
         return count
 
     async def changed(self) -> None:
-        """Returns when a watched process ends."""
+        """Wait until one of the watched processes ends."""
         await processes.any_end(self._pids)
         self._ended = True
 
     def _enough(self) -> bool:
-        """Whether `at_least` processes of the last poll are still there: reading all of /proc takes far longer."""
+        """Return whether `at_least` processes of the last poll still run, which is far quicker than reading /proc."""
         first = [processes.find(pid) for pid in self._pids[: max(self._at_least, 1)]]
-        return len(first) >= max(self._at_least, 1) and all(one is not None and self._fits(one) for one in first)
+        return len(first) >= max(self._at_least, 1) and all(
+            process is not None and self._fits(process) for process in first
+        )
 
     def _fits(self, process: processes.ServerProcess) -> bool:
+        """Return whether the name and command line of `process` match the check's patterns."""
         # The kernel keeps 15 characters of a name.
         if not (self._name.fullmatch(process.name) or process.name == self._name.pattern[:15]):
             return False

@@ -15,7 +15,7 @@ class RedisCheck(DatabaseProbe):
     title = "Redis"
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Wait for its answer."""
+        """Send PING to Redis. Raises CheckFailed if it is still loading its data, or the reply is not Redis's."""
         writer.write(b"PING\r\n")
         answer = await reader.readexactly(1) + await reader.read(200)
         if answer.startswith(b"-LOADING"):

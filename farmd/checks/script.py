@@ -29,7 +29,7 @@ class ProgramCheck(ModuleProbe):
         self._has_failed = False
 
     async def poll(self) -> str:
-        """Return the program's last line.
+        """Run the check's program, and return its last line. Raises CheckFailed if it fails.
 
         Many checks ask `systemctl`, which fails or hangs while systemd reloads. Such a run is repeated.
         """
@@ -38,7 +38,7 @@ class ProgramCheck(ModuleProbe):
         while True:
             mark = systemd.reload_mark()
             try:
-                said = await self._run()
+                last_line = await self._run()
             except (CheckFailed, TimeoutError):
                 until_s = until_s or now_s() + _RELOAD_S
                 if self._has_failed or not await systemd.has_reloaded(mark, until_s - now_s()):
@@ -46,9 +46,10 @@ class ProgramCheck(ModuleProbe):
                     raise
             else:
                 self._has_failed = False
-                return said
+                return last_line
 
     async def _run(self) -> str:
+        """Run the program once, and return its last line of output. Raises CheckFailed for a non-zero status."""
         status, output = await run_outside(self._call)
         last = private(last_line(output.encode())[:200])
         if status:
@@ -66,7 +67,7 @@ class ScriptCheck(ProgramCheck):
         super().__init__(self._path.name, call)
 
     async def poll(self) -> str:
-        """Return the script's last line."""
+        """Run the script, and return its last line. Raises CheckFailed if it fails or is not executable."""
         if not os.access(self._path, os.X_OK):
             raise CheckFailed(f"{self._path.name} cannot be run: the file is missing, or is not executable")
         return await super().poll()

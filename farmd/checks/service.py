@@ -15,7 +15,7 @@ _STATUS_S = 5.0
 
 
 class ServiceCheck(ModuleProbe):
-    """Looks at one unit."""
+    """Checks that one systemd unit runs."""
 
     def __init__(self, unit: str) -> None:
         self._unit = unit
@@ -24,7 +24,7 @@ class ServiceCheck(ModuleProbe):
         self._last_good: systemd.UnitState | None = None
 
     async def poll(self) -> str:
-        """The main process, if the unit is active."""
+        """Check that the unit is active, and return a message with its main process. Raises CheckFailed otherwise."""
         lives = bool(self._pid and processes.find(self._pid))
         try:
             async with asyncio.timeout(_ANSWER_S if lives else None):
@@ -51,7 +51,7 @@ class ServiceCheck(ModuleProbe):
         return f"{self._unit} runs{f' as process {unit.main_pid}' if unit.main_pid else ''}"
 
     async def _check_daemons(self, unit: systemd.UnitState) -> None:
-        """Raises CheckFailed if the unit is active although its daemon has died, as one from an init script is."""
+        """Raise CheckFailed if `unit` is active although its daemon has died, as happens with init scripts."""
         last = self._last_good
         before = last.daemons if last and last.invocation == unit.invocation else ()
         if before and not unit.main_pid and unit.active == "active":
@@ -69,5 +69,5 @@ class ServiceCheck(ModuleProbe):
             raise CheckFailed(f"`{script} status` says that it does not run")
 
     async def changed(self) -> None:
-        """Returns when the main process ends, or another daemon of the unit."""
+        """Wait until the unit's main process, or another of its daemons, ends."""
         await processes.any_end(self._daemons or ([self._pid] if self._pid else []))

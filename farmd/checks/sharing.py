@@ -28,7 +28,10 @@ class SharedCommands:
         self._runs: dict[Hashable, _CommonRuns] = {}
 
     def join(self, module: ModuleConfig, check: ModuleCheck, own: ModuleProbe, search_path: str) -> ModuleProbe:
-        """Return the probe that `module` uses in place of its `own`."""
+        """Return a probe for the command `check` of `module` that shares its runs with other modules' equal checks.
+
+        `own` is the module's unshared probe, which is used if the results may differ.
+        """
         variables = frozenset(module.environment.items())
         key = (check.name, check.target, check.user, check.interval_s, check.timeout_s, check.phase, variables)
         runs = self._runs.setdefault(key, _CommonRuns(own, MayReadModule(check.target, search_path)))
@@ -53,7 +56,7 @@ class _CommonRuns:
         self._waiters = 0
 
     async def serve_all(self) -> bool:
-        """Whether several modules have the command, and would all get the same result."""
+        """Return whether several modules have this command, and would all get the same result."""
         now_s = asyncio.get_running_loop().time
         async with self._asking:
             if len(self.modules) > 1 and now_s() >= self._ask_at_s:
@@ -63,7 +66,7 @@ class _CommonRuns:
         return not self._may_differ
 
     async def after(self, count: int) -> tuple[int, asyncio.Task[str]]:
-        """Return a finished run that is none of the first `count`, with its number."""
+        """Return the number and task of a finished run later than the first `count`, starting one if need be."""
         self._waiters += 1
         try:
             while True:
@@ -84,6 +87,8 @@ class _CommonRuns:
 
 
 class _SharedProbe(ModuleProbe):
+    """One module's probe for a command check that other modules may have too."""
+
     def __init__(self, runs: _CommonRuns, own: ModuleProbe) -> None:
         self._runs = runs
         self._own = own
@@ -92,6 +97,9 @@ class _SharedProbe(ModuleProbe):
         """So many of the runs this module has counted, or must not count."""
 
     async def poll(self) -> str:
+        """Return the result of a shared run that this module has not counted yet, or else run the
+        module's own probe.
+        """
         if not await self._runs.serve_all():
             self.expire()
             return await self._own.poll()
@@ -100,8 +108,10 @@ class _SharedProbe(ModuleProbe):
         return run.result()
 
     async def changed(self) -> None:
+        """Wait until a shared run has begun that this module has not counted."""
         if self._runs.count <= self._spent:
             await self._runs.next_begins.wait()
 
     def expire(self) -> None:
+        """Keep the next poll from using a run that has begun already."""
         self._spent = self._runs.count

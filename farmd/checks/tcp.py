@@ -28,7 +28,7 @@ class TcpCheck(ModuleProbe):
         self._host, self._port, self._timeout_s = host, port, timeout_s
 
     async def poll(self) -> str:
-        """Says that the port accepts connections."""
+        """Check that the port accepts connections, and return a message. Raises CheckFailed if it does not."""
         try:
             await self._knock()
         except TimeoutError:
@@ -38,7 +38,7 @@ class TcpCheck(ModuleProbe):
         return f"{self._host}:{self._port} accepts connections"
 
     async def _knock(self) -> None:
-        """Returns if one of the host's addresses accepts. Raises OSError."""
+        """Try each of the host's addresses until one accepts a connection. Raises the first OSError if none does."""
         errors = []
         for address in await _addresses(self._host):
             if (error := await refusal(address, self._port, self._timeout_s)) is None:
@@ -48,10 +48,11 @@ class TcpCheck(ModuleProbe):
 
 
 async def _addresses(host: str) -> list[str]:
+    """Return the IP addresses of `host`, which is a name or an address."""
     with suppress(ValueError):  # An address needs no thread for a look-up.
         return [str(ip_address(host))]
-    found = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
-    return [str(address[0]) for *_, address in found]
+    address_infos = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    return [str(address[0]) for *_, address in address_infos]
 
 
 class TlsCheck(ModuleProbe):
@@ -62,7 +63,10 @@ class TlsCheck(ModuleProbe):
         self._port = port
 
     async def poll(self) -> str:
-        """Says that the server answers. An alert is an answer: it may want a site's name, or a client's certificate."""
+        """Do a TLS handshake, and return a message. Raises CheckFailed if the server does not speak TLS.
+
+        An alert counts as an answer: the server may want a site's name, or a client's certificate.
+        """
         try:
             _, writer = await asyncio.open_connection(self._host, self._port, ssl=tls.unchecked())
             hang_up(writer)
@@ -79,17 +83,20 @@ class DatabaseProbe(ModuleProbe):
     """The database's name in messages."""
 
     def __init__(self, host: str, port: int, *, from_afar: bool = False) -> None:
-        """`from_afar`: the database runs on another server, which the loopback address does not reach."""
+        """Set up a check of the database at `host` and `port`.
+
+        `from_afar` says that it runs on another server, which the loopback address does not reach.
+        """
         self._host = host
         self._port = port
         self._from_afar = from_afar
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Returns if the database takes clients. Raises CheckFailed, OSError, EOFError."""
+        """Test over this connection that the database takes clients. Raises CheckFailed, OSError or EOFError if not."""
         raise NotImplementedError
 
     async def poll(self) -> str:
-        """Says that the database takes clients."""
+        """Connect to the database, test that it takes clients, and return a message. Raises CheckFailed otherwise."""
         source = None if self._from_afar else _loopback(self._host)
         reader, writer = await connect(self._host, self._port, local_addr=source)
         try:
@@ -102,11 +109,12 @@ class DatabaseProbe(ModuleProbe):
 
 
 def _loopback(host: str) -> tuple[str, int]:
+    """Return the loopback address of the IP version of `host`, with port 0, as a socket's source."""
     return "::1" if ":" in host else "127.0.0.1", 0
 
 
 async def connect(host: str, port: int, **options: object) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """A connection, or CheckFailed with the reason in words."""
+    """Open a TCP connection to `host` and `port`. Raises CheckFailed with the reason in words."""
     try:
         return await asyncio.open_connection(host, port, **options)  # type: ignore[arg-type]
     except OSError as error:
@@ -114,15 +122,19 @@ async def connect(host: str, port: int, **options: object) -> tuple[asyncio.Stre
 
 
 def hang_up(writer: asyncio.StreamWriter) -> None:
-    """End a connection at once. TLS says its goodbye, but waits for none: a server that hangs sends none."""
+    """Close the connection of `writer` at once. TLS sends its close_notify, but does not wait for the peer's.
+
+    A server that hangs sends none.
+    """
     if not writer.is_closing():  # After a second `close`, CPython 3.11 cannot abort.
         writer.close()
     writer.transport.abort()
 
 
 def _failure(host: str, port: int, error: OSError) -> CheckFailed:
+    """Return the CheckFailed that explains the `error` of connecting to `host` and `port`."""
     if isinstance(error, ConnectionRefusedError):
-        is_local = any(one.port == port and one.address.is_loopback for one in listeners(Protocol.TCP))
+        is_local = any(listener.port == port and listener.address.is_loopback for listener in listeners(Protocol.TCP))
         hint = "; a program on this node listens on that port, but only on a loopback address" if is_local else ""
         return CheckFailed(f"nothing listens on {host}:{port}{hint}")
     if isinstance(error, ssl.SSLError):

@@ -46,7 +46,7 @@ WasHeld = Callable[[float], Awaitable[bool]]
 
 
 async def never_held(_: float) -> bool:
-    """The `WasHeld` of an application without a mirror."""
+    """Return False: this is the `WasHeld` of an application without a mirror, whose writes are never held up."""
     return False
 
 
@@ -62,7 +62,7 @@ CHECK_TRANSITIONS: Transitions = {
 
 @dataclass(slots=True)
 class Steadiness:
-    """From single looks to a state: `rise` good ones in a row, or `fall` bad ones. Pure."""
+    """Turns single polls into a state: `rise` good ones in a row make it up, and `fall` bad ones down. Pure."""
 
     rise: int
     fall: int
@@ -71,7 +71,7 @@ class Steadiness:
     _good: bool = False
 
     def add(self, good: bool) -> ResourceState:
-        """Take one more look into account; the state after it."""
+        """Record whether one more poll was `good`, and return the resulting state."""
         self._row = self._row + 1 if good is self._good else 1
         self._good = good
         if self._row >= (self.rise if good else self.fall):
@@ -80,7 +80,7 @@ class Steadiness:
 
     @property
     def settled(self) -> bool:
-        """Whether the last poll said what the state says."""
+        """Whether the last poll agrees with the state."""
         return self.state is (ResourceState.UP if self._good else ResourceState.DOWN)
 
 
@@ -101,10 +101,12 @@ class Standstill:
         self.went_s, self.part = took_s - self._stood_s, self._stood_s / took_s
 
     def _beat(self) -> None:
+        """Measure how late this timer has fired, and set the next one."""
         self._note()
         self._next = self._loop.call_later(_BEAT_S, self._beat)
 
     def _note(self) -> None:
+        """Add the delay of the pending timer to the time in which the event loop stood still."""
         if (late_s := self._loop.time() - self._next.when()) > _LATE_S:
             self._stood_s += late_s
 
@@ -120,7 +122,7 @@ class CheckWatch:
         subject: str = "it",
         was_held: WasHeld = never_held,
     ) -> None:
-        """`subject` is what the check looks at, in words."""
+        """Start polling `check` at `pace`. `subject` names what the check tests, for messages."""
         self._check = check
         self._subject = subject
         self._was_held = was_held
@@ -146,25 +148,27 @@ class CheckWatch:
 
     @property
     def state(self) -> ResourceState:
-        """What the polls together say."""
+        """The check's state, which takes `rise` or `fall` polls in a row to change."""
         return self._steady.state
 
     @property
     def symptom(self) -> CheckSymptom:
-        """The mildest of the last `fall` bad polls, so that one timeout does not make an application count as dead."""
+        """The mildest symptom of the last `fall` bad polls, so that one timeout does not count as a
+        dead application.
+        """
         return max(self._symptoms, default=CheckSymptom.UNKNOWN)
 
     @property
     def blinding_redirect(self) -> str:
-        """See `ModuleProbe.blinding_redirect`."""
+        """The URL to which the check keeps being redirected instead of seeing a page; "" if it is not."""
         return self._check.blinding_redirect
 
     def stop(self) -> None:
-        """Stop the check."""
+        """Stop polling the check."""
         self._task.cancel()
 
     def recheck(self) -> None:
-        """Poll now, or right after the poll that is under way."""
+        """Run the check now, or right after the poll that is under way."""
         self._check.expire()
         self.is_stale = True
         self._is_hurried = True
@@ -180,6 +184,7 @@ class CheckWatch:
         return outcome.done() and bool(outcome.result())
 
     async def _run(self) -> None:
+        """Poll the check forever, update `good` and `state` from each result, and call `news` at each change."""
         loop = asyncio.get_running_loop()
         patient_until, began_s = 0.0, loop.time()
         while True:
@@ -209,7 +214,10 @@ class CheckWatch:
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
     async def _poll(self) -> tuple[bool, str, bool]:
-        """One poll: whether the subject is healthy, what was seen in words, and whether the subject is coming back."""
+        """Poll the check, and return whether it passes, its message, and whether the subject is coming back.
+
+        A bad poll is repeated if farmd's own event loop stood still during it.
+        """
         went_s = 0.0
         for _ in range(_TRIES):
             with Standstill() as standstill:
@@ -222,15 +230,19 @@ class CheckWatch:
         return outcome
 
     async def _poll_once(self) -> tuple[bool, str, bool]:
+        """Run the probe with its timeout, and return whether it passes, its message, and whether it is coming back.
+
+        While the check cannot be run at all, this keeps trying.
+        """
         now_s = asyncio.get_running_loop().time
         while True:
             began_s = now_s()
             try:
                 async with asyncio.timeout(None if self._check.keeps_time else self._pace.timeout_s):
-                    seen = await self._check.poll()
+                    message = await self._check.poll()
                 self.took_ms.append(round(1000 * (now_s() - began_s), 1))
                 self.has_timed_out = False
-                return True, seen, False
+                return True, message, False
             except TimeoutError:
                 self.has_timed_out = True
                 self._symptoms.append(CheckSymptom.UNKNOWN)
@@ -249,6 +261,7 @@ class CheckWatch:
             await asyncio.sleep(_LACK_S)
 
     async def _pause(self, interval_s: float | None) -> None:
+        """Wait until the next poll: for `interval_s`, or the check's own pace if None, or until a hint of a change."""
         if interval_s is None:
             keeps_pace = self._steady.settled or (self._pace.is_even and self.state is not ResourceState.INIT)
             interval_s = self._pace.interval_s if keeps_pace else self._pace.interval_s / _QUICKER

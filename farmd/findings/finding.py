@@ -59,7 +59,7 @@ class Subject:
     """Such as a path, a port or an address."""
 
     def as_data(self) -> SubjectData:
-        """Return it for a status."""
+        """Return the subject as JSON values for a status."""
         return {"nodes": list(self.nodes), "services": list(self.services), "resource": self.resource}
 
 
@@ -93,19 +93,19 @@ class FindingKind:
     raises: type[FarmError] = Refused
 
     def __call__(self, **values: object) -> Finding:
-        """A finding of this kind."""
+        """Return a finding of this kind with these `values`."""
         return Finding(self, {name: _plain(value) for name, value in values.items()})
 
     def error(self, **values: object) -> FarmError:
-        """A finding of this kind, to be raised."""
+        """Return a finding of this kind with these `values` as a FarmError, for the caller to raise."""
         return self(**values).as_error()
 
     def variant(self, **changes: Any) -> FindingKind:
-        """The same code with another text, remedy or severity, for a situation in which those fit better."""
+        """Return a copy of this kind with the same code and another text, remedy or severity, as `changes` say."""
         return replace(self, **changes)
 
     def matches(self, what: Finding | ProblemData | BaseException) -> bool:
-        """Whether a finding, a problem of a status or an error has this code."""
+        """Return whether `what`, which is a finding, a problem of a status or an error, has this kind's code."""
         if isinstance(what, Finding):
             return what.kind.code == self.code
         if isinstance(what, BaseException):
@@ -114,17 +114,17 @@ class FindingKind:
 
 
 def error(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
-    """A kind of problem that makes the cluster unhealthy."""
+    """Define a kind of finding that makes the cluster unhealthy."""
     return FindingKind(code, Severity.ERROR, text, remedy, **more)
 
 
 def warning(code: str, text: str, remedy: str, **more: Any) -> FindingKind:
-    """A kind of problem with which the cluster is still healthy."""
+    """Define a kind of finding with which the cluster is still healthy."""
     return FindingKind(code, Severity.WARNING, text, remedy, **more)
 
 
 def refusal(code: str, about: str, text: str, remedy: str, **more: Any) -> FindingKind:
-    """A kind of error that ends a command. It is a `Refused`, unless `raises` names another class."""
+    """Define a kind of error that ends a command. It is raised as `Refused`, unless `raises` names another class."""
     return FindingKind(code, Severity.REFUSAL, text, remedy, about=about, **more)
 
 
@@ -143,27 +143,27 @@ class Finding:
 
     @property
     def text(self) -> str:
-        """What is wrong."""
+        """The sentence that says what is wrong, with the finding's values filled in."""
         return fill(f"{self.kind.about}: {self.kind.text}" if self.kind.about else self.kind.text, self.values)
 
     @property
     def remedy(self) -> str:
-        """What to do."""
+        """The sentence that says what to do, with the finding's values filled in."""
         return fill(self.kind.remedy, self.values)
 
     @property
     def node(self) -> str:
-        """The member that it is about; "" if it names none."""
+        """The name of the member that the finding is about; "" if it names none."""
         return str(self.values.get("node", ""))
 
     @property
     def service(self) -> str:
-        """The module, mirror or group that it is about; "" if it names none."""
+        """The module, mirror or group that the finding is about; "" if it names none."""
         return next((str(self.values[key]) for key in ("module", "mirror", "group") if key in self.values), "")
 
     @property
     def subject(self) -> Subject:
-        """What it is about. Without nodes, it is about the node that reports it."""
+        """The nodes, services and resource that the finding is about. No nodes means the node that reports it."""
         values = self.values
         nodes: Any = next(
             (values[key] for key in (self.kind.nodes_in, "node", "server", "peer") if values.get(key)), []
@@ -173,11 +173,11 @@ class Finding:
         return Subject(tuple(nodes) if isinstance(nodes, list) else (str(nodes),), tuple(services), resource)
 
     def variant(self, **changes: Any) -> Finding:
-        """The same finding, as a variant of its kind."""
+        """Return this finding with `changes` made to its kind, such as another text or severity."""
         return Finding(self.kind.variant(**changes), self.values)
 
     def as_problem(self) -> ProblemData:
-        """For a status. A refusal that lasts shows as an error."""
+        """Return the finding as a problem in a status. A refusal that lasts shows as an error."""
         kind = self.kind
         problem: ProblemData = {
             "severity": Severity.WARNING if kind.severity is Severity.WARNING else Severity.ERROR,
@@ -201,36 +201,36 @@ class Finding:
         return problem
 
     def as_error(self) -> FarmError:
-        """To be raised. The value `accept` is the loss that a person could accept."""
+        """Return the finding as a FarmError to raise. Its value `accept` is the loss that an operator could accept."""
         kind, accept = self.kind, self.values.get("accept", "")
         made = kind.raises(fill(kind.about, self.values), fill(kind.text, self.values), self.remedy + option_to(accept))
         made.finding, made.values, made.accept = kind.code, self.values, accept
         return made
 
     def as_event(self) -> dict[str, Any]:
-        """The `data` of an event that tells of it."""
+        """Return the finding's code and values, as the `data` of an event about it."""
         return {"code": self.kind.code, "values": dict(self.values)}
 
 
 def reworded(failure: FarmError, **parts: str) -> FarmError:
-    """The same error and finding with another `subject`, `cause` or `next_step`."""
+    """Return a copy of the error `failure`, with the `subject`, `cause` or `next_step` that `parts` give."""
     return error_from({**error_data(failure), **parts})
 
 
 def parts_of(failure: FarmError) -> dict[str, str]:
-    """The values `subject`, `cause` and `remedy`, for a finding that repeats an error."""
+    """Return the `subject`, `cause` and `remedy` of `failure`, as values for a finding that repeats the error."""
     return {"subject": failure.subject, "cause": failure.cause, "remedy": failure.next_step}
 
 
 def event_of(failure: FarmError) -> dict[str, Any]:
-    """The `data` of an event that tells of an error."""
+    """Return the code and values of `failure` as an event's `data`; {} if the error has no finding."""
     return {"code": failure.finding, "values": dict(failure.values)} if failure.finding else {}
 
 
 def _plain(value: object) -> Any:
-    """`value` as JSON has it. Paths, addresses and errors become text."""
+    """Convert `value` to a plain JSON value. Paths, addresses and errors become text."""
     if isinstance(value, Enum):
         return value.value
     if value is None or isinstance(value, str | int | float):
         return value
-    return [_plain(each) for each in value] if isinstance(value, Collection) else str(value)
+    return [_plain(item) for item in value] if isinstance(value, Collection) else str(value)

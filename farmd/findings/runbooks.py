@@ -5,7 +5,7 @@ from __future__ import annotations
 
 
 def runbook_of(code: str) -> str:
-    """The topic of the runbook for `code`; "" if it has none, or if only a later release knows it."""
+    """Return the runbook's topic for the finding `code`; "" if it has none, or only a later release knows the code."""
     if not code:
         return ""
     from farmd.findings.catalogue import kinds_by_code

@@ -18,14 +18,16 @@ _parse = Formatter().parse
 
 
 def fill(template: str, values: Mapping[str, Any]) -> str:
-    """The sentence for these values. A missing value shows as its name in capitals: a report must never fail."""
+    """Return `template` with `values` filled in. A missing value shows as its name in capitals: a
+    report must not fail.
+    """
     return "".join(
         words + (_field(name, spec or "", values) if name else "") for words, name, spec, _ in _parse(template)
     )
 
 
 def outline(template: str) -> str:
-    """The sentence for a reference: `NODE is drained[, or use --force]`."""
+    """Return `template` with placeholders for the reference pages, such as `NODE is drained[, or use --force]`."""
     parts = []
     for words, name, spec, _ in _parse(template):
         parts += [words, f"[{outline(spec[1:])}]" if spec and spec[0] == "?" else (name or "").upper()]
@@ -33,11 +35,12 @@ def outline(template: str) -> str:
 
 
 def _field(name: str, spec: str, values: Mapping[str, Any]) -> str:
+    """Return the text for the template's field `name` with the format `spec`, from `values`."""
     if spec.startswith("?"):
         return fill(spec[1:], values) if values.get(name) else ""
     if name not in values:
         return name.upper()
     if isinstance(value := values[name], list):
-        words = [str(each) for each in value]
+        words = [str(item) for item in value]
         return ", ".join(words) if spec == "," else listed(words)
     return format(value, spec)

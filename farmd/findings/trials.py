@@ -11,12 +11,18 @@ if TYPE_CHECKING:
 
 
 def failure_of(trial: TrialData) -> str:
-    """Return why the standby would not serve, or "". Release f4aa1ade lacks the key `failure`."""
+    """Return why the standby would not serve, according to its drill `trial`; "" if nothing says so.
+
+    Release f4aa1ade lacks the key `failure`.
+    """
     return trial.get("failure", "" if trial["good"] else trial["text"])
 
 
 def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
-    """Return when a standby last passed its drill, or why it has none. "" for a node that is no standby."""
+    """Return a sentence on when the standby of `module` last passed its drill, or why it has not; "" for no standby.
+
+    `when` words a time.
+    """
     trial = module.get("trial")
     if trial is None or module["state"] != "SECOND":
         return ""
@@ -41,7 +47,10 @@ def drill_summary(module: ModuleData, when: Callable[[str], str]) -> str:
 
 
 def backup_summary(module: ModuleData, when: Callable[[str], str]) -> str:
-    """Return how old the last good backup is. "" without a backup command, and on the standby, which has the same."""
+    """Return a sentence on the last good backup of `module`. `when` words a time.
+
+    The result is "" without a backup command, and on the standby, which would say the same.
+    """
     backup = module.get("backup")
     if backup is None or module["state"] == "SECOND":
         return ""

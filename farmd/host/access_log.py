@@ -32,7 +32,7 @@ class AccessLog:
     """One log, followed by its name. Only `read` touches the disk: call it in a thread."""
 
     def __init__(self, path: Path, own_addresses: Collection[bytes] = ()) -> None:
-        """Requests from `own_addresses`, which are packed, are health checks and do not count."""
+        """Set up following the log at `path`. Requests from `own_addresses` (packed) are checks, and do not count."""
         self.path = path
         self.requests = 0.0
         self.errors = 0.0
@@ -69,18 +69,22 @@ class AccessLog:
         return outcomes
 
     def close(self) -> None:
-        """Close the file. Another `read` would start at its end."""
+        """Close the log file. Another `read` would start at its end."""
         self._release()
         self._is_following = False
 
     def _release(self) -> None:
+        """Close the open log file, if there is one, ignoring errors."""
         if self._file is not None:
             with suppress(OSError):
                 self._file.close()
         self._file = None
 
     def _follow_name(self) -> Finding | None:
-        """Change to the file that has the log's name, once that has lines: until then the server writes the old one."""
+        """Switch to the file that has the log's name now, as after a rotation. Return a finding if it is no file.
+
+        The switch waits until the new file has lines: until then the server writes the old one.
+        """
         current = None if self._file is None else os.fstat(self._file.fileno())
         if current is not None and not current.st_nlink:  # Or its space would never be freed.
             self._release()
@@ -100,7 +104,7 @@ class AccessLog:
         return None
 
     def _new_lines(self) -> list[str]:
-        """Return the last whole lines after the offset, and move it behind them."""
+        """Return the newest whole lines after the offset, at most `TAIL_LINES`, and move the offset behind them."""
         if self._file is None:
             return []
         fd = self._file.fileno()
@@ -123,6 +127,7 @@ class AccessLog:
         return ("\n" + text if is_from_top else text).rsplit("\n", TAIL_LINES + 1)[1:-1]
 
     def _outcomes(self, lines: list[str]) -> Outcomes:
+        """Parse the log `lines`, add them to the counters, and return which clients got good and bad answers."""
         good = 0
         bad = 0
         weight = self._new_bytes / max(1, sum(len(line) + 1 for line in lines))

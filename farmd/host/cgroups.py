@@ -29,36 +29,42 @@ _MOVES = 10
 
 @cache
 def mount() -> Path:
-    """Where cgroup v2 is mounted, also beside v1. Raises KernelError."""
-    for each in MountTable().entries:
-        if each.mount.kind == "cgroup2":
-            return each.path
+    """Return the mount point of cgroup v2, also where it is mounted beside v1. Raises KernelError."""
+    for entry in MountTable().entries:
+        if entry.mount.kind == "cgroup2":
+            return entry.path
     raise NO_CGROUP2.error()
 
 
 def group_of(pid: int | str) -> str:
-    """The control group that a process is in, from where cgroup v2 is mounted. Raises OSError."""
+    """Return the control group of the process `pid`, relative to the cgroup v2 mount. Raises OSError."""
     return Path(f"/proc/{pid}/cgroup").read_text().splitlines()[-1].partition("::")[2]
 
 
 def processes_in(folder: Path) -> list[int]:
-    """The processes in the control group at `folder` and those below it. Raises OSError for a lack."""
-    found: list[int] = []
+    """Return the ids of the processes in the control group at `folder` and below it.
+
+    Raises OSError if farmd lacks descriptors or memory.
+    """
+    pids: list[int] = []
     with may_be_gone():  # Groups end at any time.
         for below in filter(Path.is_dir, folder.iterdir()):
-            found += processes_in(below)
-        found += map(int, (folder / "cgroup.procs").read_text().split())
-    return found
+            pids += processes_in(below)
+        pids += map(int, (folder / "cgroup.procs").read_text().split())
+    return pids
 
 
 def paths_by_id(groups: Iterable[str]) -> dict[int, str]:
-    """These control groups and all below them, by the kernel's id: the inode number of a group's folder."""
-    found = {}
+    """Map the kernel's id of each of `groups`, and of all groups below them, to the group's path.
+
+    The id is the inode number of the group's folder.
+    """
+    paths = {}
     for group in groups:
         for folder, _, _ in os.walk(mount() / group.strip("/")):
             with may_be_gone():
-                found[os.stat(folder).st_ino] = folder.removeprefix(str(mount()))
-    return found
+                paths[os.stat(folder).st_ino] = folder.removeprefix(str(mount()))
+    return paths
 
 
 class ControlGroup:
@@ -69,28 +75,31 @@ class ControlGroup:
 
     @property
     def path(self) -> Path:
-        """Its folder. Raises KernelError where there is no cgroup v2."""
+        """The control group's folder. Raises KernelError where there is no cgroup v2."""
         return mount() / _FOLDER / self.name
 
     def make(self) -> None:
-        """Create it unless it is there. Raises KernelError."""
+        """Create the control group unless it exists. Raises KernelError."""
         try:
             self.path.mkdir(parents=True, exist_ok=True)
         except OSError as error:
             raise CGROUP_NOT_MADE.error(path=self.path, cause=reason(error)) from error
 
     def command(self, argv: list[str]) -> list[str]:
-        """The command line that enters the group and then becomes `argv`."""
+        """Return a command line that enters this control group and then execs `argv`."""
         # Writing 0 moves the writing process.
         entry = shlex.quote(str(self.path / "cgroup.procs"))
         return ["/bin/sh", "-c", f"echo 0 > {entry} && exec {shlex.join(argv)}"]
 
     def processes(self) -> list[int]:
-        """The processes in the group and those below it; none if there is no such group. Raises OSError for a lack."""
+        """Return the ids of the processes in this control group and below it; [] if the group does not exist.
+
+        Raises OSError if farmd lacks descriptors or memory.
+        """
         return processes_in(self.path)
 
     def adopt(self, pid: int) -> None:
-        """Move a process into the group, unless it has ended. Raises OSError."""
+        """Move the process `pid` into this control group, unless it has ended. Raises OSError."""
         with suppress(ProcessLookupError):
             (self.path / "cgroup.procs").write_text(str(pid))
 
@@ -110,6 +119,9 @@ class ControlGroup:
         return home
 
     def _new_home(self) -> ControlGroup | None:
+        """Create and return an empty control group for this group's daemons; None if all
+        `_MOST_RELEASES` are in use.
+        """
         for number in range(_MOST_RELEASES):
             home = ControlGroup(f"daemons/{self.name}/{number}")
             if not home.processes():
@@ -118,23 +130,23 @@ class ControlGroup:
         return None
 
     def end(self) -> None:
-        """Kill all processes, also in groups below it, without waiting for their end."""
+        """Kill all processes in this control group and below it, without waiting for their end."""
         with suppress(OSError):
             (self.path / "cgroup.kill").write_text("1")
 
     async def kill(self) -> int:
-        """Kill all processes and wait for their end. Returns how many there were. Raises KernelError."""
-        found, deadline = 0, time.monotonic() + _END_S
+        """Kill all processes in this control group, wait for their end, and return their number. Raises KernelError."""
+        count, deadline = 0, time.monotonic() + _END_S
         while True:
             try:
                 if not (left := self.processes()):
-                    return found
+                    return count
             except OSError as error:
                 if time.monotonic() > deadline:
                     raise CGROUP_NOT_LISTED.error(path=self.path, cause=reason(error)) from error
             else:
                 if time.monotonic() > deadline:
                     raise PROCESSES_HANG.error(pids=left)
-                found = found or len(left)
+                count = count or len(left)
             self.end()  # Each time: a lack may have foiled the last one.
             await asyncio.sleep(_POLL_S)

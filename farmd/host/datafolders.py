@@ -61,7 +61,10 @@ SHARED = ("/", "/etc", "/home", "/mnt", "/opt", "/root", "/srv", "/var", "/var/l
 
 
 async def ask(*words: str) -> Any:
-    """Run this program and return its answer. Raises FarmError."""
+    """Run this module as a program outside farmd's sandbox with the arguments `words`, and return its JSON answer.
+
+    Raises FarmError.
+    """
     argv = [sys.executable, "-P", "-m", __name__, *words]
     end = await systemd.run_unconfined(argv, "farmd looks for data", "Name the folders with --directory")
     if end.failure:
@@ -70,14 +73,16 @@ async def ask(*words: str) -> Any:
 
 
 async def works_elsewhere(pid: int, folder: str) -> str:
-    """Where a process works if that is not in `folder`, else ""."""
+    """Return the working directory of the process `pid` if it lies outside `folder`, else ""."""
     end = await systemd.run_unconfined(["readlink", "-f", folder, f"/proc/{pid}/cwd"], "farmd looks for data")
-    meant, found, *_ = [*end.output.splitlines(), "", ""]
-    return "" if Path(found).is_relative_to(meant) else found
+    real_folder, working_directory, *_ = [*end.output.splitlines(), "", ""]
+    return "" if Path(working_directory).is_relative_to(real_folder) else working_directory
 
 
 def find(pid: int, usual: Iterable[str]) -> list[str]:
-    """Where the main process works, where links in there lead, and where its service has files open for writing.
+    """Return the data folders of the service whose main process is `pid`.
+
+    Those are its working directory, where links in there lead, and where it has files open for writing.
 
     `usual` are places where such a service often works. Empty if the process works in no folder that may hold its data.
     """
@@ -85,78 +90,86 @@ def find(pid: int, usual: Iterable[str]) -> list[str]:
     no_data = {*_NO_DATA, *_PROGRAMS} - {"/usr"}  # What is built from source works in /usr/local.
     if works_in in SHARED or is_in_memory(works_in) or any(map(Path(works_in).is_relative_to, no_data)):
         return []
-    said = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
-    names = [word[word.find("/") :] for word in said if "/" in word]
+    arguments = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
+    names = [word[word.find("/") :] for word in arguments if "/" in word]
     place = next((name for name in (*names, *usual) if os.path.realpath(name) == works_in), works_in)
-    found = linked([place.rstrip("/")])
+    folders = linked([place.rstrip("/")])
     for folder in sorted({os.path.dirname(path) for path in open_for_writing(_processes(pid))}):
-        if folder not in SHARED and _is_new(folder, found) and not is_in_memory(folder):
-            found.append(folder)
-    return found
+        if folder not in SHARED and _is_new(folder, folders) and not is_in_memory(folder):
+            folders.append(folder)
+    return folders
 
 
 def is_in_memory(folder: str) -> bool:
-    """Whether `folder` is on a file system that no reboot outlasts."""
+    """Return whether `folder` is on a memory file system, which does not outlast a reboot."""
     table = MountTable(Path("/proc/1"))  # farmd's own sandbox hides /home behind such a one.
-    return any(each.mount.kind in _MEMORY for each in table.way_to(Path(os.path.realpath(folder)))[-1:])
+    return any(entry.mount.kind in _MEMORY for entry in table.way_to(Path(os.path.realpath(folder)))[-1:])
 
 
 def linked(folders: Sequence[str], *, trusted_only: bool = True) -> list[str]:
-    """`folders`, and others to which links in them lead: PostgreSQL's log and tablespaces, MariaDB's databases."""
-    found = list(folders)
+    """Return `folders`, and the other data folders to which symbolic links in them lead.
+
+    Examples are PostgreSQL's log and tablespaces, and MariaDB's databases.
+    """
+    reached = list(folders)
     for folder in folders:
         for link in _links(folder):
             target = os.path.normpath(os.path.join(os.path.dirname(link), os.readlink(link)))
-            if not _is_new(target, found):
+            if not _is_new(target, reached):
                 continue
             if not trusted_only or (_is_trusted(Path(link), Path(target)) and not is_in_memory(target)):
-                found.append(target)
-    return found
+                reached.append(target)
+    return reached
 
 
 def outside(folders: Sequence[str]) -> tuple[list[str], list[str]]:
-    """Where links lead out of `folders`, trusted or not: to folders with data, and to missing or empty places."""
+    """Return where links, trusted or not, lead out of `folders`: the folders with data, and the empty or missing."""
     reached = linked(folders, trusted_only=False)[len(folders) :]
-    held = [one for one in reached if set(os.listdir(one)) - {"lost+found"}]
-    known = [*_NO_DATA, *map(os.path.realpath, folders)]
-    dangling = {os.path.realpath(link) for one in folders for link in _links(one) if not os.path.exists(link)}
-    missing = {one for one in dangling if not any(map(Path(one).is_relative_to, known))}
+    held = [target for target in reached if set(os.listdir(target)) - {"lost+found"}]
+    ignored = [*_NO_DATA, *map(os.path.realpath, folders)]
+    dangling = {os.path.realpath(link) for folder in folders for link in _links(folder) if not os.path.exists(link)}
+    missing = {target for target in dangling if not any(map(Path(target).is_relative_to, ignored))}
     return held, sorted({*reached, *missing} - {*held})
 
 
 def _is_trusted(link: Path, target: Path) -> bool:
-    """Whether `link` may choose `target` as a folder to mirror."""
+    """Return whether the symbolic `link` may choose `target` as a folder to mirror: its owner is trusted for it."""
     with suppress(OSError):
         folder = real_path(link.parent)
-        if (found := read_link(folder / link.name)) is not None:
-            owner, text = found
+        if (owner_and_text := read_link(folder / link.name)) is not None:
+            owner, text = owner_and_text
             is_unchanged = Path(os.path.normpath(link.parent / text)) == target
             return is_unchanged and may_lead(owner, real_path(target))
     return False
 
 
 def make(folders: Sequence[str]) -> list[tuple[str, bool]]:
-    """The real path of each folder, and whether it is a mount point. Missing folders are made. Raises OSError."""
-    found = [str(real_path(Path(folder))) for folder in folders]
-    for folder in found:
+    """Create the missing `folders`, and return the real path of each and whether it is a mount
+    point. Raises OSError.
+    """
+    real_paths = [str(real_path(Path(folder))) for folder in folders]
+    for folder in real_paths:
         os.close(open_folder(Path(folder), make=True))
-    return [(folder, btrfs.is_mount_point(Path(folder))) for folder in found]
+    return [(folder, btrfs.is_mount_point(Path(folder))) for folder in real_paths]
 
 
 def weigh(folders: Sequence[str], within_s: float = 5.0) -> int:
-    """The bytes that the files in `folders` use. After `within_s` seconds, the sum so far."""
+    """Return the bytes on disk of the files in `folders`; after `within_s` seconds, the sum so far."""
     end_s, used = time.monotonic() + within_s, 0
-    for folder in {os.path.realpath(one) for one in folders}:
-        for _, about in names_below(folder):
+    for folder in {os.path.realpath(path) for path in folders}:
+        for _, status in names_below(folder):
             if time.monotonic() > end_s:
                 return used
-            if not stat.S_ISDIR(about.st_mode):
-                used += about.st_blocks * 512
+            if not stat.S_ISDIR(status.st_mode):
+                used += status.st_blocks * 512
     return used
 
 
 def holds(folder: str, size_bytes: int) -> str:
-    """Why a file in `folder` could never have so many bytes; "" if it could. This tries a nameless, sparse one."""
+    """Return why a file in `folder` could never have `size_bytes`, or "" if it could.
+
+    This tries a nameless, sparse file of that size.
+    """
     if size_bytes > (total := shutil.disk_usage(folder).total):
         return f"it has only {in_bytes(total)} in all"
     try:
@@ -173,25 +186,28 @@ def origin(folders: Sequence[str]) -> tuple[int, bool]:
     The time is in microseconds since 1970, 0 if there is no file. Copies of the same data have the same time. For
     that, files dated to a whole second are ignored: they come from packages, and are alike on every server.
     """
-    real = [Path(os.path.realpath(one)) for one in folders if os.path.isdir(one)]
-    written = [entry.stat().st_mtime_ns // 1000 for one in real for entry in os.scandir(one) if entry.is_file()]
+    real = [Path(os.path.realpath(folder)) for folder in folders if os.path.isdir(folder)]
+    written = [entry.stat().st_mtime_ns // 1000 for folder in real for entry in os.scandir(folder) if entry.is_file()]
     places = []
     for link in Path("/proc").glob("[0-9]*/cwd"):
         with may_be_gone():
             places.append(Path(os.readlink(link)))
-    is_used = any(place.is_relative_to(one) for place in places for one in real)
-    return min((one for one in written if one % 1_000_000), default=0), is_used
+    is_used = any(place.is_relative_to(folder) for place in places for folder in real)
+    return min((written_us for written_us in written if written_us % 1_000_000), default=0), is_used
 
 
 def give(ids: str, folders: Sequence[str]) -> None:
-    """`ids` is JSON: a module's `user_ids` and `group_ids`. Raises OSError."""
+    """Give all files in `folders` the local ids of their owners. Raises OSError.
+
+    `ids` is JSON: a module's `user_ids` and `group_ids`.
+    """
     for folder in folders:
         with scoped(open_folder(real_path(Path(folder)))) as top:
             give_to_local_owners(top, *json.loads(ids))
 
 
 def _links(folder: str) -> Iterator[str]:
-    """The symbolic links in `folder` and one level below it."""
+    """Yield the paths of the symbolic links in `folder` and one level below it."""
     with may_be_gone():
         for entry in list(os.scandir(folder)):
             if entry.is_symlink():
@@ -203,27 +219,30 @@ def _links(folder: str) -> Iterator[str]:
 
 
 def _is_new(folder: str, found: Iterable[str]) -> bool:
-    """Whether `folder` may hold data, and neither lies in nor contains a folder of `found`."""
+    """Return whether `folder` may hold data, and neither lies in nor contains one of the folders `chosen`."""
     real = Path(os.path.realpath(folder))
-    known = [Path(os.path.realpath(one)) for one in found]
+    real_chosen = [Path(os.path.realpath(path)) for path in found]
     if not os.path.isdir(real) or _is_elsewhere(real):
         return False
-    is_inside = any(real.is_relative_to(one) for one in (*map(Path, _NO_DATA), *known))
-    return not is_inside and all(real not in one.parents for one in known)
+    is_inside = any(real.is_relative_to(top) for top in (*map(Path, _NO_DATA), *real_chosen))
+    return not is_inside and all(real not in path.parents for path in real_chosen)
 
 
 def _is_elsewhere(folder: Path) -> bool:
-    """Whether `folder` is on a network file system."""
-    return any(each.mount.kind in _NETWORK for each in MountTable().way_to(folder)[-1:])
+    """Return whether `folder` is on a network file system."""
+    return any(entry.mount.kind in _NETWORK for entry in MountTable().way_to(folder)[-1:])
 
 
 def _processes(pid: int) -> list[int]:
-    """All processes of the service that `pid` belongs to."""
+    """Return the ids of all processes of the service that the process `pid` belongs to."""
     return processes_in(mount() / group_of(pid).strip("/"))
 
 
 def open_for_writing(processes: Iterable[int], counts: Callable[[str], bool] = lambda _: True) -> Iterator[str]:
-    """Files that `processes` have open for writing. Files opened for appending are taken for logs and left out."""
+    """Yield the paths of the files that `processes` have open for writing, and that `counts` accepts.
+
+    Files opened for appending are taken for logs and left out.
+    """
     for pid in processes:
         with may_be_gone():
             for file in os.listdir(f"/proc/{pid}/fd"):
@@ -232,30 +251,30 @@ def open_for_writing(processes: Iterable[int], counts: Callable[[str], bool] = l
                     if not (path := os.readlink(link)).startswith("/") or not counts(path):
                         continue
                     flags = int(Path(f"/proc/{pid}/fdinfo/{file}").read_text().split()[3], 8)
-                    about = os.stat(link)
-                    writes = flags & os.O_ACCMODE and not flags & os.O_APPEND and stat.S_ISREG(about.st_mode)
-                    if writes and os.path.samestat(os.stat(path), about):  # A container's paths are not this server's.
+                    status = os.stat(link)
+                    writes = flags & os.O_ACCMODE and not flags & os.O_APPEND and stat.S_ISREG(status.st_mode)
+                    if writes and os.path.samestat(os.stat(path), status):  # A container's paths are not this server's.
                         yield path
 
 
 def main() -> None:
-    """Answer one question."""
+    """Carry out the verb on the command line, and print its answer as JSON."""
     verb, *words = sys.argv[1:]
     verbs: dict[str, Callable[[Sequence[str]], object]] = {"linked": linked, "make": make}
     verbs |= {"weigh": weigh, "origin": origin, "room": lambda folders: shutil.disk_usage(folders[0]).free}
     verbs["outside"] = outside
     verbs["missing"] = lambda folders: [folder for folder in folders if not os.path.isdir(folder)]
     verbs["parents"] = describe_parents
-    verbs["like"] = lambda said: make_parents(said[1:], json.loads(said[0]))
-    verbs["owners"] = lambda said: owners_of(said[1:], said[0].split(","))
-    verbs["inside"] = lambda said: owners_of(said[1:], said[0].split(","), inside=True)
-    verbs["give"] = lambda said: give(said[0], said[1:])
-    verbs["holds"] = lambda said: holds(said[0], int(said[1]))
+    verbs["like"] = lambda arguments: make_parents(arguments[1:], json.loads(arguments[0]))
+    verbs["owners"] = lambda arguments: owners_of(arguments[1:], arguments[0].split(","))
+    verbs["inside"] = lambda arguments: owners_of(arguments[1:], arguments[0].split(","), inside=True)
+    verbs["give"] = lambda arguments: give(arguments[0], arguments[1:])
+    verbs["holds"] = lambda arguments: holds(arguments[0], int(arguments[1]))
     try:
-        found = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)
+        answer = find(int(words[0]), words[1:]) if verb == "find" else verbs[verb](words)
     except OSError as error:
         sys.exit(f"{error.filename}: {reason(error)}")
-    json.dump(found, sys.stdout)
+    json.dump(answer, sys.stdout)
 
 
 if __name__ == "__main__":

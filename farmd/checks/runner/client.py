@@ -27,7 +27,10 @@ _TRIES = 3
 
 
 async def run_outside(call: RunProgram) -> tuple[int, str]:
-    """Return the exit status and the end of the output. Raises CheckNotRun, FarmError, OSError, TimeoutError."""
+    """Run the program of `call` outside farmd's sandbox, and return its exit status and the end of its output.
+
+    Raises CheckNotRun, FarmError, OSError and TimeoutError.
+    """
     cgroups.ControlGroup(call.group).make()
     outcome = await ask_runner(call, call.timeout_s + _GRACE_S, kills_if_silent=True)
     if outcome.errno:
@@ -38,7 +41,10 @@ async def run_outside(call: RunProgram) -> tuple[int, str]:
 
 
 async def ask_runner(call: RunnerCall[Reply], within_s: float, *, kills_if_silent: bool = False) -> Reply:
-    """Return the runner's answer. Its start does not count towards `within_s`. Raises CheckNotRun, TimeoutError."""
+    """Send `call` to the check runner, and return its reply. Raises CheckNotRun and TimeoutError.
+
+    The runner's start does not count towards `within_s`. With `kills_if_silent`, a timeout ends the runner.
+    """
     if not _is_sandboxed():
         async with asyncio.timeout(within_s):
             return call.read_reply(await CheckRunner().answer(call.NAME, call.encode()))
@@ -61,10 +67,12 @@ async def ask_runner(call: RunnerCall[Reply], within_s: float, *, kills_if_silen
 
 @cache
 def _is_sandboxed() -> bool:
+    """Return whether this process runs as farmd.service, and so inside its systemd sandbox."""
     return systemd.present() and cgroups.group_of("self").endswith("/farmd.service")
 
 
 async def _connect() -> Line:
+    """Connect to the check runner's socket, starting its unit if need be. Raises CheckNotRun."""
     try:
         if (line := await Line.connect(_SOCKET, _UNIT)) is not None:
             return line

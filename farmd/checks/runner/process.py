@@ -24,12 +24,16 @@ _turns: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
 
 
 async def run_program(call: RunProgram) -> RunOutcome:
-    """Run the program to its end. At the time limit, or when cancelled, kill it with its children."""
+    """Run the program of `call`, one at a time per control group, and return how it ended.
+
+    At the time limit, or when cancelled, the program is killed with its children.
+    """
     async with _turns.setdefault(call.group, asyncio.Lock()):
         return await _run(call)
 
 
 async def _run(call: RunProgram) -> RunOutcome:
+    """Run the program of `call`, collect its output, and then kill what is left in its control group."""
     group = ControlGroup(call.group)
     group.end()  # A runner that was killed has left its last run behind.
     try:
@@ -58,6 +62,7 @@ async def _run(call: RunProgram) -> RunOutcome:
 
 
 def _spawn(call: RunProgram) -> subprocess.Popen[bytes]:
+    """Start the program of `call` in a new session, with both output streams in one pipe."""
     inherited = {name: value for name, value in os.environ.items() if name not in _OF_OUR_UNIT}
     return subprocess.Popen(
         call.argv,
@@ -71,7 +76,10 @@ def _spawn(call: RunProgram) -> subprocess.Popen[bytes]:
 
 
 def _keep_daemons(process: subprocess.Popen[bytes], group: ControlGroup, output: _OutputTail) -> None:
-    """Save all that a finished program has left. Of an unfinished one, save what has detached itself."""
+    """Move the daemons that `process` has started out of its control `group`, so that they are not killed.
+
+    Of a finished program, all that is left counts; of an unfinished one, only what has detached itself.
+    """
     home = group.release_daemons(process.pid if process.returncode is None else None)
     if home is not None and output.is_open:
         # A write to a pipe without a reader would kill the daemon. This reader ends with the last writer.
@@ -84,7 +92,7 @@ def _keep_daemons(process: subprocess.Popen[bytes], group: ControlGroup, output:
 
 
 def _reap(process: subprocess.Popen[bytes]) -> None:
-    """Nobody waits for it: a killed process lives on for as long as its disk hangs."""
+    """Reap `process` once it has ended, without blocking: a killed process lives on while its disk hangs."""
     if process.poll() is None:
         asyncio.get_running_loop().call_later(_REAP_S, _reap, process)
 
@@ -100,12 +108,14 @@ class _OutputTail:
         asyncio.get_running_loop().add_reader(pipe, self._read)
 
     def stop(self) -> None:
+        """Read what is left in the pipe, and stop watching it."""
         self._read()
         self._read()  # Only an empty read tells that no writer is left.
         asyncio.get_running_loop().remove_reader(self._pipe)
         os.set_blocking(self._pipe, True)
 
     def _read(self) -> None:
+        """Read the available output, keep its last `_MOST_BYTES`, and note the end of the pipe."""
         with suppress(BlockingIOError):
             data = os.read(self._pipe, 16 * _MOST_BYTES)  # The largest pipe that Linux gives by default.
             self.kept += data

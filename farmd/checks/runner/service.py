@@ -21,13 +21,13 @@ _IDLE_S = 3600.0
 
 
 class CheckRunner:
-    """Carries out calls."""
+    """Carries out farmd's calls to run check programs."""
 
     def __init__(self) -> None:
         self._was_called = False
 
     async def answer(self, name: str, data: Message) -> Message:
-        """Return the answer to a `RunnerCall`."""
+        """Carry out the `RunnerCall` called `name` with the fields `data`, and return its reply."""
         self._was_called = True
         call: RunnerCall[Any] | None = RunnerCall.decode(data, name)
         match call:
@@ -38,7 +38,7 @@ class CheckRunner:
         raise OSError(f"the check runner does not know the call {name}")
 
     async def serve(self, path: Path) -> None:
-        """Answer until SIGTERM, or until nobody needs it any more."""
+        """Answer calls on the Unix socket `path` until SIGTERM, or until none has come for `_IDLE_S`."""
         stops = asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stops.set)
         server = LineServer(path, self.answer, cancels_on_hangup=True)

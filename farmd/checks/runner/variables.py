@@ -18,7 +18,9 @@ _MOST_BYTES = 64 << 20
 
 
 def may_read_module(command: str, search_path: str) -> bool:
-    """Whether the line, or a file that it leads to, names a variable of the module. True if there is too much to read.
+    """Return whether `command`, or a file that it leads to, mentions a variable that differs between modules.
+
+    The result is also True if there is too much to read.
 
     Scripts lead to the files that they name: by a full path, in `search_path`, or beside themselves.
     """
@@ -48,8 +50,11 @@ def may_read_module(command: str, search_path: str) -> bool:
 
 
 def _files(words: set[str], folder: str, search_path: str) -> set[str]:
+    """Return the real paths of the files that `words` may name: absolute, in `folder`, or in `search_path`."""
     paths = {word for word in words if word.startswith("/")}
     paths |= {os.path.join(folder, word.lstrip("/")) for word in words}
     paths |= {shutil.which(word, path=search_path) or "" for word in words}
-    found = (os.path.realpath(path) for path in paths if os.path.isfile(path) and not path.startswith(_KERNELS_OWN))
-    return {path for path in found if not path.startswith(_KERNELS_OWN)}
+    real_paths = (
+        os.path.realpath(path) for path in paths if os.path.isfile(path) and not path.startswith(_KERNELS_OWN)
+    )
+    return {path for path in real_paths if not path.startswith(_KERNELS_OWN)}

@@ -32,7 +32,10 @@ class FirewallData(TypedDict):
 
 
 def find() -> Firewall | None:
-    """firewalld and ufw write rules for nftables, so they are asked first. Raises FarmError."""
+    """Return this server's active firewall, or None. Raises FarmError.
+
+    firewalld and ufw write rules for nftables, so they are asked first.
+    """
     if Firewalld.runs():
         return Firewalld()
     if Ufw.runs():
@@ -41,21 +44,23 @@ def find() -> Firewall | None:
 
 
 def examine(openings: Sequence[Opening], *, opens: bool = False) -> FirewallData:
-    """Which of `openings` the firewall has no rule for. `opens`: add those rules. Raises FarmError."""
+    """Return which of `openings` the firewall has no rule for, and with `opens` add those rules. Raises FarmError."""
     firewall = find()
     closed = firewall.closed(openings) if firewall else []
     data = FirewallData(firewall=firewall.name if firewall else "", closed=[], commands=[], opened=False, remark="")
     if firewall and closed:
         data["closed"] = list(dict.fromkeys(map(str, closed)))
-        data["commands"] = list(dict.fromkeys(shlex.join(one) for each in closed for one in firewall.commands(each)))
+        data["commands"] = list(
+            dict.fromkeys(shlex.join(command) for opening in closed for command in firewall.commands(opening))
+        )
         if opens:
             data["remark"], data["opened"] = firewall.open(closed), True
     return data
 
 
 async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
-    """`examine`, for farmd. Raises FarmError."""
-    words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(one) for one in openings]])]
+    """Run `examine` in a program outside farmd's sandbox, and return its result. Raises FarmError."""
+    words = [sys.executable, "-P", "-m", __name__, json.dumps([opens, [astuple(opening) for opening in openings]])]
     step = "Run `farmctl node firewall --open` on that node"
     end = await systemd.run_unconfined(words, "farmd looks at the firewall", step)
     if end.failure:
@@ -64,10 +69,10 @@ async def ask(openings: Sequence[Opening], *, opens: bool) -> FirewallData:
 
 
 def main() -> None:
-    """The other end of `ask`."""
+    """Run `examine` for the JSON argument that `ask` passes, and print the result as JSON."""
     opens, openings = json.loads(sys.argv[1])
     try:
-        json.dump(examine([Opening(*one) for one in openings], opens=opens), sys.stdout)
+        json.dump(examine([Opening(*fields) for fields in openings], opens=opens), sys.stdout)
     except FarmError as error:
         sys.exit(f"{error.subject}: {error.cause}")
 

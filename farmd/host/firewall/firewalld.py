@@ -38,7 +38,7 @@ _RICH_OTHER = re.compile(r"(?i)\b(not|protocol value|source-port|icmp-type)\b")
 
 @dataclass(slots=True)
 class Zone:
-    """As `--list-all-zones` prints it. `--info-service` has the same form."""
+    """A firewalld zone, as `--list-all-zones` prints it. `--info-service` has the same form."""
 
     values: dict[str, list[str]] = field(default_factory=dict)
     rich_rules: list[str] = field(default_factory=list)
@@ -48,7 +48,7 @@ class Zone:
 
 
 def parse(text: str) -> dict[str, Zone]:
-    """The zones by name."""
+    """Parse the output of `firewall-cmd --list-all-zones` into zones by name."""
     zones: dict[str, Zone] = {}
     zone = Zone()
     for line in filter(str.strip, text.splitlines()):
@@ -65,38 +65,47 @@ def parse(text: str) -> dict[str, Zone]:
 def allowed(
     zone: Zone, ports_of: Callable[[str], Sequence[str]], destinations: Sequence[Network] = ()
 ) -> Iterator[Allowed]:
-    """What a zone accepts at any of `destinations`. `ports_of` gives a service's ports, such as `80/tcp`."""
+    """Yield the traffic that `zone` accepts at any of `destinations`.
+
+    `ports_of` gives the ports of a firewalld service, such as `80/tcp`.
+    """
     if zone["target"] == ["ACCEPT"]:
         yield Allowed()
     yield from _ports([*zone["ports"], *(port for name in zone["services"] for port in ports_of(name))], None)
     for rule in zone.rich_rules:
         if "accept" not in rule.split() or _RICH_OTHER.search(rule):
             continue
-        only_at = network_of(found[1]) if (found := _RICH_DESTINATION.search(rule)) else None
-        if only_at and not any(is_within(one, only_at) or is_within(only_at, one) for one in destinations):
+        only_at = network_of(match[1]) if (match := _RICH_DESTINATION.search(rule)) else None
+        if only_at and not any(
+            is_within(destination, only_at) or is_within(only_at, destination) for destination in destinations
+        ):
             continue
-        source = network_of(found[1]) if (found := _RICH_SOURCE.search(rule)) else None
-        if found := _RICH_PORT.search(rule):
-            yield from _ports([f"{found[1]}/{found[2]}"], source)
-        elif found := _RICH_SERVICE.search(rule):
-            yield from _ports(ports_of(found[1]), source)
+        source = network_of(match[1]) if (match := _RICH_SOURCE.search(rule)) else None
+        if match := _RICH_PORT.search(rule):
+            yield from _ports([f"{match[1]}/{match[2]}"], source)
+        elif match := _RICH_SERVICE.search(rule):
+            yield from _ports(ports_of(match[1]), source)
         elif source is not None:
             yield Allowed("", ALL_PORTS, source)
 
 
 def _ports(ports: Sequence[str], source: Network | None) -> Iterator[Allowed]:
+    """Yield an `Allowed` from `source` for each of `ports`, which are written like `80/tcp`."""
     for port in ports:
         numbers, _, protocol = port.partition("/")
         yield Allowed(protocol, port_range(numbers), source)
 
 
 def zone_for(opening: Opening, zones: dict[str, Zone], default: str) -> str:
-    """A zone that is bound to the source comes before that of the interface, and that before the default."""
+    """Return the name of the zone that judges the packets of `opening`.
+
+    A zone that is bound to the source comes before that of the interface, and that before the `default`.
+    """
     for name, zone in zones.items():
         if any(source and is_within(opening.network, source) for source in map(network_of, zone["sources"])):
             return name
     for name, zone in zones.items():
-        if any(names_interface(one, opening.interface) for one in zone["interfaces"]):
+        if any(names_interface(pattern, opening.interface) for pattern in zone["interfaces"]):
             return name
     return default
 
@@ -114,52 +123,71 @@ class Firewalld:
 
     @staticmethod
     def runs() -> bool:
-        """Whether it is this server's firewall."""
+        """Return whether firewalld is installed and running on this server."""
         return shutil.which(_PROGRAM) is not None and succeeds([_PROGRAM, "--state"])
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
-        """A rule counts only if it is both in force and permanent."""
+        """Return the `openings` that firewalld lacks. A rule counts only if it is both in force and permanent."""
         permanent = parse(run([_PROGRAM, "--permanent", "--list-all-zones"]))
-        return [one for one in openings if not (self._has(one, self._zones) and self._has(one, permanent))]
+        return [
+            opening for opening in openings if not (self._has(opening, self._zones) and self._has(opening, permanent))
+        ]
 
     def _has(self, opening: Opening, zones: dict[str, Zone]) -> bool:
+        """Return whether the zone of `opening`, as `zones` describe it, already has a rule for the opening."""
         vip = network_of(opening.vip)
         destinations = [vip] if vip else self._destinations(opening)
         return is_settled(opening, allowed(zones.get(self._zone(opening), Zone()), self._ports_of, destinations))
 
     def _destinations(self, opening: Opening) -> list[Network]:
-        """The VIP, and the networks of the interface: balancers and other nodes ask at the server's own address."""
-        found = [one for one in self._networks.get(opening.interface, ()) if one.version == opening.network.version]
-        if (vip := network_of(opening.vip)) and not any(is_within(vip, one) for one in found):
-            found.append(vip)
-        return found
+        """Return the destinations that `opening` needs: its VIP, and the networks of its interface.
+
+        Balancers and other nodes connect to the server's own address.
+        """
+        destinations = [
+            network
+            for network in self._networks.get(opening.interface, ())
+            if network.version == opening.network.version
+        ]
+        if (vip := network_of(opening.vip)) and not any(is_within(vip, network) for network in destinations):
+            destinations.append(vip)
+        return destinations
 
     def _shares_zone(self, opening: Opening) -> bool:
+        """Return whether another interface is in the same zone as the interface of `opening`."""
         others = (replace(opening, interface=name) for name in self._networks if name != opening.interface)
         return self._zone(opening) in map(self._zone, others)
 
     def _rules(self, opening: Opening) -> list[str]:
+        """Return the options of firewall-cmd that add the rules for `opening`, limited by source or destination."""
         if not opening.is_public:
             limits = [f'source address="{opening.source}"']
         elif self._shares_zone(opening):
-            limits = [f'destination address="{one}"' for one in self._destinations(opening)]
+            limits = [f'destination address="{destination}"' for destination in self._destinations(opening)]
         else:
             return [f"--add-port={opening.ports()}/{opening.protocol}"]
         port = f'port port="{opening.ports()}" protocol="{opening.protocol}"'
         return [f'--add-rich-rule=rule family="ipv{opening.network.version}" {limit} {port} accept' for limit in limits]
 
     def _zone(self, opening: Opening) -> str:
+        """Return the name of the active zone that judges the packets of `opening`."""
         return zone_for(opening, self._zones, self._default)
 
     def commands(self, opening: Opening) -> list[list[str]]:
-        """Once for now and once for good: `--reload` would drop what others have added for now."""
+        """Return the firewall-cmd commands that allow `opening`, each once for now and once permanently.
+
+        `--reload` is avoided: it would drop the runtime rules that others have added.
+        """
         zone = f"--zone={self._zone(opening)}"
         return [[_PROGRAM, *when, zone, rule] for rule in self._rules(opening) for when in ((), ("--permanent",))]
 
     def open(self, openings: Sequence[Opening]) -> str:
-        """One call adds all rules of a kind to a zone, because each call takes a second."""
+        """Add the firewalld rules for `openings`, and return an empty remark.
+
+        One call adds all rules of a kind to a zone, because each call takes a second.
+        """
         calls: dict[tuple[str, ...], list[str]] = {}
-        for *words, rule in (command for one in openings for command in self.commands(one)):
+        for *words, rule in (command for opening in openings for command in self.commands(opening)):
             calls.setdefault((*words, rule.partition("=")[0]), []).append(rule)
         for (*words, _), rules in calls.items():
             run([*words, *dict.fromkeys(rules)])
