@@ -218,10 +218,10 @@ def _links(folder: str) -> Iterator[str]:
                     yield from [inner.path for inner in os.scandir(entry.path) if inner.is_symlink()]
 
 
-def _is_new(folder: str, found: Iterable[str]) -> bool:
+def _is_new(folder: str, chosen: Iterable[str]) -> bool:
     """Return whether `folder` may hold data, and neither lies in nor contains one of the folders `chosen`."""
     real = Path(os.path.realpath(folder))
-    real_chosen = [Path(os.path.realpath(path)) for path in found]
+    real_chosen = [Path(os.path.realpath(path)) for path in chosen]
     if not os.path.isdir(real) or _is_elsewhere(real):
         return False
     is_inside = any(real.is_relative_to(top) for top in (*map(Path, _NO_DATA), *real_chosen))
