@@ -12,16 +12,18 @@ _PART = re.compile(r"(\d{1,12}(?:\.\d{1,6})?)(ms|us|d|h|m|s)")
 
 
 def seconds(text: str, unit: str = "s") -> float:
-    """`text` in seconds; a bare number counts in `unit`. Raises ValueError with a sentence's end: "is ...".
+    """Parse the duration `text` into seconds. A bare number counts in `unit`.
+
+    Raises ValueError with a message that continues a sentence about the key: "is ...".
 
     A value that is not a whole multiple of `unit` is refused, not rounded.
     """
-    given = text.strip()
-    if re.fullmatch(r"\d{1,12}", given):
-        total = int(given) * UNITS[unit]
+    stripped = text.strip()
+    if re.fullmatch(r"\d{1,12}", stripped):
+        total = int(stripped) * UNITS[unit]
     else:
-        parts = _PART.findall(given)
-        if not parts or "".join(number + name for number, name in parts) != given:
+        parts = _PART.findall(stripped)
+        if not parts or "".join(number + name for number, name in parts) != stripped:
             raise ValueError(f'is "{text[:40]}", not a duration such as "10s" or "1h30m"')
         total = sum(float(number) * UNITS[name] for number, name in parts)
     if total > MAX_S:

@@ -24,7 +24,7 @@ _SPACE = " \t\r\n"
 
 @dataclass(frozen=True, slots=True)
 class Set:
-    """Gives `path` a value, whether it has one or not."""
+    """An edit that gives `path` a value, whether it has one or not."""
 
     path: Path
     value: object
@@ -32,7 +32,7 @@ class Set:
 
 @dataclass(frozen=True, slots=True)
 class Append:
-    """Adds a value to an array, which may be missing. A new `[[table]]` goes to the end of the file."""
+    """An edit that adds a value to an array, which may be missing. A new `[[table]]` goes to the end of the file."""
 
     path: Path
     value: object
@@ -42,16 +42,16 @@ class Append:
 
 @dataclass(frozen=True, slots=True)
 class Remove:
-    """Removes a key, a table or an item of an array, if it is there. Later items move up."""
+    """An edit that removes a key, a table or an item of an array, if it exists. Later items move up."""
 
     path: Path
     as_comment: bool = False
-    """A key on a line of its own stays as a comment."""
+    """Comment a key on its own line out, instead of deleting it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rename:
-    """Changes a string, or the key of a single value, and keeps its kind of quotes."""
+    """An edit that changes a string, or the key of a single value, and keeps its kind of quotes."""
 
     path: Path
     name: str
@@ -73,37 +73,37 @@ def edit(text: str, *edits: TomlEdit, file: str = "farm.toml") -> str:
     # The file ends as it did: a revision that ended otherwise would come back from the disk as somebody's edit.
     ending = text[len(mark + body) :] if body else "\n"
     newline = "\r\n" if text.partition("\n")[0].endswith("\r") else "\n"
-    meant = values_of(text)
-    for one in edits:
+    expected = values_of(text)
+    for change in edits:
         draft = _Draft(body + newline if body else "", newline)
-        _make(one, draft, meant)
+        _make(change, draft, expected)
         body = draft.text.rstrip(_SPACE)
-        _check(body, meant, one.path, file)
+        _check(body, expected, change.path, file)
     return mark + body + ending
 
 
 def with_spellings(text: str, values: Mapping[Path, object]) -> str:
-    """Return `text` with these values in the place of its single values, in one pass. Raises as `edit` does.
+    """Return `text` with the scalars at the paths of `values` replaced, in one pass. Raises as `edit` does.
 
     Lines end in LF afterwards: the digests of revisions rest on that.
     """
     text = text.replace("\r\n", "\n")
-    meant = values_of(text)
+    expected = values_of(text)
     for entry in reversed(scan(text)):
-        if entry.path in values and not isinstance(_value_at(meant, entry.path), dict | list):
-            _value_at(meant, entry.path[:-1])[entry.path[-1]] = values[entry.path]
+        if entry.path in values and not isinstance(_value_at(expected, entry.path), dict | list):
+            _value_at(expected, entry.path[:-1])[entry.path[-1]] = values[entry.path]
             text = text[: entry.value_start] + inline(values[entry.path]) + text[entry.end :]
-    _check(text, meant, next(iter(values), ()), "the file")
+    _check(text, expected, next(iter(values), ()), "the file")
     return text
 
 
 def values_of(text: str) -> dict[str, Any]:
-    """Parse a text that may begin with a byte order mark. Raises ConfigError."""
+    """Parse the TOML `text`, which may begin with a byte order mark, into a dict. Raises ConfigError."""
     return tables(text.removeprefix(_MARK))
 
 
 def means(text: str, values: Mapping[str, Any]) -> bool:
-    """Return whether `text` is TOML with exactly these values."""
+    """Return whether `text` is valid TOML that parses to exactly `values`."""
     with suppress(ConfigError):
         return _same(values_of(text), values)
     return False
@@ -112,16 +112,17 @@ def means(text: str, values: Mapping[str, Any]) -> bool:
 def section_text(text: str, path: Path) -> str:
     """Return the lines of the table `path` in the valid `text`; "" if it has no header."""
     draft = _Draft(f"{text.removeprefix(_MARK)}\n", "\n")
-    return "".join(draft.text[draft.lines(one)] for one in draft.below(path) if one.kind is EntryKind.SECTION)
+    return "".join(draft.text[draft.lines(entry)] for entry in draft.below(path) if entry.kind is EntryKind.SECTION)
 
 
 def _check(text: str, meant: Mapping[str, Any], path: Path, file: str) -> None:
+    """Raise FarmError about the key `path` in `file` unless the edited `text` parses to the values `meant`."""
     if not means(text, meant):
         raise KEY_NOT_REWRITTEN.error(file=file, key=_dotted(path))
 
 
 def _make(one: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
-    """Make one edit, both in `draft` and in `meant`."""
+    """Apply one edit twice: to the text in `draft`, and to the parsed values `meant`."""
     path = one.path
     old = _value_at(meant, path)
     match one:
@@ -147,7 +148,7 @@ def _make(one: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
 
 
 def _value_at(values: Any, path: Path) -> Any:
-    """Return the value at `path`; None if there is none."""
+    """Return the value at `path` in the nested tables and arrays `values`, or None if there is none."""
     try:
         for step in path:
             values = values[step]
@@ -157,47 +158,54 @@ def _value_at(values: Any, path: Path) -> Any:
 
 
 def _parent(values: Any, path: Path) -> Any:
-    """Return the table or array that holds `path`. Missing tables are made."""
+    """Return the table or array in `values` that holds `path`, creating missing tables on the way."""
     for step in path[:-1]:
         values = values.setdefault(step, {}) if isinstance(step, str) else values[step]
     return values
 
 
 def _copy(value: object) -> object:
+    """Return a deep copy of the TOML `value`, with tuples turned into lists."""
     if isinstance(value, dict):
-        return {key: _copy(one) for key, one in value.items()}
+        return {key: _copy(inner) for key, inner in value.items()}
     return list(map(_copy, value)) if isinstance(value, list | tuple) else value
 
 
 def _same(one: object, other: object) -> bool:
+    """Return whether two TOML values are equal in both type and content."""
     # For `==`, true is 1, and nan is not nan.
     return json.dumps(one, sort_keys=True, default=repr) == json.dumps(other, sort_keys=True, default=repr)
 
 
 def _dotted(path: Path) -> str:
+    """Return the keys in `path` as a dotted TOML key, without array indexes."""
     return ".".join(key_text(step) for step in path if isinstance(step, str))
 
 
 def _section(header: str, values: Mapping[str, object]) -> str:
+    """Return the text of a TOML table: its `header`, then a `key = value` line for each of `values`."""
     return f"{header}\n" + "".join(f"{key_text(key)} = {inline(value)}\n" for key, value in values.items())
 
 
 class _Draft:
-    """A text that is being edited. Its last line has a line end."""
+    """A TOML text that is being edited in place. Its last line has a line end."""
 
     def __init__(self, text: str, newline: str) -> None:
         self.text = text
         self._newline = newline
 
     def below(self, path: Path) -> list[TomlEntry]:
-        """Return the entry at `path` and all entries in it."""
-        return [one for one in scan(self.text) if one.path[: len(path)] == path]
+        """Return the entry at `path` and all entries nested in it."""
+        return [entry for entry in scan(self.text) if entry.path[: len(path)] == path]
 
     def lines(self, entry: TomlEntry) -> slice:
-        """Return the whole lines on which `entry` stands."""
+        """Return the slice of the text that covers the whole lines on which `entry` stands."""
         return slice(self.text.rfind("\n", 0, entry.start) + 1, self.text.index("\n", entry.end) + 1)
 
     def set(self, path: Path, old: object, new: object) -> None:
+        """Change the value at `path` from `old` to `new`, or add the key. In a table, only the differing keys are
+        rewritten.
+        """
         if _same(old, new):
             return
         if entry := self._value(path):
@@ -214,6 +222,9 @@ class _Draft:
             self._add_key(path, new)
 
     def append(self, path: Path, value: object, written: str) -> None:
+        """Append `value` to the array at `path`, creating it if needed. `written` is the text for a new `[[table]]`, if
+        given.
+        """
         if array := self._value(path):
             self._add_item(array, inline(value))
         elif isinstance(value, dict) and len(path) == 1:
@@ -222,6 +233,7 @@ class _Draft:
             self._add_key(path, [value])
 
     def rename(self, path: Path, name: str, part: EntryPart) -> None:
+        """Replace the key or the string value at `path`, as `part` says, by `name`. The kind of quotes is kept."""
         if entry := self._value(path):
             span = entry.keys[-1] if part is EntryPart.KEY else slice(entry.value_start, entry.end)
             old = self.text[span]
@@ -229,7 +241,10 @@ class _Draft:
             self._put(span.start, span.stop, f"{quotes}{name}{quotes}" if quotes else key_text(name))
 
     def remove(self, path: Path, *, as_comment: bool = False) -> None:
-        outermost = [one for one in self.below(path) if len(one.holder) < len(path)]
+        """Remove the entry at `path` with everything in it. With `as_comment`, its keys' lines are commented out
+        instead.
+        """
+        outermost = [candidate for candidate in self.below(path) if len(candidate.holder) < len(path)]
         for entry in reversed(outermost):
             lines = self.lines(entry)
             if entry.kind is EntryKind.ITEM:
@@ -240,27 +255,31 @@ class _Draft:
                 self._put(lines.start, lines.stop, re.sub(r"(?m)^(?=.)", "#", self.text[lines]) if as_comment else "")
 
     def _add_section(self, section: str) -> None:
+        """Append the table text `section` to the end of the file, after a blank line."""
         self._put(len(self.text), len(self.text), f"\n{section}" if self.text else section)
 
     def _add_key(self, path: Path, value: object) -> None:
-        holders = [one for one in scan(self.text) if one.path == path[: len(one.path)]]
-        holder = max(holders, key=lambda one: len(one.path), default=None)
-        home = holder.path if holder else ()
-        pair = f"{_dotted(path[len(home) :])} = {inline(value)}"
+        """Add the missing key `path` with `value` to the innermost existing table that holds it, or in a new table."""
+        holders = [entry for entry in scan(self.text) if entry.path == path[: len(entry.path)]]
+        holder = max(holders, key=lambda entry: len(entry.path), default=None)
+        holder_path = holder.path if holder else ()
+        pair = f"{_dotted(path[len(holder_path) :])} = {inline(value)}"
         if holder and holder.kind is not EntryKind.SECTION:
             self._add_item(holder, pair)
         elif len(path) > 1 and not self.below(path[:1]):
             self._add_section(_section(f"[{_dotted(path[:-1])}]", {str(path[-1]): value}))
-        elif last := next(reversed(self._held(home)), holder):
+        elif last := next(reversed(self._held(holder_path)), holder):
             self._add_line(last, pair)
         else:
             self._put(0, 0, f"{pair}\n")
 
     def _add_line(self, after: TomlEntry, line: str) -> None:
+        """Insert `line` below the entry `after`, with the same indentation."""
         end = self.lines(after).stop
         self._put(end, end, f"{self._before(after)}{line}\n")
 
     def _add_item(self, holder: TomlEntry, item: str) -> None:
+        """Append the text `item` to the array or inline table `holder`, in the layout of its last item."""
         last = next(reversed(self._held(holder.path)), None)
         if last is None:
             self._put(holder.value_start + 1, holder.value_start + 1, item)
@@ -273,8 +292,9 @@ class _Draft:
             self._put(last.end, last.end, ",")
 
     def _remove_item(self, entry: TomlEntry) -> None:
+        """Remove the item `entry` from its array or inline table, along with its comma."""
         # The removal of the next item may have taken this one's comma.
-        *earlier, item = (one for one in self._held(entry.holder) if one.start <= entry.start)
+        *earlier, item = (sibling for sibling in self._held(entry.holder) if sibling.start <= entry.start)
         if self._has_own_lines(item):
             lines = self.lines(item)
             self._put(lines.start, lines.stop, "")
@@ -287,17 +307,24 @@ class _Draft:
             self._put(item.start, item.end, "")
 
     def _has_own_lines(self, item: TomlEntry) -> bool:
+        """Return whether `item` shares its lines with nothing but its own comma and a comment."""
         after = self.text[item.end : self.lines(item).stop].partition("#")[0].strip()
         return not self._before(item).strip() and after == ("," if item.comma else "")
 
     def _before(self, entry: TomlEntry) -> str:
+        """Return the text that stands before `entry` on its first line."""
         return self.text[self.lines(entry).start : entry.start]
 
     def _value(self, path: Path) -> TomlEntry | None:
-        return next((one for one in self.below(path) if one.path == path and one.kind is not EntryKind.SECTION), None)
+        """Return the key or item at exactly `path`; None if it is missing or is a table with a header."""
+        return next(
+            (entry for entry in self.below(path) if entry.path == path and entry.kind is not EntryKind.SECTION), None
+        )
 
     def _held(self, holder: Path) -> list[TomlEntry]:
-        return [one for one in self.below(holder) if one.holder == holder and one.kind is not EntryKind.SECTION]
+        """Return the keys or items that stand directly in the table or array at the path `holder`."""
+        return [entry for entry in self.below(holder) if entry.holder == holder and entry.kind is not EntryKind.SECTION]
 
     def _put(self, start: int, end: int, new: str) -> None:
+        """Replace the text from `start` to `end` by `new`, converted to the file's line ends."""
         self.text = self.text[:start] + re.sub(r"\r?\n", self._newline, new) + self.text[end:]

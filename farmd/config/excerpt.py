@@ -17,7 +17,10 @@ _TOKEN = re.compile(r"\"[^\"]*\"|'[^']*'|[^\s=,\[\]{}#\"']+|\S")
 
 
 def render(error: ConfigError, text: str | None = None) -> str:
-    """All problems with their source lines. `text` is the file as it was read; None reads it again if it can be."""
+    """Format all problems of `error`, each with its source line and a caret.
+
+    `text` is the file's content as it was read. If it is None, the file is read again where possible.
+    """
     sources: dict[str, list[str]] = {}
     blocks = []
     for problem in error.problems:
@@ -28,6 +31,9 @@ def render(error: ConfigError, text: str | None = None) -> str:
 
 
 def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
+    """Return the line of `lines` that `problem` is about and a line of carets under its place; [] if it cannot be
+    shown.
+    """
     if not 1 <= problem.line <= len(lines):
         return []
     # Tabs and control characters would put the caret elsewhere, or worse, talk to the terminal.
@@ -41,6 +47,7 @@ def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
 
 
 def _read(file: str) -> str:
+    """Return the text of `file`, or "" if it is no regular file or cannot be read."""
     try:
         return decode_anyhow(read_bytes(Path(file))) if os.path.isfile(file) else ""
     except ConfigError:

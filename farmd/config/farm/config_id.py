@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which configuration is this? What nodes must agree on, as a number that they can compare, and as JSON to keep."""
+"""The settings that all nodes must agree on: as a hash that nodes compare, and as JSON that they store."""
 
 from __future__ import annotations
 
@@ -40,13 +40,16 @@ AGREED = {
     "shared_paths": "shared_paths",
     "floating_vips": "floating_vips",
 }
-"""Fields of `FarmConfig` that say who serves what: they come into force on all nodes at one moment. The others need
-not. These are a node's own table `[node]`, and what is shared but serves nobody: `[metrics]`, `[health]`, `[notify]`,
-and the scripts of modules; and `balance`, by which a node changes only its own weight. Each stands under its key in
-stored files, which never changes."""
+"""The fields of `FarmConfig` that say who serves what, by their keys in stored files, which never change.
+
+They come into force on all nodes at one moment. The other fields need not: a node's own table `[node]`; what is shared
+but serves nobody (`[metrics]`, `[health]`, `[notify]`, and the scripts of modules); and `balance`, by which a node
+changes only its own weight.
+"""
 _SINCE = {"third_vote": "", "shared_paths": (), "floating_vips": ()}
-"""Fields that came after the first release, with their default. There they do not count, so that nodes of two releases
-give one file the same number, and a rolling upgrade serves."""
+"""Fields that were added after the first release, with their defaults. A field at its default is not hashed, so that
+nodes of two releases give one file the same id, and keep serving during a rolling upgrade.
+"""
 _HASHED: dict[type, str] = {
     Timing: "Timing(heartbeat_ns=%s, lease_ns=%s, hold_down_ns=%s, hold_down_max_ns=%s, clock_error=%s)",
     Member: "Member(id=%s, name=%s, role=%s, addresses=%s, weight=%s)",
@@ -62,32 +65,36 @@ _HASHED: dict[type, str] = {
 
 
 def config_id(config: FarmConfig, hash_key: bytes) -> ConfigId:
-    """The number of a configuration: equal on two nodes if and only if these can serve one farm together."""
+    """Hash the agreed settings of `config`. Two nodes get the same id if and only if they can serve one cluster
+    together.
+    """
     values = {key: getattr(config, name) for key, name in AGREED.items()}
-    apart = {"voters", "weights", "outside_vips"} | {key for key in _SINCE if values[key] == _SINCE[key]}
-    parts = [value for key, value in values.items() if key not in apart]
+    skipped = {"voters", "weights", "outside_vips"} | {key for key in _SINCE if values[key] == _SINCE[key]}
+    parts = [value for key, value in values.items() if key not in skipped]
     parts += [sorted(config.voters), [sorted(weights.items()) for weights in config.weights]]
     parts += sorted(map(str, config.outside_vips))
     return ConfigId(_digest(hash_key, parts) or 1)
 
 
 def placement(config: FarmConfig, hash_key: bytes) -> tuple[Placed, ...]:
-    """How the filter finds the bucket of every client that it may accept."""
-    ways = {affinity: _digest(hash_key, affinity) for affinity in Affinity}
-    found = [
-        Placed(f"{rule.vip} {rule.protocol}", rule.ports[0], rule.ports[-1], rule.group, ways[rule.affinity])
+    """Return, sorted, the group and hashing scheme by which the filter places each kind of traffic
+    that it may accept.
+    """
+    affinity_hashes = {affinity: _digest(hash_key, affinity) for affinity in Affinity}
+    placed = [
+        Placed(f"{rule.vip} {rule.protocol}", rule.ports[0], rule.ports[-1], rule.group, affinity_hashes[rule.affinity])
         for rule in config.placing_rules()
     ]
-    without_rule = (0, ways[Affinity.CLIENT_IP])
+    without_rule = (0, affinity_hashes[Affinity.CLIENT_IP])
     for vip in config.shared_vips:
-        found.append(Placed(f"{vip} icmp", 0, 0, *without_rule))
+        placed.append(Placed(f"{vip} icmp", 0, 0, *without_rule))
         if not config.drop_without_rule:
-            found.append(Placed(f"{vip} other", 0, 0, *without_rule))
-    return tuple(sorted(found))
+            placed.append(Placed(f"{vip} other", 0, 0, *without_rule))
+    return tuple(sorted(placed))
 
 
 def hashed_text(value: object) -> str:
-    """Return `repr(value)`, but with the fixed names of `_HASHED`."""
+    """Return `repr(value)`, but with the fixed type and field names of `_HASHED`, so that all releases hash alike."""
     if isinstance(value, StrEnum):
         return _HASHED[type(value)] % (value.upper().replace("-", "_"), value.value)
     if is_dataclass(value):
@@ -99,28 +106,33 @@ def hashed_text(value: object) -> str:
 
 
 def _record_text(value: Any) -> str:
+    """Return the text to hash for the dataclass instance `value`, from its template in `_HASHED`."""
     # Unlike `format`, `%` fails if a new field has no place in the text.
-    return _HASHED[type(value)] % tuple(hashed_text(getattr(value, one.name)) for one in fields(value))
+    return _HASHED[type(value)] % tuple(hashed_text(getattr(value, field.name)) for field in fields(value))
 
 
 _rule_text = lru_cache(2048)(_record_text)
-"""One change numbers its configurations many times, and rules are most of them."""
+"""`_record_text` with a cache: one change hashes its configurations many times, and rules are most of their content."""
 
 
 def _digest(hash_key: bytes, parts: object) -> int:
+    """Return a 64-bit BLAKE2b hash of `parts`, keyed with `hash_key`."""
     # Keyed, so that nobody learns the hash key by trying: the numbers are shown to people.
     return int.from_bytes(hashlib.blake2b(hashed_text(parts).encode(), digest_size=8, key=hash_key).digest(), "big")
 
 
 def agreed_text(config: FarmConfig) -> str:
-    """What nodes agree on in `config`, as JSON."""
+    """Serialize the settings in `config` that all nodes must agree on as JSON. `with_agreed` reads it."""
     return json.dumps(
         {key: _reader(name).dump_python(getattr(config, name), mode="json") for key, name in AGREED.items()}
     )
 
 
 def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
-    """`own` with what `agreed_text` once said. ValueError if that is damaged, or does not name this node."""
+    """Return the configuration `own` with the agreed settings from `text`, which `agreed_text` wrote.
+
+    Raises ValueError if `text` is damaged, or does not name this node.
+    """
     data = _SINCE | json.loads(text)
     agreed = {name: _reader(name).validate_python(data[key], strict=False) for key, name in AGREED.items()}
     me = next((member for member in agreed["members"] if member.id == own.me.id), None)
@@ -132,6 +144,7 @@ def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
 
 @cache
 def _reader(field: str) -> TypeAdapter[Any]:
+    """Return the pydantic adapter that converts the `FarmConfig` field named `field` to and from JSON."""
     from pydantic import ConfigDict, TypeAdapter
 
     hint = get_type_hints(FarmConfig)[field]

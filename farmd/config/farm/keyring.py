@@ -30,7 +30,9 @@ MAX_KEY_ID = 255
 
 @dataclass(frozen=True, slots=True)
 class KeyRing:
-    """Keys by number, the number of the one that seals, and the bucket hash's key. Shows no secret when printed."""
+    """The cluster's encryption keys by number, the active key's number, and the bucket hash's key. Its repr hides
+    secrets.
+    """
 
     keys: Mapping[int, bytes] = field(repr=False)
     active: int
@@ -38,20 +40,20 @@ class KeyRing:
 
     @classmethod
     def new(cls) -> KeyRing:
-        """A fresh ring with one key, from the operating system's randomness."""
+        """Generate a key ring with one random key and a random hash key."""
         return cls({1: secrets.token_bytes(KEY_BYTES)}, 1, secrets.token_bytes(HASH_KEY_BYTES))
 
     @classmethod
     def parse(cls, text: str, path: Path) -> KeyRing:
-        """Read a key file's text. ConfigError with every problem and its line; no problem quotes a secret."""
+        """Parse a key file's text. Raises ConfigError with every problem and its line; no problem quotes a secret."""
         return _Parser(str(path)).parse(text)
 
     def speaks_with(self, other: KeyRing) -> bool:
-        """Whether a node with this ring and a node with `other` can open each other's messages."""
+        """Return whether a node with this key ring and a node with `other` can decrypt each other's messages."""
         return all(self.keys.get(number) == other.keys.get(number) for number in (self.active, other.active))
 
     def render(self) -> str:
-        """The text of a key file; `parse(render())` gives an equal ring."""
+        """Serialize the key ring as the text of a key file. The inverse of `parse`."""
         lines = [
             "# The farm's secrets. The same file on every node, mode 0600.",
             f"hash-key: {_base64(self.hash_key)}",
@@ -62,11 +64,12 @@ class KeyRing:
 
 
 def _base64(data: bytes) -> str:
+    """Encode `data` as base64 text."""
     return base64.b64encode(data).decode("ascii")
 
 
 class _Parser:
-    """Reads one file, collecting problems."""
+    """Parses one key file, and collects all its problems."""
 
     def __init__(self, path: str) -> None:
         self._path = path
@@ -76,6 +79,7 @@ class _Parser:
         self._active: tuple[int, int] | None = None
 
     def parse(self, text: str) -> KeyRing:
+        """Parse the key file's `text` into a key ring. Raise ConfigError with all problems, if there are any."""
         for number, line in enumerate(text.splitlines(), start=1):
             stripped = line.strip()
             if not stripped or stripped.startswith("#"):
@@ -100,6 +104,9 @@ class _Parser:
         return KeyRing(self._keys, active, self._hash_key)
 
     def _checked_active(self) -> int:
+        """Return the number of the active key, by default that of the only key. Record a problem if it is missing or
+        unknown.
+        """
         if self._active is None:
             if len(self._keys) > 1:
                 self._problem(0, "it does not say which key is active", "Add a line like `active: 1`")
@@ -111,6 +118,7 @@ class _Parser:
         return active
 
     def _line(self, line: int, text: str) -> None:
+        """Parse `text`, the `name: value` setting on line number `line`, and store its value or record a problem."""
         name, colon, value = (part.strip() for part in text.partition(":"))
         words = name.split()
         if not colon:
@@ -130,6 +138,7 @@ class _Parser:
             self._problem(line, "this setting is unknown", "Use `hash-key:`, `active:` or `key N:`")
 
     def _key(self, line: int, word: str, value: str) -> None:
+        """Store the base64 key `value` under the number `word`, or record a problem at `line`."""
         number = self._number(line, word)
         key = self._secret(line, "key", value, KEY_BYTES)
         if number is None or key is None:
@@ -139,12 +148,14 @@ class _Parser:
         self._keys[number] = key
 
     def _number(self, line: int, text: str) -> int | None:
+        """Parse a key's number from 1 to 255. If it is invalid, record a problem at `line` and return None."""
         if text.isascii() and text.isdigit() and 1 <= int(text[:4]) <= MAX_KEY_ID:
             return int(text[:4])
         self._problem(line, "a key's number is a whole number from 1 to 255", "Write for example `key 1:`")
         return None
 
     def _secret(self, line: int, name: str, text: str, size: int) -> bytes | None:
+        """Decode the base64 `text` of a secret of `size` bytes. If it is invalid, record a problem and return None."""
         try:
             secret = base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
@@ -156,4 +167,5 @@ class _Parser:
         return secret
 
     def _problem(self, line: int, cause: str, next_step: str) -> None:
+        """Record a problem at `line` of the key file; 0 means the whole file."""
         self._problems.append(Problem(self._path, line, 1 if line else 0, cause, next_step))

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 def load(path: FilePath, *, host_name: str | None = None) -> FarmConfig:
-    """The configuration in the file at `path`, with the modules beside it.
+    """Read the farm.toml at `path` and the modules beside it, and return the configuration.
 
     Raises ConfigError, also for a file that cannot be read.
     """
@@ -38,7 +38,9 @@ def load(path: FilePath, *, host_name: str | None = None) -> FarmConfig:
 
 
 def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
-    """The configuration as it would be with the module in `folder`, instead of one of that name. Raises ConfigError."""
+    """Load the farm.toml at `path` as if the module in `folder` were added, or replaced its namesake. Raises
+    ConfigError.
+    """
     from farmd.config.module.folder import load_any, load_modules
 
     new = load_any(folder)
@@ -49,7 +51,9 @@ def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
 def parse(
     text: str, path: FilePath, *, host_name: str | None = None, modules: Sequence[ModuleConfig] = ()
 ) -> FarmConfig:
-    """The configuration that `text` describes; `path` is where it came from, and relative paths start at its folder.
+    """Parse and validate the farm.toml `text`, and merge `modules` into it.
+
+    `path` is where the text came from; relative paths start at its folder.
 
     `host_name` is the name of this node if `[node]` does not give one; None asks the kernel. Raises ConfigError.
     """
@@ -59,8 +63,8 @@ def parse(
 
     host_name = os.uname().nodename if host_name is None else host_name
     file = read_shape(FarmFile, text, path)
-    if found := validation_errors(file, host_name):
-        raise config_error(found, text, path)
+    if errors := validation_errors(file, host_name):
+        raise config_error(errors, text, path)
     balanced = frozenset(group_names(file) if file.farm.balance is Balance.LOAD else ())
     if modules:
         from farmd.config.module.folder import Merge, circles
@@ -73,36 +77,51 @@ def parse(
         has_filter = file.farm.delivery is not Delivery.EXTERNAL
         modules = with_inherited_keys(modules, behind_proxies(with_nodes(file, modules)), has_filter=has_filter)
         merge = Merge(file, modules)
-        found = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
-        if problems := (*merge.problems(found), *pair_problems(file, modules)):
+        errors = validation_errors(merge.file, host_name, [module.name for module in modules if module.has_one_owner])
+        if problems := (*merge.problems(errors), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
     config = replace(_config(file, path, host_name), balanced_plain_groups=balanced)
     floating = tuple(vip for module in modules if module.floating for vip in module.vips)
-    config = replace(config, modules=tuple(one.on_node(config.me.name) for one in modules), floating_vips=floating)
+    config = replace(
+        config, modules=tuple(module.on_node(config.me.name) for module in modules), floating_vips=floating
+    )
     return _with_shared(config, [table.value() for table in file.shared], text)
 
 
 def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> FarmConfig:
-    """`config` with the shared paths of farm.toml and of its modules. Raises ConfigError."""
+    """Return `config` with the `shared` paths of farm.toml and those of its modules.
+
+    Raises ConfigError if one is invalid, or overlaps another shared path, a mirror or farmd's own files.
+    """
     folder = config.path.absolute().parent
-    taken = [(one, "which is farmd's own") for one in (folder / config.path.name, folder / "modules", config.state_dir)]
+    taken = [
+        (own_path, "which is farmd's own")
+        for own_path in (folder / config.path.name, folder / "modules", config.state_dir)
+    ]
     for module in config.modules:
         taken += (
-            [(FilePath(one), f"which {module.name} mirrors") for one in module.pair.directories] if module.pair else []
+            [(FilePath(directory), f"which {module.name} mirrors") for directory in module.pair.directories]
+            if module.pair
+            else []
         )
-    if found := list(shared_errors(shared, folder, taken)):
-        raise config_error(found, text, config.path)
+    if errors := list(shared_errors(shared, folder, taken)):
+        raise config_error(errors, text, config.path)
     for module in config.modules:
-        others = [*taken, *((folder / one.path, "which is shared already") for one in shared)]
-        if found := list(shared_errors(module.shared, None, others)):
-            raise ConfigError(tuple(Problem(str(module.file), 0, 0, one.cause, one.next_step) for one in found))
-        shared += [replace(one, nodes=module.pair.nodes if module.pair else ()) for one in module.shared]
-    return replace(config, shared=tuple(shared), shared_paths=tuple(sorted(one.path for one in shared)))
+        others = [*taken, *((folder / shared_path.path, "which is shared already") for shared_path in shared)]
+        if errors := list(shared_errors(module.shared, None, others)):
+            raise ConfigError(tuple(Problem(str(module.file), 0, 0, error.cause, error.next_step) for error in errors))
+        shared += [
+            replace(shared_path, nodes=module.pair.nodes if module.pair else ()) for shared_path in module.shared
+        ]
+    return replace(config, shared=tuple(shared), shared_paths=tuple(sorted(shared_path.path for shared_path in shared)))
 
 
 def plain_farm(text: str) -> str:
-    """A farm.toml as every release reads it, and as farmd edits it: with plain spellings. One that is so stays."""
+    """Return the farm.toml `text` with its values in their canonical spellings, which every release reads.
+
+    A text that has only those is returned unchanged.
+    """
     from farmd.config.farm.schema import FarmFile
     from farmd.config.schema_errors import plainly
 
@@ -110,7 +129,7 @@ def plain_farm(text: str) -> str:
 
 
 def without_farm(path: FilePath) -> ServerConfig | None:
-    """The settings of a server that is in no farm: `DEFAULT` does not exist, or the file has only a `[node]` table.
+    """Return the settings of a server that is in no cluster: the default file is missing, or has only a `[node]` table.
 
     None if there is a farm in it, or an error that `load` will report. Raises ConfigError for an error in `[node]`.
     """
@@ -131,7 +150,7 @@ def without_farm(path: FilePath) -> ServerConfig | None:
 
 
 def virtual_mac(farm: str, delivery: Delivery = Delivery.FLOOD) -> bytes:
-    """The MAC address that a farm's VIPs resolve to by default: locally administered, `02:fa:...`.
+    """Derive the default MAC address of the VIPs from the cluster's name `farm`: locally administered, `02:fa:...`.
 
     In delivery `multicast` it is the group address beside it, `03:fa:...`.
     """
@@ -140,11 +159,14 @@ def virtual_mac(farm: str, delivery: Delivery = Delivery.FLOOD) -> bytes:
 
 
 def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
+    """Convert the validated `file` into a `FarmConfig`, still without modules and shared paths."""
     from farmd.config.farm.validation import default_voters, group_names
 
     farm, node = file.farm, file.node
     numbered = sorted(file.member, key=lambda table: table.number)
-    members = tuple(Member(NodeId(t.number), t.name, t.role, tuple(t.addresses), t.weight) for t in numbered)
+    members = tuple(
+        Member(NodeId(table.number), table.name, table.role, tuple(table.addresses), table.weight) for table in numbered
+    )
     ids = {member.name: member.id for member in members}
     names = group_names(file)
     overrides = {group.name: group.weights for group in file.group}
@@ -168,7 +190,9 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         vips=tuple(vip.address for vip in file.vip),
         groups=tuple(Group(index, name) for index, name in enumerate(names)),
         rules=tuple(_rule(index, rule, names.index(rule.group)) for index, rule in enumerate(file.rule, start=1)),
-        weights=tuple({m.id: overrides.get(name, {}).get(m.name, m.weight) for m in serving} for name in names),
+        weights=tuple(
+            {member.id: overrides.get(name, {}).get(member.name, member.weight) for member in serving} for name in names
+        ),
         interfaces=tuple(node.interfaces),
         attach_mode=node.attach_mode,
         drop_without_rule=farm.drop_without_rule,
@@ -188,11 +212,13 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
 
 
 def _rule(index: int, table: RuleTable, group: int) -> Rule:
+    """Convert a `[[rule]]` table into the `Rule` with this `index`, in the group with the index `group`."""
     last = table.port[-1] if len(table.port) > 1 else None
     return Rule(index, table.name, table.vip, table.protocol, table.port[0], table.affinity, group, last)
 
 
 def _notify(file: FarmFile, folder: FilePath) -> Notify | None:
+    """Convert the `[notify]` table of `file`, with paths relative to `folder`; None if there is no such table."""
     table = file.notify
     if table is None:
         return None
@@ -201,6 +227,9 @@ def _notify(file: FarmFile, folder: FilePath) -> Notify | None:
 
 
 def _health(file: FarmFile) -> Listen | None:
+    """Return where the health URLs are served: as `[health]` says, by default with delivery
+    `external`, or else None.
+    """
     from farmd.config.farm.schema import HealthTable
 
     if file.health is not None:
@@ -209,7 +238,11 @@ def _health(file: FarmFile) -> Listen | None:
 
 
 def _outside_vips(file: FarmFile) -> frozenset[Address]:
-    """Most balancers rewrite the destination or open connections of their own, so that is the default."""
+    """Return the VIPs that only an outside load balancer has, and that farmd does not put on the host.
+
+    That is the default with delivery `external` and no BGP, since most balancers rewrite the destination or open
+    connections of their own.
+    """
     if file.farm.delivery is not Delivery.EXTERNAL or file.farm.bgp:
         return frozenset()
     return frozenset(vip.address for vip in file.vip if not vip.on_host)

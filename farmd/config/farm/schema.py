@@ -54,7 +54,7 @@ _T = TypeVar("_T", bound=str)
 
 
 def refuse(what: str, next_step: str, means: object = None) -> PydanticCustomError:
-    """The error of a validator: `what` follows the key's name ("is ..."), `next_step` is a sentence.
+    """Build the error that a validator raises. `what` follows the key's name ("is ..."), and `next_step` is a sentence.
 
     `means`: the value is only another spelling of this one, which the reader then takes (`farmd.config.spellings`).
     """
@@ -62,23 +62,26 @@ def refuse(what: str, next_step: str, means: object = None) -> PydanticCustomErr
 
 
 def trimmed(value: object) -> str | None:
-    """For `refuse`: a text without the spaces around it; None if it has none."""
+    """Return the string `value` without surrounding spaces, as the `means` of `refuse`; None if it has none or is
+    blank.
+    """
     return value.strip() if isinstance(value, str) and value != value.strip() != "" else None
 
 
 def quoted(words: Sequence[str]) -> str:
-    """`"a", "b" and "c"`."""
+    """Return `words` quoted and joined as in a sentence: `"a", "b" and "c"`."""
     return listed([f'"{word}"' for word in words])
 
 
 def _text(value: object) -> str:
+    """Return `value` if it is a string, and otherwise raise a validation error."""
     if not isinstance(value, str):
         raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
     return value
 
 
 def shown(value: object) -> str:
-    """`value` as the file would say it, shortened."""
+    """Format the TOML `value` for an error message: as the file would have it, but shortened."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, str):
@@ -91,9 +94,10 @@ def shown(value: object) -> str:
 
 
 def choice(kind: Callable[[str], _T], known: Sequence[str]) -> PlainValidator:
-    """Takes one of the words `known`, as a value of `kind`."""
+    """Return a pydantic validator that accepts only the words in `known`, and converts them with `kind`."""
 
     def check(value: object) -> _T:
+        """Convert `value` if it is a known word, and otherwise raise a validation error that suggests one."""
         word = _text(value)
         if word not in known:
             choices = f"It can be {quoted(known)}." if len(known) == 1 else f"It is one of {quoted(known)}."
@@ -105,6 +109,7 @@ def choice(kind: Callable[[str], _T], known: Sequence[str]) -> PlainValidator:
 
 
 def _address(value: object) -> Address:
+    """Parse `value` as an IP address that a host on a network can have, or raise a validation error."""
     text = _text(value)
     try:
         address = ip_address(text)
@@ -124,6 +129,7 @@ _BROADCAST = IPv4Address(0xFFFFFFFF)
 
 
 def _mac(value: object) -> bytes:
+    """Parse `value` as a MAC address other than all zeros or broadcast, or raise a validation error."""
     text = _text(value)
     if not _MAC.fullmatch(text):
         raise refuse(
@@ -136,6 +142,7 @@ def _mac(value: object) -> bytes:
 
 
 def _name(value: object) -> str:
+    """Return `value` if it can name a cluster, node, group or rule, and otherwise raise a validation error."""
     text = _text(value)
     if not _NAME.fullmatch(text):
         hint = "Use up to 63 letters, digits, dots, hyphens and underscores, a letter or digit first."
@@ -144,6 +151,7 @@ def _name(value: object) -> str:
 
 
 def _interface(value: object) -> str:
+    """Return `value` if it can name a network interface, and otherwise raise a validation error."""
     text = _text(value)
     if not _INTERFACE.fullmatch(text) or text in {".", ".."}:
         hint = "See `ip link` for the names on this machine."
@@ -152,6 +160,7 @@ def _interface(value: object) -> str:
 
 
 def _path(value: object) -> str:
+    """Return `value` if it is a non-empty string without NUL, and otherwise raise a validation error."""
     text = _text(value)
     if not text or "\0" in text:
         raise refuse(f"is {shown(text)}, which cannot be a path", "Write the path of a file, or leave the key out.")
@@ -159,6 +168,7 @@ def _path(value: object) -> str:
 
 
 def _listen(value: object) -> Listen:
+    """Parse `value` as `ADDRESS:PORT`, with brackets around an IPv6 address, or raise a validation error."""
     text = _text(value)
     host, _, port = text.rpartition(":")
     hint = 'Write an address and a port, such as "127.0.0.1:4805" or "[::1]:4805".'
@@ -175,7 +185,7 @@ def _listen(value: object) -> Listen:
 
 
 def ports_value(value: object) -> range:
-    """A port, a range of ports or "any"."""
+    """Parse a port, a range such as "8000-8099" or "any" into a range of ports, or raise a validation error."""
     hint = f'Write a port from 1 to {ALL_PORTS[-1]}, a range such as "8000-8099", or "any".'
     if value == "any":
         return ALL_PORTS
@@ -334,6 +344,7 @@ class GroupTable(Table):
 
 
 def _network(value: object) -> str:
+    """Return the address or network `value` in its canonical form, or raise a validation error."""
     text = _text(value)
     try:
         return network_text(pack_network(text))
@@ -398,6 +409,7 @@ class HealthTable(Table):
 
 
 def _mail(value: object) -> str:
+    """Return `value` if it looks like a mail address, and otherwise raise a validation error."""
     text = _text(value)
     if not _MAIL.fullmatch(text):
         raise refuse(f"is {shown(text)}, not a mail address", 'Write one such as "ops@example.com".', trimmed(text))
@@ -405,6 +417,7 @@ def _mail(value: object) -> str:
 
 
 def _server(value: object) -> tuple[str, int]:
+    """Parse `HOST[:PORT]` into the mail server's host and port, by default 25, or raise a validation error."""
     text = _text(value)
     try:
         return host_port(text, 25)
@@ -413,6 +426,9 @@ def _server(value: object) -> tuple[str, int]:
 
 
 def _webhook(value: object) -> str:
+    """Return `value` if it is an HTTP or HTTPS URL. The validation error does not quote it, since
+    it may hold a secret.
+    """
     text = _text(value)
     if not _WEBHOOK.fullmatch(text):
         raise refuse(
@@ -502,17 +518,20 @@ class ServerFile(Table):
 
 
 def tables_of(shape: type[Table]) -> dict[str, type[Table]]:
-    """The tables that a file of this shape can have, by name: `[farm]`, `[[rule]]`."""
-    found = {name: _table_in(field.annotation) for name, field in shape.model_fields.items()}
-    return {name: table for name, table in found.items() if table is not None}
+    """Return the classes of the tables that a file with the schema `shape` can have, by name, such as `farm` and
+    `rule`.
+    """
+    by_field = {name: _table_in(field.annotation) for name, field in shape.model_fields.items()}
+    return {name: table for name, table in by_field.items() if table is not None}
 
 
 def _table_in(annotation: Any) -> type[Table] | None:
+    """Return the `Table` class in a field's type `annotation`, also inside a list or union; None if there is none."""
     if isinstance(annotation, type) and issubclass(annotation, Table):
         return annotation
     return next((table for inner in get_args(annotation) if (table := _table_in(inner))), None)
 
 
 def known_keys(table: str | None, shape: type[Table] = FarmFile) -> tuple[str, ...]:
-    """The keys that `table` may have; of the whole file (None), its tables and keys."""
+    """Return the keys that `table` may have in the schema `shape`; for None, the file's top-level tables and keys."""
     return tuple((shape if table is None else tables_of(shape)[table]).model_fields)

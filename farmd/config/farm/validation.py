@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the entries of `farm.toml` mean to each other: names that exist, numbers used once, a farm that can work."""
+"""Checks the entries of `farm.toml` against each other: names exist, numbers are unique, and the cluster can work."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ DEFAULT_GROUP = "default"
 """The group that exists in every farm, at index 0."""
 
 _ANY = {4: IPv4Address(0), 6: IPv6Address(0)}
-"""What a program listens on that listens everywhere, by version."""
+"""The wildcard address of each IP version."""
 
 _V = TypeVar("_V", bound=Hashable)
 
 
 def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = ()) -> list[ValidationError]:
-    """Everything wrong with a file whose shape is right. `host_name` names this node if `[node]` does not.
+    """Return all semantic errors of a farm.toml that has passed the schema.
+
+    `host_name` names this node if `[node]` does not.
 
     `single` are groups that nobody serves until a node asks for them.
     """
@@ -46,23 +48,27 @@ def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = 
 
 
 def traffic_errors(file: FarmFile) -> list[ValidationError]:
-    """Those of `validation_errors` that are about VIPs and rules. The file needs no members for that."""
+    """Return only the errors in the VIPs and rules of `file`, which needs no members for that."""
     return [*_vips(file), *_rules(file)]
 
 
 def group_names(file: FarmFile) -> list[str]:
-    """All groups in index order: `default`, then the others as written."""
+    """Return the names of all groups in index order: `default`, then the others as written."""
     return [DEFAULT_GROUP, *(group.name for group in file.group if group.name != DEFAULT_GROUP)]
 
 
 def default_voters(members: Sequence[MemberTable]) -> list[str]:
-    """Who votes unless the file says so: everybody, or in a large farm the witnesses and the lowest-numbered nodes."""
+    """Return the names of the default voters: all members, or in a large cluster the witnesses and
+    the lowest numbers.
+    """
     ranked = sorted(members, key=lambda member: (member.role is not Role.WITNESS, member.number))
     return [member.name for member in ranked[:MAX_VOTERS]]
 
 
 def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _V, str]]:
-    """Of entries (path, value, owner), those whose value came before; with the owner that had it first."""
+    """Yield each of the (path, value, owner) `entries` whose value occurred before, with the owner
+    that had it first.
+    """
     first: dict[_V, str] = {}
     for path, value, owner in entries:
         if value in first:
@@ -72,11 +78,13 @@ def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _
 
 
 def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> ValidationError:
+    """Return the error for a node `name` at `path` that is not among `known`, with a suggestion."""
     listed = f"The nodes are {', '.join(known)}."
     return ValidationError(path, f'there is no node "{name}"', suggestion(name, known, listed), part)
 
 
 def _timing(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield the errors in `timing`, `heartbeat_ms` and `lease_ms`: conflicts, values out of bounds, and a bad ratio."""
     heartbeat_ms, lease_ms, preset = file.farm.heartbeat_ms, file.farm.lease_ms, file.farm.timing
     if preset != "default" and (heartbeat_ms, lease_ms) != (None, None):
         cause = f'"{preset}" sets heartbeat and lease, and so does heartbeat_ms or lease_ms'
@@ -114,6 +122,9 @@ def _timing(file: FarmFile) -> Iterator[ValidationError]:
 def _outside(
     key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str
 ) -> Iterator[ValidationError]:
+    """Yield an error with the fitting reason if the milliseconds `value` of the `[farm]` key `key` are outside
+    `bounds`.
+    """
     if value is not None and value not in bounds:
         how, why = ("short", why_not_less) if value < bounds.start else ("long", why_not_more)
         yield ValidationError(
@@ -122,6 +133,7 @@ def _outside(
 
 
 def _members(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for nodes with the same name or number, and for a cluster of witnesses only."""
     names = ((("member", i, "name"), member.name, "") for i, member in enumerate(file.member))
     for path, name, _ in _repeated(names):
         yield ValidationError(path, f'two nodes are named "{name}"', "Give each node a name of its own.")
@@ -137,6 +149,7 @@ def _members(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _addresses(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for node addresses that are used twice, or whose IP version differs from the first node's."""
     entries = [
         (("member", i, "addresses", j), address, member.name)
         for i, member in enumerate(file.member)
@@ -156,6 +169,7 @@ def _addresses(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
+    """Yield errors in `[node]`: this node is no member, is a witness with interfaces, or lists an interface twice."""
     known = [member.name for member in file.member]
     name = file.node.name or host_name
     me = next((member for member in file.member if member.name == name), None)
@@ -176,8 +190,9 @@ def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
 
 
 def _voters(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for voters that are unknown, repeated or too many, and for witnesses that do not vote."""
     known = [member.name for member in file.member]
-    here: Path = ("farm", "voters")
+    voters_path: Path = ("farm", "voters")
     if file.farm.voters is None:
         witnesses = sum(member.role is Role.WITNESS for member in file.member)
         if witnesses > MAX_VOTERS:
@@ -187,12 +202,12 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
         return
     for i, name in enumerate(file.farm.voters):
         if name not in known:
-            yield _unknown_member((*here, i), name, known)
-    for path, name, _ in _repeated(((*here, i), name, "") for i, name in enumerate(file.farm.voters)):
+            yield _unknown_member((*voters_path, i), name, known)
+    for path, name, _ in _repeated(((*voters_path, i), name, "") for i, name in enumerate(file.farm.voters)):
         yield ValidationError(path, f'"{name}" is listed twice', "Remove one of the two.")
     if len(file.farm.voters) > MAX_VOTERS:
         cause = f"there are {len(file.farm.voters)} voters, more than {MAX_VOTERS}"
-        yield ValidationError(here, cause, "Name an odd number of nodes, or leave voters out.", EntryPart.KEY)
+        yield ValidationError(voters_path, cause, "Name an odd number of nodes, or leave voters out.", EntryPart.KEY)
     for i, member in enumerate(file.member):
         if member.role is Role.WITNESS and member.name not in file.farm.voters:
             step = "Add it to voters in [farm], or remove the node."
@@ -202,12 +217,15 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _profile(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors if the profile `available` lacks what it needs: two nodes, a gateway, and no
+    witness or tiebreaker.
+    """
     if file.farm.profile is not Profile.AVAILABLE:
         return
-    here: Path = ("farm", "profile")
+    profile_path: Path = ("farm", "profile")
     if file.farm.third_vote:
         step = 'Use profile = "exclusive": the tiebreaker says who goes on.'
-        yield ValidationError(here, 'profile "available" does without a tiebreaker, but there is one', step)
+        yield ValidationError(profile_path, 'profile "available" does without a tiebreaker, but there is one', step)
     nodes = sum(member.role is Role.NODE for member in file.member)
     witnesses = len(file.member) - nodes
     if nodes != 2 or witnesses:
@@ -215,34 +233,40 @@ def _profile(file: FarmFile) -> Iterator[ValidationError]:
         count += f" and {counted(witnesses, 'witness', 'witnesses')}" if witnesses else ""
         step = 'Use profile = "exclusive": with three or more voters, a majority goes on when a node fails.'
         step = 'Add the second node, or use profile = "exclusive".' if len(file.member) < 2 else step
-        yield ValidationError(here, f'profile "available" is for exactly two nodes and no witness, not {count}', step)
+        yield ValidationError(
+            profile_path, f'profile "available" is for exactly two nodes and no witness, not {count}', step
+        )
     if file.farm.gateway is None:
         step = 'Add gateway = "...", the router that clients\' packets come through.'
         yield ValidationError(
-            here,
+            profile_path,
             'profile "available" needs a gateway so that a node can tell whether it is cut off or its peer is dead',
             step,
         )
 
 
 def _virtual_mac(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield an error if the configured `virtual_mac` does not fit the forwarding mode."""
     mac, delivery = file.farm.virtual_mac, file.farm.delivery
     if mac is None:
         return
-    here: Path = ("farm", "virtual_mac")
+    mac_path: Path = ("farm", "virtual_mac")
     text, group = mac.hex(":"), bool(mac[0] & 1)
     if delivery is Delivery.MULTICAST and not group:
         step = f"Take one whose first byte is odd, such as {mac[0] | 1:02x}."
-        yield ValidationError(here, f'{text} is not a group address, which delivery "multicast" needs', step)
+        yield ValidationError(mac_path, f'{text} is not a group address, which delivery "multicast" needs', step)
     elif delivery is Delivery.FLOOD and group:
         step = f'Take one whose first byte is even, such as {mac[0] & 0xFE:02x}, or delivery = "multicast".'
-        yield ValidationError(here, f'{text} is a group address, and delivery "flood" needs a unicast one', step)
+        yield ValidationError(mac_path, f'{text} is a group address, and delivery "flood" needs a unicast one', step)
     elif delivery is Delivery.DIRECTED:
         step = "Remove it: VIPs resolve to the nodes' own addresses."
-        yield ValidationError(here, 'delivery "directed" has no virtual MAC', step, EntryPart.KEY)
+        yield ValidationError(mac_path, 'delivery "directed" has no virtual MAC', step, EntryPart.KEY)
 
 
 def _vips(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for VIPs that are repeated, link-local or another host's, a misused `on_host`, and a node as
+    gateway.
+    """
     entries = [(("vip", i, "address"), vip.address, "") for i, vip in enumerate(file.vip)]
     for path, address, _ in _repeated(entries):
         yield ValidationError(path, f"VIP {address} is listed twice", "Remove one of the two.")
@@ -268,6 +292,10 @@ def _vips(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
+    """Yield errors for repeated or too many groups, and for weights that name no serving node or are all 0.
+
+    `single` names the groups that one node serves at a time, whose weights may all be 0.
+    """
     names = ((("group", i, "name"), group.name, "") for i, group in enumerate(file.group))
     for path, name, _ in _repeated(names):
         yield ValidationError(path, f'two groups are named "{name}"', "Give each group a name of its own.")
@@ -284,13 +312,13 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError
     witnesses = {member.name for member in file.member if member.role is Role.WITNESS}
     for i, group in enumerate(file.group):
         for name in group.weights:
-            here: Path = ("group", i, "weights", name)
+            weight_path: Path = ("group", i, "weights", name)
             if name in witnesses:
                 yield ValidationError(
-                    here, f'"{name}" is a witness, which has no weight', "Remove it here.", EntryPart.KEY
+                    weight_path, f'"{name}" is a witness, which has no weight', "Remove it here.", EntryPart.KEY
                 )
             elif name not in nodes:
-                yield _unknown_member(here, name, list(nodes), EntryPart.KEY)
+                yield _unknown_member(weight_path, name, list(nodes), EntryPart.KEY)
         if nodes and group.name not in single and not any((nodes | group.weights).get(name) for name in nodes):
             step = "Give at least one node a weight above 0."
             yield ValidationError(
@@ -302,6 +330,7 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError
 
 
 def _rules(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for rules with a repeated name, overlapping ports, an unfit affinity, or an unknown VIP or group."""
     for path, name, _ in _repeated((("rule", i, "name"), rule.name, "") for i, rule in enumerate(file.rule)):
         yield ValidationError(path, f'two rules are named "{name}"', "Give each rule a name of its own.")
     yield from _overlaps(file)
@@ -322,6 +351,7 @@ def _rules(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _client_limits(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors for `client_limits` that cannot work: on a UDP rule, or with delivery `external`."""
     for i, rule in enumerate(file.rule):
         if rule.client_limits is None:
             continue
@@ -334,10 +364,10 @@ def _client_limits(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _overlaps(file: FarmFile) -> Iterator[ValidationError]:
-    """Each rule that names a port of a rule before it."""
-    before: dict[tuple[Address, Protocol], list[RuleTable]] = {}
+    """Yield an error for each rule whose ports overlap those of an earlier rule for the same VIP and protocol."""
+    earlier_rules: dict[tuple[Address, Protocol], list[RuleTable]] = {}
     for i, rule in enumerate(file.rule):
-        others = before.setdefault((rule.vip, rule.protocol), [])
+        others = earlier_rules.setdefault((rule.vip, rule.protocol), [])
         for other in others:
             if rule.port.start < other.port.stop and other.port.start < rule.port.stop:
                 named = f"port{'s' * (len(other.port) > 1)} {ports_text(other.port)}"
@@ -348,39 +378,45 @@ def _overlaps(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _affinities(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield an error for each rule that uses the affinity `packet-id` with TCP or IPv6."""
     for i, rule in enumerate(file.rule):
         if rule.affinity is not Affinity.PACKET_ID:
             continue
-        here: Path = ("rule", i, "affinity")
+        affinity_path: Path = ("rule", i, "affinity")
         step = 'Use "client-ip-port", which places each connection on its own.'
         if rule.protocol is Protocol.TCP:
             cause = '"packet-id" is for UDP: it would send the packets of one TCP connection to different nodes'
-            yield ValidationError(here, cause, step)
+            yield ValidationError(affinity_path, cause, step)
         elif rule.vip.version == 6:
-            yield ValidationError(here, '"packet-id" is for IPv4: IPv6 packets have no id', step)
+            yield ValidationError(affinity_path, '"packet-id" is for IPv4: IPv6 packets have no id', step)
 
 
 def _health(file: FarmFile) -> Iterator[ValidationError]:
+    """Yield errors if the port of `[health]` is already used by `[metrics]` or by a rule."""
     if file.health is None:
         return
-    place, here = file.health.listen, ("health", "listen")
-    if file.metrics is not None and file.metrics.listen.port == place.port:
-        addresses = {file.metrics.listen.address, place.address}
+    listen, listen_path = file.health.listen, ("health", "listen")
+    if file.metrics is not None and file.metrics.listen.port == listen.port:
+        addresses = {file.metrics.listen.address, listen.address}
         if len(addresses) == 1 or any(address.is_unspecified for address in addresses):
             step = "Give one of the two another port."
-            yield ValidationError(here, f"[metrics] uses port {place.port} already", step)
+            yield ValidationError(listen_path, f"[metrics] uses port {listen.port} already", step)
     for rule in file.rule:
         if (
             rule.protocol is Protocol.TCP
-            and place.port in rule.port
-            and place.address in (rule.vip, _ANY[rule.vip.version])
+            and listen.port in rule.port
+            and listen.address in (rule.vip, _ANY[rule.vip.version])
         ):
             yield ValidationError(
-                here, f'rule "{rule.name}" uses port {place.port} already', "Choose a port that no rule has."
+                listen_path, f'rule "{rule.name}" uses port {listen.port} already', "Choose a port that no rule has."
             )
 
 
 def _bgp(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
+    """Yield errors for settings that conflict with `bgp`: the forwarding mode, `on_host = false`, or a split VIP.
+
+    With delivery `external`, two of the one-node groups in `single` cannot share a VIP.
+    """
     if not file.farm.bgp:
         return
     delivery = file.farm.delivery

@@ -43,7 +43,7 @@ _MS_NS = 1_000_000
 
 
 class Profile(StrEnum):
-    """What counts more when a majority cannot be had."""
+    """Whether exclusiveness or availability wins when there is no quorum."""
 
     EXCLUSIVE = "exclusive"
     """At most one node serves a bucket, always. Needs a majority of voters."""
@@ -61,7 +61,7 @@ class AttachMode(StrEnum):
 
 
 class Delivery(StrEnum):
-    """How every node comes to see a VIP's packets."""
+    """The forwarding mode: how a VIP's packets reach the nodes."""
 
     FLOOD = "flood"
     """The VIP resolves to a virtual unicast MAC that nobody uses as a source, so the switch floods."""
@@ -75,7 +75,7 @@ class Delivery(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """The protocol's clockwork, in nanoseconds."""
+    """The intervals of the membership protocol, in nanoseconds."""
 
     heartbeat_ns: int
     lease_ns: int
@@ -87,14 +87,19 @@ class Timing:
 
     @classmethod
     def of_ms(cls, heartbeat_ms: int | None, lease_ms: int | None) -> Timing:
-        """One of the two may be left out: the lease is then five heartbeats, as far as the bounds allow."""
+        """Build a timing from milliseconds. If one value is None, the lease is five heartbeats, as far as the bounds
+        allow.
+        """
         least = BEATS_PER_LEASE[0]
         lease_ms = lease_ms or max(LEASE_MS[0], least * (heartbeat_ms or 0))
         return cls((heartbeat_ms or lease_ms // least) * _MS_NS, lease_ms * _MS_NS)
 
     @classmethod
     def fastest_for(cls, pause_ns: int) -> Timing | None:
-        """The fastest timing, `fastest` at most, that `keeps` this pause; None if there is none."""
+        """Return the fastest timing whose lease survives a pause of `pause_ns`, but none faster than `fastest`.
+
+        Returns None if even the longest lease is too short.
+        """
         floor = TIMINGS["fastest"]
         for lease_ms in range(floor.lease_ms, LEASE_MS.stop, 10):
             timing = cls.of_ms(max(floor.heartbeat_ms, -(-lease_ms // BEATS_PER_LEASE[-1])), lease_ms)
@@ -104,17 +109,19 @@ class Timing:
 
     @property
     def heartbeat_ms(self) -> int:
-        """As farm.toml has it."""
+        """The heartbeat interval in milliseconds, as in farm.toml."""
         return self.heartbeat_ns // _MS_NS
 
     @property
     def lease_ms(self) -> int:
-        """As farm.toml has it."""
+        """The length of the lease in milliseconds, as in farm.toml."""
         return self.lease_ns // _MS_NS
 
     @property
     def longest_pause_ns(self) -> int:
-        """What a lease outlasts: it may be two heartbeats old at the start, and its renewal takes another.
+        """The longest pause of a node that its lease survives.
+
+        The lease may be two heartbeats old when the pause starts, and its renewal takes another.
 
         That takes one more if the node is no longer listed as heard (`Settings.contact_ns`).
         """
@@ -122,12 +129,12 @@ class Timing:
         return max(while_heard_ns, self.lease_ns - 4 * self.heartbeat_ns)
 
     def keeps(self, pause_ns: int) -> bool:
-        """Whether a node keeps its lease if it, or its network, pauses for so long."""
+        """Return whether a node keeps its lease if it, or its network, pauses for `pause_ns`."""
         return pause_ns <= self.longest_pause_ns
 
     @property
     def promise_ns(self) -> int:
-        """How long a voter stands by a node it has heard: the lease, as the slowest holder's clock may count it."""
+        """How long a voter leaves a node's buckets alone after hearing it: the lease plus the worst clock drift."""
         return int(self.lease_ns * (1 + self.clock_error) / (1 - self.clock_error)) + 1
 
     @property
@@ -159,7 +166,7 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class Listen:
-    """Where a TCP port is served."""
+    """The address and TCP port on which a server listens."""
 
     address: Address
     port: int
@@ -167,7 +174,7 @@ class Listen:
 
 @dataclass(frozen=True, slots=True)
 class ServerConfig:
-    """What a server's daemon needs, in a farm or not."""
+    """The settings that farmd needs on any server, whether it is in a cluster or not."""
 
     name: str
     api_socket: Path
@@ -235,27 +242,31 @@ class ClusterConfig:
 
     @property
     def server(self) -> ServerConfig:
-        """What the daemon needs, in a farm or not."""
+        """The part of this configuration that farmd also needs outside a cluster."""
         return ServerConfig(self.me.name, self.api_socket, self.state_dir, self.timing.slack)
 
     @property
     def run_dir(self) -> Path:
-        """For what is about this boot only: a folder that can be written when disks are full, and is gone after it."""
+        """The folder for files that last only until the next boot. It stays writable when the disks are full."""
         return self.engine_socket.parent
 
     @property
     def filters(self) -> bool:
-        """Whether this node has a filter: no witness has, and none where a load balancer outside decides."""
+        """Whether this node runs the packet filter. Witnesses do not, and no node does with delivery `external`."""
         return self.me.role is Role.NODE and self.delivery is not Delivery.EXTERNAL
 
     @property
     def shared_mac(self) -> bytes | None:
-        """The MAC address that every VIP is at; None where each node answers with its own."""
+        """The MAC address that all VIPs resolve to; None with delivery `directed`, where each node answers with its
+        own.
+        """
         return None if self.delivery is Delivery.DIRECTED else self.virtual_mac
 
     @property
     def spare_mac(self) -> bytes | None:
-        """Where VIPs are once a switch has learned the virtual MAC; None where that cannot be."""
+        """The second virtual MAC, to which the VIPs move once a switch has learned the first; None unless delivery is
+        `flood`.
+        """
         *head, last = self.virtual_mac
         return bytes((*head, last ^ 1)) if self.delivery is Delivery.FLOOD else None
 
@@ -265,7 +276,7 @@ class ClusterConfig:
         return tuple(member for member in self.members if member.role is Role.NODE)
 
     def member(self, name: str) -> Member | None:
-        """The member called `name`, if there is one."""
+        """Return the member called `name`, or None if there is none."""
         return next((member for member in self.members if member.name == name), None)
 
 
@@ -274,6 +285,7 @@ class _AddressTuple(tuple[Address, ...]):
 
     @cached_property
     def _members(self) -> frozenset[Address]:
+        """The tuple's addresses as a set, for fast `in` tests."""
         return frozenset(self)
 
     def __contains__(self, address: object) -> bool:
@@ -303,15 +315,17 @@ class ApplicationsConfig:
     outside_vips: frozenset[Address] = frozenset()
     """VIPs that a balancer outside has and this host has not: it rewrites them to a node's own address."""
     shared: tuple[SharedPath, ...] = ()
-    """Of farm.toml and of all modules."""
+    """The shared paths of farm.toml and of all modules."""
     shared_paths: tuple[str, ...] = ()
-    """Their paths. Nodes must agree on these, or one that was away could serve without knowing that it lacks files."""
+    """The sorted paths of `shared`. Nodes must agree on these, or one that was away could serve without knowing that it
+    lacks files.
+    """
     floating_vips: tuple[Address, ...] = ()
     """VIPs that belong to one node with all protocols, and are at its own MAC address."""
     balanced_plain_groups: frozenset[str] = frozenset()
     """The groups of farm.toml itself, if it says `balance = "load"`. By name: those in force may have other indexes."""
     client_limits: tuple[tuple[str, ConnectionLimits], ...] = ()
-    """With the name of each rule that has any."""
+    """The client limits by rule name, for each rule that has any."""
 
     def __post_init__(self) -> None:
         object.__setattr__(self, "vips", _AddressTuple(self.vips))
@@ -319,7 +333,7 @@ class ApplicationsConfig:
 
     @cached_property
     def service_rules(self) -> tuple[Rule, ...]:
-        """The rules that name a service's ports. Those of a floating VIP do not: perhaps nothing listens there."""
+        """The rules that name a service's ports: all but those of floating VIPs, where perhaps nothing listens."""
         return tuple(rule for rule in self.rules if rule.vip not in self.floating_vips)
 
     @cached_property
@@ -337,7 +351,7 @@ class ApplicationsConfig:
 
     @cached_property
     def https_rules(self) -> tuple[Rule, ...]:
-        """The rules for HTTPS. TLS hides the protocol, so the port tells it, or a check that asks for a page there."""
+        """The rules that serve HTTPS: TCP rules for port 443 or 8443, or for the port of an `https://` check."""
         checks = (check for module in self.modules for check in module.checks)
         ports = {*HTTPS_PORTS, *(check.endpoint()[1] for check in checks if check.target.startswith("https://"))}
         single = (rule for rule in self.rules if rule.protocol is Protocol.TCP and len(rule.ports) == 1)
@@ -350,13 +364,13 @@ class ApplicationsConfig:
 
     @cached_property
     def proxied(self) -> Mapping[int, tuple[int, ...]]:
-        """By group, the ports at which an application gets requests from the proxies of all nodes."""
+        """The ports at which an application gets requests from the proxies of all nodes, by group index."""
         ports = {module.name: module.proxied_ports for module in self.modules if module.proxied_ports}
         return {group.index: ports[group.name] for group in self.groups if group.name in ports}
 
     @property
     def single(self) -> frozenset[str]:
-        """The modules whose clients are all on one node at a time."""
+        """The names of the modules whose clients are all on one node at a time."""
         return frozenset(module.name for module in self.modules if module.has_one_owner)
 
     @cached_property
@@ -365,17 +379,17 @@ class ApplicationsConfig:
         return _AddressTuple(vip for vip in self.vips if vip not in self.outside_vips or vip in self.floating_vips)
 
     def placing_rules(self) -> tuple[Rule, ...]:
-        """The rules by which the filter places all TCP and UDP that it accepts.
+        """Return the rules by which the filter assigns all TCP and UDP traffic that it accepts to buckets.
 
         Without `drop_without_rule`, the ports that no rule names go by client-ip in group 0. Their index is `NO_RULE`.
         """
-        found = list(self.rules)
+        rules = list(self.rules)
         by_vip = _by_vip(self.rules)
         for vip in () if self.drop_without_rule else self.vips:
             for protocol in Protocol:
                 for gap in _gaps(by_vip[vip], protocol, ALL_PORTS):
-                    found.append(Rule(NO_RULE, "", vip, protocol, gap[0], Affinity.CLIENT_IP, 0, gap[-1]))
-        return tuple(found)
+                    rules.append(Rule(NO_RULE, "", vip, protocol, gap[0], Affinity.CLIENT_IP, 0, gap[-1]))
+        return tuple(rules)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -384,31 +398,36 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
     @property
     def fenced(self) -> frozenset[int]:
-        """The groups of modules with data: only the node that has the group may answer its clients."""
+        """The indexes of the groups of mirror modules, in which only the node that owns the group
+        may answer clients.
+        """
         return frozenset(self.replicas)
 
     @property
     def balanced(self) -> frozenset[int]:
-        """The groups in which this node's share follows load. Only the filter can measure that, and only for rules."""
+        """The indexes of the groups in which this node's share follows its load.
+
+        Only the filter can measure load, and only for rules.
+        """
         names = self.balanced_plain_groups | {
-            one.name for one in self.modules if one.rules and one.balance is Balance.LOAD
+            module.name for module in self.modules if module.rules and module.balance is Balance.LOAD
         }
         return frozenset(rule.group for rule in self.rules if self.filters and self.groups[rule.group].name in names)
 
     @property
     def access_logs(self) -> Mapping[int, tuple[Path, ...]]:
-        """The access logs of each group in `balanced` that has any."""
-        logs = {one.name: one.access_logs for one in self.modules if one.rules and one.access_logs}
+        """The paths of the access logs by group index, for each group in `balanced` that has any."""
+        logs = {module.name: module.access_logs for module in self.modules if module.rules and module.access_logs}
         return {index: logs[name] for index in self.balanced if (name := self.groups[index].name) in logs}
 
     @property
     def has_database(self) -> bool:
-        """Whether this node is one of the two nodes of a module with data."""
+        """Whether this node is one of the two nodes of a mirror module."""
         return any(module.pair is not None and self.me.name in module.pair.nodes for module in self.modules)
 
     @property
     def replicas(self) -> dict[int, frozenset[NodeId]]:
-        """By group of a module with data, the two nodes that have them."""
+        """The ids of the two nodes of each mirror module, by the index of the module's group."""
         pairs = {module.name: module.pair.nodes for module in self.modules if module.pair is not None}
         return {
             group.index: frozenset(member.id for member in self.members if member.name in pairs[group.name])
@@ -417,33 +436,40 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
         }
 
     def reached(self, host: str) -> str:
-        """Where this node serves the clients of `host`: at its own address, if a balancer outside has that VIP."""
+        """Return the address at which this node serves the clients of `host`.
+
+        That is the node's own address for `this-node` and for a VIP that only an outside balancer has, and else `host`.
+        """
         if host == THIS_NODE:
             return str(self.me.addresses[0])
         outside = next((vip for vip in self.outside_vips if str(vip) == host and vip not in self.floating_vips), None)
         if outside is None:
             return host
-        own = self.me.addresses
-        return str(next((address for address in own if address.version == outside.version), own[0]))
+        own_addresses = self.me.addresses
+        return str(next((address for address in own_addresses if address.version == outside.version), own_addresses[0]))
 
 
 def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
-    """What `before` serves and `after` does not, as `192.0.2.10:80/tcp`. Ports without a rule count if they pass."""
+    """Return the ports that `before` serves and `after` does not, each as `192.0.2.10:80/tcp`.
+
+    Ports without a rule count as served unless `drop_without_rule` is set.
+    """
     served = _by_vip(after.placing_rules())
     ended = ((old, gap) for old in before.placing_rules() for gap in _gaps(served[old.vip], old.protocol, old.ports))
     return [replace(old, port=gap[0], last_port=gap[-1]).served_at for old, gap in ended]
 
 
 def _by_vip(rules: Iterable[Rule]) -> defaultdict[Address, list[Rule]]:
-    found = defaultdict(list)
+    """Group `rules` by their VIP."""
+    rules_by_vip = defaultdict(list)
     for rule in rules:
-        found[rule.vip].append(rule)
-    return found
+        rules_by_vip[rule.vip].append(rule)
+    return rules_by_vip
 
 
 def _gaps(rules: Iterable[Rule], protocol: Protocol, within: range) -> Iterator[range]:
     """Yield the runs of ports in `within` that none of one VIP's `rules` has for this protocol."""
-    taken = sorted((one.ports.start, one.ports.stop) for one in rules if one.protocol == protocol)
+    taken = sorted((rule.ports.start, rule.ports.stop) for rule in rules if rule.protocol == protocol)
     free = within.start
     for start, stop in (*taken, (within.stop, within.stop)):
         if gap := range(free, min(start, within.stop)):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The checkers of an LVS real server, as checks that this server runs on itself."""
+"""Translates the checkers of an LVS real server into checks that this server runs on itself."""
 
 from __future__ import annotations
 
@@ -30,7 +30,10 @@ INHERITED = ("delay_loop", "connect_timeout", "retry", "virtualhost")
 def server_checks(
     server: ConfStatement, service: ConfStatement, host: str, port: int, scripts: NodeScripts
 ) -> Iterator[ModuleCheck]:
-    """Yield the checks of a real `server` of `service`, which finds itself at `host`."""
+    """Translate the checkers of the real `server` in the virtual server `service` into module checks.
+
+    The checks run on the real server, which reaches itself at `host` and by default at `port`.
+    """
     for checker in server.all("PING_CHECK", "UDP_CHECK"):
         if checker.all("require_reply"):
             checker.lose("farmd has no such check: write a [[check]] with a `command` for it")
@@ -52,18 +55,27 @@ def server_checks(
 
 
 def _nearest(scopes: Sequence[ConfStatement], *keywords: str) -> ConfStatement | None:
+    """Return the statement with one of `keywords` from the first of `scopes` that has one, or None."""
     return next(filter(None, (scope.last(*keywords) for scope in scopes)), None)
 
 
 def _number(scopes: Sequence[ConfStatement], most: float, default: float, *keywords: str) -> float:
-    if (found := _nearest(scopes, *keywords)) is None:
+    """Return the number, at most `most`, that the first of `scopes` with one of `keywords` sets, or else `default`.
+
+    Marks that statement as carried.
+    """
+    if (setting := _nearest(scopes, *keywords)) is None:
         return default
     key = {"delay_loop": "interval", "retry": "fall, which is one more"}.get(keywords[0], "timeout")
-    found.claim(Carried.PACE, key=key)
-    return found.number(0, most, is_whole=False)
+    setting.claim(Carried.PACE, key=key)
+    return setting.number(0, most, is_whole=False)
 
 
 def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str, port: int) -> Iterator[ModuleCheck]:
+    """Yield the `http`, `tcp`, `dns` or digest checks for a checker that connects to `target`, and mark its statements.
+
+    `scopes` is the checker, its real server and its virtual server.
+    """
     checker, server, _ = scopes
     is_page = checker.keyword.endswith("_GET")
     claim = Carried.PAGE_CHECK if is_page else Carried.PORT_CHECK
@@ -88,27 +100,28 @@ def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str
                 yield _digest(digest, page, at_port(str(server.address()), port))
     elif checker.keyword != "DNS_CHECK":
         if checker.keyword == "SMTP_CHECK":
-            for one in (checker, *checker.all("host", "helo_name")):
-                one.differ("a `tcp` check, which waits for no greeting")
+            for statement in (checker, *checker.all("host", "helo_name")):
+                statement.differ("a `tcp` check, which waits for no greeting")
         yield waiting_check(CheckKind.TCP, f"port-{port}", endpoint)
     elif (name := checker.last("name")) and name.value != ".":
-        for one in (checker, name, *checker.all("type")):
-            one.differ("a `dns` check, which asks for the name's address")
+        for statement in (checker, name, *checker.all("type")):
+            statement.differ("a `dns` check, which asks for the name's address")
         yield waiting_check(CheckKind.DNS, name.value, f"{name.value}@{endpoint}")
     else:
         checker.lose("a `dns` check needs a name: add one that the server knows")
 
 
 def _page(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
+    """Translate the `url` block that is first in `scopes` into an `http` check of that page on `site`."""
     url = scopes[0]
     path = url.last("path")
     host = _nearest(scopes, "virtualhost")
-    for one in filter(None, (url, path, host)):
-        one.claim(Carried.PAGE_CHECK)
+    for statement in filter(None, (url, path, host)):
+        statement.claim(Carried.PAGE_CHECK)
     page = quote(path.value.removeprefix("/"), safe=punctuation) if path else ""
     check = waiting_check(CheckKind.HTTP, f"page-{port}", f"{site}/{page}")
     regex = url.last("regex")
-    is_plain = not any(one.keyword.startswith("regex_") for one in url.block)
+    is_plain = not any(option.keyword.startswith("regex_") for option in url.block)
     if regex and is_plain and not re.search(r"[][\\^$.|?*+(){}]", regex.value):
         regex.claim(Carried.PAGE_CHECK)
         check = replace(check, text=regex.value)
@@ -116,6 +129,7 @@ def _page(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
 
 
 def _digest(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> ModuleCheck:
+    """Return a `command` check that fetches the URL of `page` with curl, and compares its MD5 sum with `digest`."""
     digest.differ("a `command` check, which needs curl on the real server; a `text` in the `http` check costs less")
     url = re.sub(rf"(?<=://){THIS_NODE}:\d+", own_endpoint, page.target, count=1)
     fetch = shlex.join(["curl", "-gks", "--noproxy", "*", *["-H", f"Host: {page.host}"] * bool(page.host), url])
@@ -123,27 +137,31 @@ def _digest(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> Modu
 
 
 def _status(url: ConfStatement) -> int | None:
+    """Return the HTTP status that the `url` block requires, or None if it names none or several.
+    Marks its statements.
+    """
     lines = url.all("status_code")
-    codes = [int(one.number(100, 599, end)) for one in lines for word in one.words[1:] for end in word.split("-")]
+    codes = [int(line.number(100, 599, end)) for line in lines for word in line.words[1:] for end in word.split("-")]
     if len(codes) == 1:
         lines[0].claim(Carried.PAGE_CHECK)
         return codes[0]
-    for one in lines or [url]:
+    for statement in lines or [url]:
         if all(code in _USUAL_STATUS for code in codes):
-            one.differ("any status from 200 to 399 passes")
+            statement.differ("any status from 200 to 399 passes")
         else:
-            one.lose("a check takes one `status`, or else 200 to 399")
+            statement.lose("a check takes one `status`, or else 200 to 399")
     return None
 
 
 def _script(checker: ConfStatement, scripts: NodeScripts) -> ModuleCheck:
+    """Translate the MISC_CHECK block `checker` into a `command` check. Raise ConfigError if it has no misc_path."""
     if (path := checker.last("misc_path")) is None:
         raise checker.line.error("this MISC_CHECK has no misc_path", 'Add misc_path "...".')
     command = scripts.command(path, Carried.SCRIPT)
     user = checker.last("user")
-    for one in filter(None, (checker, path, user)):
-        if one.fate is not LineFate.LOST:
-            one.differ("a `command` check on the real server, which needs the script and its user")
+    for statement in filter(None, (checker, path, user)):
+        if statement.fate is not LineFate.LOST:
+            statement.differ("a `command` check on the real server, which needs the script and its user")
     if dynamic := checker.last("misc_dynamic"):
         dynamic.differ("only status 1 fails, but no status sets the weight; see `sets_weight`")
         command += "; [ $? != 1 ]"

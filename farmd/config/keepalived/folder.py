@@ -24,7 +24,7 @@ _FILE = "import.json"
 
 @dataclass(frozen=True, slots=True)
 class ImportRecord:
-    """What an import has found."""
+    """The summary that an import stores in import.json, for the take-over."""
 
     modules: list[str]
     nodes: list[str]
@@ -36,13 +36,16 @@ class ImportRecord:
 
 
 def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, overwrite: bool) -> None:
-    """Write the modules for root alone, because commands may hold passwords. Raises FarmError."""
-    texts = {folder / one.name / MODULE_FILE: render_module(one) for one in imported.modules}
+    """Write the imported modules and import.json into `folder`. Raises FarmError.
+
+    Only the owner may read them, because commands may hold passwords.
+    """
+    texts = {folder / module.name / MODULE_FILE: render_module(module) for module in imported.modules}
     record = ImportRecord(
-        modules=[one.name for one in imported.modules],
+        modules=[module.name for module in imported.modules],
         nodes=list(nodes),
-        lost=[f"{one.file}:{one.line}" for one in imported.notes if one.fate is LineFate.LOST],
-        networks=sorted({str(one.network) for one in imported.addresses if one.network.num_addresses > 1}),
+        lost=[f"{note.file}:{note.line}" for note in imported.notes if note.fate is LineFate.LOST],
+        networks=sorted({str(address.network) for address in imported.addresses if address.network.num_addresses > 1}),
     )
     with writing(folder, "Name another folder with --output"):
         for path, text in texts.items():
@@ -55,7 +58,7 @@ def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, over
 
 
 def read_import(folder: Path) -> ImportRecord:
-    """What `write_import` has noted. Raises BadRequest."""
+    """Read the record that `write_import` has stored in `folder`. Raise BadRequest if it is missing or damaged."""
     try:
         return from_json(ImportRecord, json.loads(read_bytes(folder / _FILE)), is_strict=True)
     except (ConfigError, ValueError, TypeError, KeyError):

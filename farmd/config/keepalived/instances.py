@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One node's VRRP as modules: one for each sync group, and one for each instance outside of a group."""
+"""Translates one node's VRRP settings: one module for each sync group, and one for each instance outside of a group."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _NO = ("off", "false", "no")
 
 @dataclass(frozen=True, slots=True)
 class NodeInstance:
-    """What one node's file says about VIPs that move together."""
+    """A VRRP instance or sync group as one node's file defines it: VIPs that move together, and their settings."""
 
     name: str
     statement: ConfStatement
@@ -40,14 +40,19 @@ class NodeInstance:
 
 def vips_in(holder: ConfStatement) -> set[Address]:
     """Return the VIPs of an instance, or of a whole file. Raises ConfigError."""
-    return {_address(entry).ip for one in holder.walk() if one.keyword in _VIP_BLOCKS for entry in one.block}
+    return {
+        _address(entry).ip
+        for statement in holder.walk()
+        if statement.keyword in _VIP_BLOCKS
+        for entry in statement.block
+    }
 
 
 class VrrpInstances:
     """Translates the instances of one node's file, and marks their statements."""
 
     def __init__(self, top: ConfStatement, scripts: NodeScripts, farmed: Collection[Address]) -> None:
-        """The VIPs `farmed` go to modules of mode `farm`."""
+        """Prepare to translate the parsed file `top`. The VIPs in `farmed` go to modules of mode `farm` instead."""
         self._top = top
         self._scripts = scripts
         self._farmed = farmed
@@ -55,14 +60,17 @@ class VrrpInstances:
         self._routing = VirtualRouting(top)
 
     def translate(self, *, is_node: bool) -> list[NodeInstance]:
-        """Return those that have a VIP. `is_node`: the file's server is in the cluster. Raises ConfigError."""
+        """Translate the sync groups and instances that have a VIP which farmd can float. Raises ConfigError.
+
+        `is_node` says whether the file's server is in the cluster.
+        """
         waiting: dict[str, ConfStatement] = {}
         for instance in self._top.all("vrrp_instance"):
             if waiting.setdefault(instance.value, instance) is not instance:
                 raise instance.line.error(f"two instances are named {instance.value}", "Rename one of them.")
         units = {group: _take_members(group, waiting) for group in self._top.all("vrrp_sync_group")}
         units |= {instance: [instance] for instance in waiting.values()}
-        found = []
+        translated = []
         for head, members in units.items():
             vips = {vip for member in members for vip in vips_in(member)}
             statements = dict.fromkeys([head, *members])
@@ -70,21 +78,24 @@ class VrrpInstances:
                 head.claim(Unneeded.NO_MEMBER)
                 head.block.clear()
             elif vips and vips.issubset(self._farmed):
-                for one in statements:
-                    _drop_director(one)
+                for statement in statements:
+                    _drop_director(statement)
             elif not is_node or all(vip.is_link_local or vip in self._farmed for vip in vips):
                 outside = "it has a VIP that goes to no farm, and this director is not in the cluster"
-                for one in statements:
-                    one.lose("it has no VIP that farmd can serve" if is_node else outside)
+                for statement in statements:
+                    statement.lose("it has no VIP that farmd can serve" if is_node else outside)
             else:
-                found.append(self._instance(head) if head in members else self._group(head, members))
-        return found
+                translated.append(self._instance(head) if head in members else self._group(head, members))
+        return translated
 
     def _group(self, group: ConfStatement, members: list[ConfStatement]) -> NodeInstance:
+        """Merge the `members` of the sync group `group` into one instance, with the first member's priority and
+        preemption.
+        """
         group.claim(Carried.SYNC_GROUP)
         weighted = group.all("sync_group_tracking_weight", "global_tracking")
-        for one in weighted:
-            one.claim(Carried.MEMBER_WEIGHTS)
+        for statement in weighted:
+            statement.claim(Carried.MEMBER_WEIGHTS)
         parts = [self._instance(member, Tracker.INSTANCE if weighted else Tracker.MEMBER) for member in members]
         first = parts[0]
         for part in parts[1:]:
@@ -92,7 +103,7 @@ class VrrpInstances:
                 part.statement.differ(f"priority and preemption of {first.name} count for the group")
             elif any(check.weight for check in set(part.checks) ^ set(first.checks)):
                 part.statement.differ("the weighted checks of all members count for the whole group")
-        own = self._tracked.checks(
+        group_checks = self._tracked.checks(
             group, Tracker.GROUP_OF_OWNER if _OWNER in map(_priority, members) else Tracker.GROUP
         )
         return replace(
@@ -101,12 +112,15 @@ class VrrpInstances:
             statement=group,
             addresses=tuple(address for part in parts for address in part.addresses),
             interfaces=tuple(name for part in parts for name in part.interfaces),
-            checks=_once([*(check for part in parts for check in part.checks), *own]),
+            checks=_once([*(check for part in parts for check in part.checks), *group_checks]),
             hooks=(*(hook for part in parts for hook in part.hooks), *self._notifies(group)),
             routes=tuple(route for part in parts for route in part.routes),
         )
 
     def _instance(self, instance: ConfStatement, tracker: Tracker = Tracker.INSTANCE) -> NodeInstance:
+        """Translate a `vrrp_instance` block, and mark its statements. `tracker` decides how the weights of its checks
+        count.
+        """
         instance.claim(Carried.INSTANCE)
         priority = _priority(instance)
         if priority == _OWNER and tracker is Tracker.INSTANCE:
@@ -117,8 +131,8 @@ class VrrpInstances:
             primary = named.value
         devices = {entry: dict(pairwise(entry.words)).get("dev", primary) for entry in self._vip_lines(instance)}
         watched = [*(device for entry, device in devices.items() if "no_track" not in entry.words), primary]
-        for one in instance.all("dont_track_primary"):
-            for statement in filter(None, (one, named)):
+        for setting in instance.all("dont_track_primary"):
+            for statement in filter(None, (setting, named)):
                 statement.claim(Carried.UNTRACKED_INTERFACE)
             watched = [name for name in watched if name != primary]
         checks = list(self._tracked.checks(instance, tracker, primary))
@@ -138,16 +152,17 @@ class VrrpInstances:
         )
 
     def _preemption(self, instance: ConfStatement, *, is_owner: bool) -> tuple[bool, float]:
+        """Return whether `instance` takes the VIP back from a node of lower priority, and after how many seconds."""
         switch = instance.last("preempt", "nopreempt")
         delay = instance.last("preempt_delay")
-        strict = [one for block in self._top.all("global_defs") for one in block.all("vrrp_strict")]
+        strict = [setting for block in self._top.all("global_defs") for setting in block.all("vrrp_strict")]
         strict += instance.all("strict_mode")
         is_strict = bool(strict) and strict[-1].words[-1] not in _NO
         if switch:
             switch.claim(Carried.PREEMPTION)
         if is_owner or (_begins_as_master(instance) and not is_strict):
-            for one in instance.all("nopreempt", "preempt_delay"):
-                one.claim(Unneeded.ALWAYS_PREEMPTS)
+            for setting in instance.all("nopreempt", "preempt_delay"):
+                setting.claim(Unneeded.ALWAYS_PREEMPTS)
             return True, 0.0
         preempts = switch is None or switch.keyword == "preempt"
         if delay and preempts and not is_strict:
@@ -158,6 +173,9 @@ class VrrpInstances:
         return preempts, 0.0
 
     def _vip_lines(self, instance: ConfStatement) -> Iterator[ConfStatement]:
+        """Yield the address lines of `instance` that become floating VIPs, and mark the outcome of
+        every address line.
+        """
         for block in instance.all(*_VIP_BLOCKS):
             block.claim(Carried.VIP)
             for entry in block.block:
@@ -176,6 +194,7 @@ class VrrpInstances:
                     yield entry
 
     def _notifies(self, holder: ConfStatement) -> Iterator[ModuleHook]:
+        """Yield a hook for each `notify` script of the instance or sync group `holder`."""
         for on in (*HookState, None):
             if (named := holder.first("notify" if on is None else f"notify_{on}")) is None:
                 continue
@@ -190,6 +209,7 @@ class VrrpInstances:
 
 
 def _take_members(group: ConfStatement, waiting: dict[str, ConfStatement]) -> list[ConfStatement]:
+    """Remove the instances that the sync group `group` names from `waiting`, and return them."""
     members = []
     if block := group.first("group"):
         block.claim(Carried.SYNC_GROUP)
@@ -201,18 +221,26 @@ def _take_members(group: ConfStatement, waiting: dict[str, ConfStatement]) -> li
 
 
 def _drop_director(holder: ConfStatement) -> None:
-    """Of an instance whose VIPs all go to farms, report only what does more than choose the director."""
+    """Mark an instance or sync group whose VIPs all go to farms as unneeded, since it only chose the LVS director.
+
+    Only its notify scripts, VIPs and routes stay in the report.
+    """
     holder.claim(Unneeded.DIRECTOR)
-    holder.block = [one for one in holder.block if one.keyword.startswith(("notify", "virtual_ip", "virtual_routes"))]
-    for one in holder.block:
-        one.block.clear()
-        if one.keyword in _VIP_BLOCKS:
-            one.differ("these go to a farm, with only the ports of their virtual servers")
+    holder.block = [
+        statement
+        for statement in holder.block
+        if statement.keyword.startswith(("notify", "virtual_ip", "virtual_routes"))
+    ]
+    for kept in holder.block:
+        kept.block.clear()
+        if kept.keyword in _VIP_BLOCKS:
+            kept.differ("these go to a farm, with only the ports of their virtual servers")
         else:
-            one.differ("left out: a farm has no master")
+            kept.differ("left out: a farm has no master")
 
 
 def _address(entry: ConfStatement) -> IPv4Interface | IPv6Interface:
+    """Parse the address with its prefix that begins the line `entry`. Raise ConfigError if it is invalid."""
     try:
         return ip_interface(entry.keyword)
     except ValueError:
@@ -221,10 +249,12 @@ def _address(entry: ConfStatement) -> IPv4Interface | IPv6Interface:
 
 
 def _begins_as_master(instance: ConfStatement) -> bool:
+    """Return whether the VRRP `instance` has `state MASTER`."""
     return any(state.value == "MASTER" for state in instance.all("state"))
 
 
 def _priority(instance: ConfStatement) -> int:
+    """Return the VRRP priority of `instance`, or keepalived's default, and mark the statements that set it."""
     for state in instance.all("state"):
         state.claim(Unneeded.STATE)
     if named := instance.last("priority"):
@@ -239,9 +269,11 @@ def _priority(instance: ConfStatement) -> int:
 
 
 def _once(checks: Iterable[ModuleCheck]) -> tuple[ModuleCheck, ...]:
-    """What is tracked twice counts once: without a weight if one has none, else with the last weight."""
-    found: dict[tuple[str, str], ModuleCheck] = {}
+    """Return `checks` with each target only once: without a weight if any duplicate has none, else with the last
+    weight.
+    """
+    by_target: dict[tuple[str, str], ModuleCheck] = {}
     for check in checks:
-        if found.setdefault((check.resource, check.target), check).weight:
-            found[check.resource, check.target] = check
-    return tuple(found.values())
+        if by_target.setdefault((check.resource, check.target), check).weight:
+            by_target[check.resource, check.target] = check
+    return tuple(by_target.values())

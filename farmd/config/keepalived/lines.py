@@ -31,7 +31,7 @@ class ConfLine:
     code: str
 
     def error(self, cause: str, next_step: str) -> ConfigError:
-        """The error for a mistake in this line."""
+        """Return a ConfigError with `cause` and `next_step` that points at this line."""
         return ConfigError((Problem(str(self.file), self.number, 1, cause, next_step),))
 
 
@@ -49,23 +49,33 @@ class ConfLines:
         """Each name behind an `@`, and its first line."""
 
     def read(self) -> list[ConfLine]:
-        """All lines that count. Raises ConfigError."""
+        """Return the file's lines after expanding includes, conditions, parameters and loops. Raises ConfigError."""
         return list(self._file(self._path, 0))
 
     def _file(self, path: Path, depth: int) -> Iterator[ConfLine]:
+        """Yield the expanded lines of the file `path`, without comments. `depth` is the level of nesting."""
         texts = decode_anyhow(read_bytes(path, "Name a keepalived.conf.")).replace("\r", "").split("\n")
         # An empty line ends a definition of several lines, and a comment does not.
-        lines = (ConfLine(path, at, code) for at, text in enumerate(texts, 1) if (code := _decomment(text)) or not text)
+        lines = (
+            ConfLine(path, number, code)
+            for number, text in enumerate(texts, 1)
+            if (code := _decomment(text)) or not text
+        )
         self._open_files.append(path)
         yield from self._lines(lines, depth)
         self._open_files.pop()
 
     def _lines(self, lines: Iterable[ConfLine], depth: int) -> Iterator[ConfLine]:
+        """Expand each of `lines`, and yield the resulting lines. `depth` is the level of nesting."""
         rest = iter(lines)
         for line in rest:
             yield from self._line(line, rest, depth)
 
     def _line(self, line: ConfLine, rest: Iterator[ConfLine], depth: int) -> Iterator[ConfLine]:
+        """Yield what `line` expands to, after its condition, parameters, loop or include. Raises ConfigError.
+
+        A parameter's definition yields nothing, and takes its continuation lines from `rest`.
+        """
         self._count += 1
         text = line.code
         if self._count > _MOST_LINES:
@@ -78,16 +88,20 @@ class ConfLines:
             self.conditions.setdefault(name.removeprefix("^"), line)
             if (name.removeprefix("^") == self._id) is not name.startswith("^"):
                 yield from self._line(replace(line, code=tail), rest, depth + 1)
-        elif found := _DEFINITION.fullmatch(text):
-            self._values[found[1]] = _body(replace(line, code=found[2]), rest) if text.endswith("\\") else found[2]
+        elif directive := _DEFINITION.fullmatch(text):
+            self._values[directive[1]] = (
+                _body(replace(line, code=directive[2]), rest) if text.endswith("\\") else directive[2]
+            )
         elif text.startswith(("~SEQ", "~LST")):
             yield from self._loop(line, depth)
-        elif (found := _USE.fullmatch(text)) and isinstance(body := self._values.get(found[1] or found[2]), list):
+        elif (directive := _USE.fullmatch(text)) and isinstance(
+            body := self._values.get(directive[1] or directive[2]), list
+        ):
             yield from self._lines(body, depth + 1)
         elif (filled := _USE.sub(self._value, text)) != text:
             yield from self._line(replace(line, code=filled.strip(" \t")), rest, depth + 1)
-        elif found := _INCLUDE.fullmatch(text):
-            for path in self._included(line, found[1], found[2].strip('"')):
+        elif directive := _INCLUDE.fullmatch(text):
+            for path in self._included(line, directive[1], directive[2].strip('"')):
                 yield from self._file(path, depth + 1)
         elif text:
             for name, character in _ESCAPED.items():
@@ -95,7 +109,7 @@ class ConfLines:
             yield replace(line, code=text)
 
     def _value(self, use: re.Match[str]) -> str:
-        """A parameter that is not defined stays as it is."""
+        """Return the value of the `$NAME` matched by `use`. An undefined or multi-line parameter stays as it is."""
         name = use[1] or use[2]
         if name == "_PWD" and name not in self._values:
             folder, copy = self._open_files[-1].absolute().parent, self._path.absolute().parent
@@ -104,22 +118,29 @@ class ConfLines:
         return value if isinstance(value, str) else use[0]
 
     def _loop(self, line: ConfLine, depth: int) -> Iterator[ConfLine]:
+        """Yield the body of the `~SEQ` or `~LST` loop in `line`, expanded once for each value. Raises ConfigError."""
         try:
-            if not (found := _LOOP.fullmatch(line.code)):
+            if not (loop := _LOOP.fullmatch(line.code)):
                 raise ValueError
-            inside = _USE.sub(self._value, found[2])
-            for values in _list(inside) if found[1] == "LST" else _sequence(inside, is_hex=found[1] == "SEQx"):
+            inside = _USE.sub(self._value, loop[2])
+            for values in _list(inside) if loop[1] == "LST" else _sequence(inside, is_hex=loop[1] == "SEQx"):
                 self._values |= values
-                yield from self._line(replace(line, code=found[3]), iter(()), depth + 1)
+                yield from self._line(replace(line, code=loop[3]), iter(()), depth + 1)
         except ValueError:
             step = "Write it as ~SEQ(N, 1, 4) or ~LST(N, a, b), before the text to repeat."
             raise line.error("this loop cannot be read", step) from None
 
     def _included(self, line: ConfLine, variant: str, pattern: str) -> Iterator[Path]:
+        """Yield the files that the include `pattern` in `line` matches. Raise ConfigError if a file includes itself.
+
+        An include that should have matched is added to `unmatched`. `variant` is the letter after `include`, if any.
+        """
         folder = self._open_files[-1].parent
         if Path(pattern).is_relative_to(self._home):
             folder, pattern = self._path.parent, str(Path(pattern).relative_to(self._home))
-        names = (name for one in _alternatives(pattern) for name in sorted(glob.glob(one, root_dir=folder)))
+        names = (
+            name for alternative in _alternatives(pattern) for name in sorted(glob.glob(alternative, root_dir=folder))
+        )
         paths = [folder / name for name in names if (folder / name).is_file()]
         if not paths and (variant in ("m", "w", "a") or not glob.has_magic(pattern)):
             self.unmatched.append(line)
@@ -132,7 +153,10 @@ class ConfLines:
 
 
 def _decomment(text: str) -> str:
-    """`#` and `!` begin a comment outside of double quotes. A backslash at the end stays, even behind a comment."""
+    """Return the line `text` without its comment, which `#` or `!` begins outside of double quotes.
+
+    A backslash at the end stays, even behind a comment.
+    """
     kept, is_quoted = "", False
     for piece in re.findall(r"\\.|.", text):
         if piece in ("#", "!") and not is_quoted:
@@ -143,7 +167,7 @@ def _decomment(text: str) -> str:
 
 
 def _body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
-    """The lines of a definition, up to the first one without a backslash at its end."""
+    """Return the lines of a multi-line definition: `first`, and those of `rest` up to one without a final backslash."""
     lines = [first]
     while lines[-1].code.endswith("\\") and (following := next(rest, None)):
         lines.append(following)
@@ -151,7 +175,10 @@ def _body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
 
 
 def _sequence(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
-    """`N, [start, [step,]] end`. Raises ValueError."""
+    """Yield the variable's value for each round of a `~SEQ` with the arguments `N, [start, [step,]] end`.
+
+    Raises ValueError if `text` is malformed.
+    """
     name, *words = (word.strip() for word in text.split(","))
     *before, end = (int(word, 8 if re.fullmatch("-?0[0-7]+", word) else 0) for word in words)
     if len(before) > 2:
@@ -163,7 +190,10 @@ def _sequence(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
 
 
 def _list(text: str) -> Iterator[dict[str, str]]:
-    """`N, a, b`, or `{N, M}, {a, b}, {c, d}`. Raises ValueError."""
+    """Yield the variables' values for each round of a `~LST` with the arguments `N, a, b` or `{N, M}, {a, b}, {c, d}`.
+
+    Raises ValueError if `text` is malformed.
+    """
     groups = re.findall(r"\{([^}]*)\}", text) if text.lstrip().startswith("{") else text.split(",")
     names, *rows = ([word.strip() for word in group.split(",")] for group in groups)
     for row in rows:
@@ -171,13 +201,15 @@ def _list(text: str) -> Iterator[dict[str, str]]:
 
 
 def _alternatives(pattern: str) -> list[str]:
-    """The patterns that `{a,b}` stands for."""
+    """Expand the shell-style braces `{a,b}` in `pattern` into separate patterns, at most `_MOST_PATTERNS`."""
     done: list[str] = []
     waiting = [pattern]
     while waiting and len(done) < _MOST_PATTERNS:
-        one = waiting.pop(0)
-        if found := re.search(r"\{([^{}]*)\}", one):
-            waiting[:0] = [one[: found.start()] + part + one[found.end() :] for part in found[1].split(",")]
+        candidate = waiting.pop(0)
+        if braces := re.search(r"\{([^{}]*)\}", candidate):
+            waiting[:0] = [
+                candidate[: braces.start()] + part + candidate[braces.end() :] for part in braces[1].split(",")
+            ]
         else:
-            done.append(one)
+            done.append(candidate)
     return list(dict.fromkeys(done))

@@ -43,7 +43,7 @@ class NodeFile:
 
 @dataclass(frozen=True, slots=True)
 class LineNote:
-    """What became of one statement."""
+    """One row of the import's report: a statement of keepalived.conf, and its outcome in farmd."""
 
     file: str
     line: int
@@ -74,7 +74,7 @@ def import_files(
     cluster: FarmConfig | None = None,
     real_servers: Mapping[Address, str] | None = None,
 ) -> Imported:
-    """Translate the files. Raises ConfigError.
+    """Translate the nodes' keepalived.conf `files` into modules, with a note for each line. Raises ConfigError.
 
     `nodes`: those of the cluster, if it is known; a file of another server is that of an LVS director. `user` runs
     scripts by default. `real_servers` has the nodes' addresses that `cluster` does not know.
@@ -82,10 +82,12 @@ def import_files(
     members = cluster.nodes if cluster else ()
     by_address = {address: node.name for node in members for address in node.addresses} | dict(real_servers or {})
     first = frozenset(node.addresses[0] for node in members)
-    tops = {file: _read(file, home, {one.config_id for one in files}) for file in files}
+    tops = {file: _read(file, home, {other.config_id for other in files}) for file in files}
     scripts = {file: _scripts(top, file, home, user) for file, top in tops.items()}
     farms = _farms(
-        one for file in files for one in VirtualServers(tops[file], scripts[file], by_address, first).translate()
+        service
+        for file in files
+        for service in VirtualServers(tops[file], scripts[file], by_address, first).translate()
     )
     farmed = {service.rule.vip for farm in farms for service in farm}
     joined: list[dict[str, NodeInstance]] = []
@@ -93,7 +95,7 @@ def import_files(
         for instance in VrrpInstances(top, scripts[file], farmed).translate(is_node=not nodes or file.node in nodes):
             _join(joined, file.node, instance)
         mark_rest(top, len(scripts[file].vips))
-    statements = [one for top in tops.values() for one in top.walk() if one.fate is not None]
+    statements = [statement for top in tops.values() for statement in top.walk() if statement.fate is not None]
     notes = tuple(dict.fromkeys(map(_note, statements)))
     if not (joined or farms):
         raise _nothing_to_import(files[0].path, notes)
@@ -117,13 +119,17 @@ def import_files(
     if cluster and len(cluster.members) == 2 and not cluster.tiebreaker:
         advice.append("Unlike VRRP, a node that boots waits for the other one: see `farmctl help from-keepalived`")
     refuse_excess(zip(modules, origins, strict=True), cluster)
-    addresses = (address for instances in joined for one in instances.values() for address in one.addresses)
-    claims = frozenset(one.claimed for one in statements if one.claimed)
+    addresses = (
+        address for instances in joined for node_instance in instances.values() for address in node_instance.addresses
+    )
+    claims = frozenset(statement.claimed for statement in statements if statement.claimed)
     return Imported(tuple(modules), notes, tuple(advice), tuple(dict.fromkeys(addresses)), claims)
 
 
 def _read(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
-    """Parse a file. Includes and conditions that lead nowhere become lost statements."""
+    """Parse one node's keepalived.conf. Includes that match no file, and `@` names not in `ids`, become lost
+    statements.
+    """
     reader = ConfLines(file.path, file.config_id, home)
     top = parse(reader.read(), ConfLine(file.path, 0, ""))
     says = f"no file matches; the folder of {file.path} stands for {home}"
@@ -136,6 +142,7 @@ def _read(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
 
 
 def _scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeScripts:
+    """Return the `NodeScripts` of the parsed file `top`. A `script_user` in global_defs replaces the default `user`."""
     scripts = NodeScripts(file.path.parent, home, user, frozenset(map(str, vips_in(top))))
     for block in top.all("global_defs"):
         block.claim(Unneeded.OWN_SETTING)
@@ -146,16 +153,21 @@ def _scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeS
 
 
 def _nothing_to_import(path: Path, notes: Sequence[LineNote]) -> ConfigError:
-    lost = [one for one in notes if one.fate is LineFate.LOST]
+    """Return the error for files that give no module. It lists the first lost lines in `notes`, if there are any."""
+    lost = [note for note in notes if note.fate is LineFate.LOST]
     if lost:
         step = "The file has nothing else that farmd can serve. See `farmctl help from-keepalived`."
-        return ConfigError(tuple(Problem(one.file, one.line, 1, f"{one.text}: {one.says}", step) for one in lost[:8]))
+        return ConfigError(
+            tuple(Problem(note.file, note.line, 1, f"{note.text}: {note.says}", step) for note in lost[:8])
+        )
     step = "Name the file that has them. If it includes others, copy its whole folder."
     return ConfigError.of_file(path, "it has no vrrp_instance and no virtual_server", step)
 
 
 def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
-    """Group services by their pools. Where directors disagree about a service, the first counts."""
+    """Group virtual services that have the same pool of real servers. If directors define one differently, the first
+    wins.
+    """
     known: dict[object, VirtualService] = {}
     farms: list[list[VirtualService]] = []
     for service in services:
@@ -164,7 +176,7 @@ def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
             if first != service:
                 line = first.statement.line
                 service.statement.differ(f"{line.file}:{line.number} has other settings for it, and those count")
-        elif farm := next((one for one in farms if one[0].pool == service.pool), None):
+        elif farm := next((candidate for candidate in farms if candidate[0].pool == service.pool), None):
             farm.append(service)
         else:
             farms.append([service])
@@ -172,13 +184,14 @@ def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
 
 
 def _farm_module(name: str, services: Sequence[VirtualService], nodes: Sequence[str]) -> ModuleConfig:
+    """Build a module of mode `farm` from virtual `services` that share a pool. Other `nodes` get the weight 0."""
     pool = services[0].pool
     everyone = list(dict.fromkeys([*pool.weights, *nodes]))
     return ModuleConfig(
         name=name,
         folder=Path(name),
-        vips=tuple(dict.fromkeys(one.rule.vip for one in services)),
-        rules=tuple(one.rule for one in services),
+        vips=tuple(dict.fromkeys(service.rule.vip for service in services)),
+        rules=tuple(service.rule for service in services),
         weights={node: pool.weights.get(node, 0) for node in everyone},
         checks=_checks({node: pool.checks.get(node, ()) for node in everyone}),
         balance=pool.balance,
@@ -186,6 +199,7 @@ def _farm_module(name: str, services: Sequence[VirtualService], nodes: Sequence[
 
 
 def _note(statement: ConfStatement) -> LineNote:
+    """Return the report's row for `statement`. The value of a password is left out."""
     line, is_secret = statement.line, statement.keyword in _SECRET
     assert statement.fate is not None
     text = statement.keyword if is_secret else " ".join(line.code.split())
@@ -193,12 +207,16 @@ def _note(statement: ConfStatement) -> LineNote:
 
 
 def _vips(instance: NodeInstance) -> set[object]:
+    """Return the VIPs of `instance`, without their prefix lengths."""
     return {address.ip for address in instance.addresses}
 
 
 def _join(joined: list[dict[str, NodeInstance]], node: str, instance: NodeInstance) -> None:
-    """Instances of two nodes are the same if they share a VIP. Their names may differ."""
-    same = [known for known in joined if any(_vips(one) & _vips(instance) for one in known.values())]
+    """Add `node`'s `instance` to the entry of `joined` that shares a VIP with it, or else as a new entry.
+
+    The names may differ between nodes. Raises ConfigError if it matches several entries, or one that has this node.
+    """
+    same = [known for known in joined if any(_vips(member) & _vips(instance) for member in known.values())]
     if len(same) > 1 or (same and node in same[0]):
         other = same[0].get(node) or next(iter(same[0].values()))
         cause = f"{instance.name} shares only some of its VIPs, or its node, with {other.name}"
@@ -211,22 +229,27 @@ def _join(joined: list[dict[str, NodeInstance]], node: str, instance: NodeInstan
 
 
 def _free_name(wanted: str, modules: Sequence[ModuleConfig]) -> str:
+    """Turn `wanted` into a valid module name that none of `modules` has, adding a number if needed."""
     name = re.sub(r"[^A-Za-z0-9_-]+", "-", wanted).strip("-_")[:26] or "vip"
-    taken = [one.name for one in modules]
+    taken = [module.name for module in modules]
     names = (name, *(f"{name}-{number}" for number in range(2, len(taken) + 4)))
-    return next(one for one in names if one not in (*taken, "default"))
+    return next(candidate for candidate in names if candidate not in (*taken, "default"))
 
 
 def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[str]) -> ModuleConfig:
-    vips = tuple(dict.fromkeys(address.ip for one in instances.values() for address in one.addresses))
-    checks = _checks({node: one.checks for node, one in instances.items()})
+    """Build a single-instance module with floating VIPs from the same VRRP instance in each node's file.
+
+    Those of `nodes` that lack the instance get the priority 0.
+    """
+    vips = tuple(dict.fromkeys(address.ip for instance in instances.values() for address in instance.addresses))
+    checks = _checks({node: instance.checks for node, instance in instances.items()})
     # Without weights, it does not matter whether the nodes of the lowest priority preempt.
-    lowest = 0 if any(check.weight for check in checks) else min(one.priority for one in instances.values())
-    deciding = {node: one for node, one in instances.items() if one.priority > lowest} or instances
-    preempting = tuple(node for node, one in deciding.items() if one.preempts)
-    first = max((instances[node] for node in preempting), key=lambda one: one.priority, default=None)
-    hooks = _shared({node: one.hooks for node, one in instances.items()})
-    routes = _shared({node: one.routes for node, one in instances.items()})
+    lowest = 0 if any(check.weight for check in checks) else min(instance.priority for instance in instances.values())
+    deciding = {node: instance for node, instance in instances.items() if instance.priority > lowest} or instances
+    preempting = tuple(node for node, instance in deciding.items() if instance.preempts)
+    first = max((instances[node] for node in preempting), key=lambda instance: instance.priority, default=None)
+    hooks = _shared({node: instance.hooks for node, instance in instances.items()})
+    routes = _shared({node: instance.routes for node, instance in instances.items()})
     return ModuleConfig(
         name=name,
         folder=Path(name),
@@ -239,39 +262,46 @@ def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[st
         failback_delay_s=first.delay_s if first else 0.0,
         checks=checks,
         hooks=tuple(hooks),
-        routes=tuple(sorted(routes, key=lambda one: one.is_rule)),
+        routes=tuple(sorted(routes, key=lambda route: route.is_rule)),
     )
 
 
 def _checks(by_node: Mapping[str, Sequence[ModuleCheck]]) -> tuple[ModuleCheck, ...]:
+    """Merge the checks of all nodes into one list, and number the names that would collide."""
     checks: list[ModuleCheck] = []
     for check in _shared(by_node):
-        is_taken = any(one.resource == check.resource for one in checks)
+        is_taken = any(earlier.resource == check.resource for earlier in checks)
         checks.append(replace(check, name=f"{check.name}-{len(checks) + 1}") if is_taken else check)
     return tuple(checks)
 
 
 def _shared(by_node: Mapping[str, Sequence[T]]) -> Iterator[T]:
-    """Each check, hook or route once. One that only some nodes have names them."""
-    for one in dict.fromkeys(one for each in by_node.values() for one in each):
-        having = tuple(node for node, each in by_node.items() if one in each)
-        yield one if len(having) == len(by_node) else replace(one, nodes=having)
+    """Yield each distinct check, hook or route in `by_node` once. If only some nodes have it, its
+    `nodes` names them.
+    """
+    for entry in dict.fromkeys(entry for entries in by_node.values() for entry in entries):
+        having = tuple(node for node, entries in by_node.items() if entry in entries)
+        yield entry if len(having) == len(by_node) else replace(entry, nodes=having)
 
 
 def _advice(module: ModuleConfig, instances: Mapping[str, NodeInstance], nodes: Sequence[str]) -> Iterator[str]:
+    """Yield advice about an imported floating `module`: where the nodes' files differ, and whether all could serve."""
     name = module.name
     if others := [node for node in nodes if node not in instances]:
         yield f"{name}: keepalived does not run it on {listed(others)}, so it never moves there (priority 0)"
-    if len({frozenset(_vips(one)) for one in instances.values()}) > 1:
+    if len({frozenset(_vips(instance)) for instance in instances.values()}) > 1:
         yield f"{name}: the nodes' files name different VIPs, and the module has them all"
-    if len(instances) > 1 and len({one.priority for one in instances.values()}) == 1:
+    if len(instances) > 1 and len({instance.priority for instance in instances.values()}) == 1:
         yield f"{name}: all nodes have the same priority. If their files differ, name each as NODE=FILE"
-    if len({one.delay_s for one in instances.values() if one.preempts and one.delay_s}) > 1:
+    if len({instance.delay_s for instance in instances.values() if instance.preempts and instance.delay_s}) > 1:
         yield f"{name}: the nodes' preempt_delay differs; that of the highest priority counts for all"
-    if len(interfaces := sorted({each for one in instances.values() for each in one.interfaces})) > 1:
+    if (
+        len(interfaces := sorted({interface for instance in instances.values() for interface in instance.interfaces}))
+        > 1
+    ):
         yield f"{name}: on each node, `interfaces` in farm.toml must name those of {listed(interfaces)} that it uses"
     watched = " ".join(f"{check.name} {check.target}" for check in module.checks)
-    if template := next((one for pattern, one in _SHARABLE.items() if re.search(pattern, watched)), ""):
+    if template := next((candidate for pattern, candidate in _SHARABLE.items() if re.search(pattern, watched)), ""):
         command = f"farmctl module add {template} --vip {module.vips[0]}"
         yield f"{name}: only one node serves. With `{command}` in its place, all nodes would"
     else:

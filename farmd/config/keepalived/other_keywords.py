@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fate of the lines that lead to nothing in a module."""
+"""Decides the outcome of the keepalived.conf lines that lead to nothing in a module."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ UNNEEDED_KEYWORDS = {
     Unneeded.ANNOUNCEMENTS: tuple(f"{start}garp_{end}" for start in ("", "vrrp_") for end in _GARP),
     Unneeded.UNUSED: ("vrrp_script", "vrrp_track_process", "track_file", "vrrp_track_file", "virtual_server_group"),
 }  # fmt: skip
-"""Words and no patterns, so that a scenario can have each of them."""
+"""Literal keywords and no patterns, so that a test scenario can cover each of them."""
 
 _LOST = {
     "static_(ipaddress|routes|rules)": "move these into the node's own network configuration",
@@ -69,28 +69,33 @@ _REFRESHES_PER_S = 5
 
 
 def mark_rest(holder: ConfStatement, vips: int) -> None:
-    """Give a fate to each statement below `holder` that has none. The file has so many `vips`."""
-    for one in holder.block:
-        if one.fate is not None:
-            if one.fate is not LineFate.LOST:
-                mark_rest(one, vips)
-        elif claim := _claim(one, vips):
-            one.claim(claim)
-        elif says := _looked_up(_LOST, one):
-            one.lose(says)
-        elif says := _looked_up(_DIFFERING, one):
-            one.differ(says)
-        elif holder.keyword == "global_defs" or one.keyword in _OF_THE_PROCESS:
-            one.differ("left out: farmd has no such setting")
+    """Mark each statement below `holder` that has no outcome yet as unneeded, differing or lost.
+
+    `vips` is the number of VIPs in the file.
+    """
+    for statement in holder.block:
+        if statement.fate is not None:
+            if statement.fate is not LineFate.LOST:
+                mark_rest(statement, vips)
+        elif claim := _claim(statement, vips):
+            statement.claim(claim)
+        elif says := _looked_up(_LOST, statement):
+            statement.lose(says)
+        elif says := _looked_up(_DIFFERING, statement):
+            statement.differ(says)
+        elif holder.keyword == "global_defs" or statement.keyword in _OF_THE_PROCESS:
+            statement.differ("left out: farmd has no such setting")
         else:
-            one.lose("the import does not know this word here; ask `keepalived --config-test`")
+            statement.lose("the import does not know this word here; ask `keepalived --config-test`")
 
 
 def _looked_up(patterns: dict[str, str], statement: ConfStatement) -> str:
+    """Return the text in `patterns` whose regular expression matches the keyword of `statement`, or ""."""
     return next((says for pattern, says in patterns.items() if re.fullmatch(pattern, statement.keyword)), "")
 
 
 def _claim(statement: ConfStatement, vips: int) -> Unneeded | None:
+    """Return why farmd does not need `statement` in a file with `vips` VIPs, or None if no such reason is known."""
     keyword = statement.keyword
     if re.fullmatch(r"[0-9]*\.?[0-9]+", statement.words[-1]):
         time_s = float(statement.words[-1])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`virtual_routes` and `virtual_rules`. Their lines are those of `ip`, but for a few words."""
+"""Translates `virtual_routes` and `virtual_rules`. Their syntax is that of `ip`, but for a few words."""
 
 from __future__ import annotations
 
@@ -20,8 +20,14 @@ class VirtualRouting:
     """The routes and rules of one node's file."""
 
     def __init__(self, top: ConfStatement) -> None:
+        """Number the routing rules in the parsed file `top` that have no preference, as keepalived does."""
         numbers = {is_v6: count(_FIRST_PREFERENCE, -1) for is_v6 in (False, True)}
-        rules = (rule for one in top.walk() if one.keyword in ("static_rules", "virtual_rules") for rule in one.block)
+        rules = (
+            rule
+            for statement in top.walk()
+            if statement.keyword in ("static_rules", "virtual_rules")
+            for rule in statement.block
+        )
         self._preferences = {
             rule: next(numbers[_is_v6(rule)])
             for rule in rules
@@ -29,17 +35,19 @@ class VirtualRouting:
         }
 
     def routes(self, instance: ConfStatement) -> Iterator[ModuleRoute]:
-        """Yield the routes and rules of an instance."""
+        """Yield the routes and routing rules of the VRRP `instance`, and mark their statements."""
         for block in instance.all("virtual_routes", "virtual_rules"):
             is_rule = block.keyword == "virtual_rules"
-            for one in (block, *block.block):
-                one.claim(Carried.RULE if is_rule else Carried.ROUTE)
+            for statement in (block, *block.block):
+                statement.claim(Carried.RULE if is_rule else Carried.ROUTE)
             for entry in block.block:
                 if {"or", "track_group"}.intersection(entry.words):
                     entry.lose("write a [[route]] or [[routing_rule]] for it, in the words of `ip`")
                     continue
-                if odd := [word for word in entry.words if word in _LEFT_OUT]:
-                    entry.differ(f"without `{odd[0]}`: farmd adds it as its own, and puts it back if it is removed")
+                if left_out := [word for word in entry.words if word in _LEFT_OUT]:
+                    entry.differ(
+                        f"without `{left_out[0]}`: farmd adds it as its own, and puts it back if it is removed"
+                    )
                 words = ["-6"] * _is_v6(entry) + list(_ip_words(entry))
                 if entry in self._preferences:
                     words += ["preference", str(self._preferences[entry])]
@@ -55,11 +63,13 @@ def routing_interfaces(instance: ConfStatement) -> Iterator[str]:
 
 
 def _is_v6(entry: ConfStatement) -> bool:
+    """Return whether the route or routing rule `entry` is for IPv6."""
     words = (word for before, word in pairwise(["", *entry.words]) if before not in ("dev", "oif", "iif"))
     return any(":" in word or word in ("inet6", "default6") for word in words)
 
 
 def _ip_words(entry: ConfStatement) -> Iterator[str]:
+    """Yield the words of the route or routing rule `entry` as `ip` takes them, without keepalived's own."""
     for before, word in pairwise(["", *entry.words]):
         if word not in (*_LEFT_OUT, "inet", "inet6") and before != "protocol":
             yield _RENAMED.get(word, word)

@@ -39,7 +39,7 @@ _LISTS_ADDRESSES = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class NodeScripts:
-    """The scripts of one keepalived.conf, whose folder `copy` stands for `home`."""
+    """The scripts of one keepalived.conf. `copy` is the local copy of the folder that is `home` on its node."""
 
     copy: Path
     home: Path
@@ -47,7 +47,9 @@ class NodeScripts:
     vips: frozenset[str]
 
     def user(self, words: Sequence[str]) -> str:
-        """Return `NAME [GROUP]` as a module names a user; without words, the default one."""
+        """Convert keepalived's `NAME [GROUP]` to a module's `NAME[:GROUP]`; the default user if
+        empty, and "" for root.
+        """
         user = ":".join(filter(None, (word.strip(":") for word in words[:2]))) or self.default_user
         return "" if user in ("root", "root:root") else user
 
@@ -62,14 +64,18 @@ class NodeScripts:
         if re.match(r"<[ \t]*/", words[0]):  # The only word that keepalived gives to a shell as it is.
             statement.claim(Carried.REDIRECTION)
             return f"{words[0]} {shlex.join(words[1:])}".rstrip()
-        if odd := _SHELL_WORDS.intersection(words):
-            statement.claim(Carried.NO_SHELL, word=min(odd))
+        if shell_words := _SHELL_WORDS.intersection(words):
+            statement.claim(Carried.NO_SHELL, word=min(shell_words))
         else:
             statement.claim(claim)
         self._examine(statement, words)
         return command
 
     def _examine(self, statement: ConfStatement, words: list[str]) -> None:
+        """Read the script that `words` call, and mark `statement` if it relies on keepalived or on where the VIP is.
+
+        A script that cannot be read or run on this machine is marked, too.
+        """
         program = words[0] if "/" in words[0] else shutil.which(words[0]) or ""
         lines = list(self._lines(" ".join([program or words[0], *words[1:]])))
         asks = next((place for place, code in lines if _LISTS_ADDRESSES.search(code)), "")
@@ -84,11 +90,13 @@ class NodeScripts:
             statement.differ("not examined: it cannot be run here. keepalived ignores such a script; in farmd it fails")
 
     def _here(self, path: str) -> Path:
-        """Return where a file of that node is on this one."""
+        """Return where the file that has `path` on the imported node is on this machine."""
         return self.copy / Path(path).relative_to(self.home) if Path(path).is_relative_to(self.home) else Path(path)
 
     def _lines(self, command: str) -> Iterator[tuple[str, str]]:
-        """Yield the place and the code of each line of `command`, and of the scripts that it leads to."""
+        """Yield (place, code) for `command` and each line of the scripts that it calls, without
+        comments and messages.
+        """
         yield "the command", _COMMENT_OR_MESSAGE.sub("", command)
         paths = list(dict.fromkeys(_PATH.findall(command)))
         read = 0
@@ -98,12 +106,14 @@ class NodeScripts:
             for number, line in enumerate(text.split("\n"), 1):
                 code = _COMMENT_OR_MESSAGE.sub("", line[:_LONGEST_LINE])
                 yield f"{path}:{number}", code
-                called = (one for one in _PATH.findall(code) if os.path.dirname(one) not in _SYSTEM_PROGRAMS)
-                paths.extend(one for one in called if one not in paths)
+                called = (
+                    mentioned for mentioned in _PATH.findall(code) if os.path.dirname(mentioned) not in _SYSTEM_PROGRAMS
+                )
+                paths.extend(called_path for called_path in called if called_path not in paths)
 
 
 def _script_text(path: Path) -> str:
-    """Return "" for what is no script, or cannot be read."""
+    """Return the text of the script at `path`, up to `_MOST_BYTES`; "" if it is no script or cannot be read."""
     if not os.path.isfile(path) or not (os.access(path, os.X_OK) or path.suffix in _SCRIPT_SUFFIXES):
         return ""
     try:

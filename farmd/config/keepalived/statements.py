@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From the lines of a keepalived.conf to statements with their blocks, and what the import says about each."""
+"""Parses the lines of a keepalived.conf into nested statements, each of which records its outcome in the import."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _MOST_DEPTH = 8
 
 
 class LineFate(StrEnum):
-    """What becomes of a line."""
+    """The outcome of a line of keepalived.conf in the import."""
 
     CARRIED = "carried"
     DIFFERS = "differs"
@@ -46,23 +46,23 @@ class ConfStatement:
 
     @property
     def words(self) -> list[str]:
-        """As keepalived splits most lines: only double quotes count."""
+        """The statement's words, split as keepalived splits most lines: only double quotes group words."""
         return [quoted or plain for quoted, plain in _WORD.findall(self.line.code)] or [""]
 
     @property
     def keyword(self) -> str:
-        """The first word."""
+        """The statement's first word."""
         return self.words[0]
 
     @property
     def value(self) -> str:
-        """The second word. Raises ConfigError if there is none."""
+        """The statement's second word. Raises ConfigError if there is none."""
         if len(self.words) < 2 or not self.words[1]:
             raise self.line.error(f"{self.keyword} has no value", "Add it, or remove the line.")
         return self.words[1]
 
     def number(self, least: float, most: float, word: str | None = None, *, is_whole: bool = True) -> float:
-        """`word`, by default the value, as a number. Raises ConfigError."""
+        """Parse `word`, by default the statement's value, as a number from `least` to `most`. Raises ConfigError."""
         word = self.value if word is None else word
         number = float(word) if re.fullmatch(r"[-+]?[0-9]+" if is_whole else r"[0-9]*\.?[0-9]+", word) else math.nan
         if not least <= number <= most:
@@ -70,19 +70,21 @@ class ConfStatement:
         return number
 
     def address(self) -> Address:
-        """The value as an IP address. Raises ConfigError."""
+        """Parse the statement's value as an IP address. Raises ConfigError."""
         try:
             return ip_address(self.value)
         except ValueError:
             raise self.line.error(f'"{self.value[:60]}" is not an IP address', "Write one such as 192.0.2.1.") from None
 
     def arguments(self, text: str | None = None) -> list[str]:
-        """`text`, by default the line, as keepalived splits a script's line: with both quotes, and with escapes."""
+        """Split `text`, by default this line, as keepalived splits a script's command: with both quotes, and with
+        escapes.
+        """
         text = self.line.code if text is None else text
         words: list[str] = []
         quote, is_in_word = "", False
-        for found in re.finditer(rf"{_ESCAPE.pattern}|.", text, re.DOTALL):
-            piece = found[0]
+        for token in re.finditer(rf"{_ESCAPE.pattern}|.", text, re.DOTALL):
+            piece = token[0]
             if piece.isspace() and not quote:
                 is_in_word = False
                 continue
@@ -91,61 +93,68 @@ class ConfStatement:
             if piece in ("'", '"') and quote in ("", piece):
                 quote = "" if quote else piece
             else:
-                words[-1] += _unescaped(found[1]) if found[1] else piece
+                words[-1] += _unescaped(token[1]) if token[1] else piece
         if quote:
             raise self.line.error(f"a {quote} is not closed", "Add the second one.")
         return words
 
     def all(self, *keywords: str) -> list[ConfStatement]:
-        """The statements of its block that have one of these keywords."""
-        return [one for one in self.block if one.keyword in keywords and not one.is_ignored]
+        """Return the statements directly in this block that have one of `keywords`, except those that keepalived
+        ignores.
+        """
+        return [statement for statement in self.block if statement.keyword in keywords and not statement.is_ignored]
 
     def last(self, *keywords: str) -> ConfStatement | None:
-        """The one that counts, if a keyword is repeated."""
-        found = self.all(*keywords)
-        for earlier in found[:-1]:
-            earlier.claim(Unneeded.OVERRIDDEN, line=found[-1].line.number)
-        return found[-1] if found else None
+        """Return the last statement in this block with one of `keywords`, or None. Mark the earlier
+        ones as overridden.
+        """
+        matches = self.all(*keywords)
+        for earlier in matches[:-1]:
+            earlier.claim(Unneeded.OVERRIDDEN, line=matches[-1].line.number)
+        return matches[-1] if matches else None
 
     def first(self, keyword: str) -> ConfStatement | None:
-        """The one that counts, for a keyword whose repetitions keepalived ignores."""
-        found = self.all(keyword)
-        for later in found[1:]:
-            later.claim(Unneeded.REPEATED, line=found[0].line.number)
+        """Return the first statement in this block with `keyword`, or None. Mark the later ones as
+        ignored repetitions.
+        """
+        matches = self.all(keyword)
+        for later in matches[1:]:
+            later.claim(Unneeded.REPEATED, line=matches[0].line.number)
             later.block.clear()
-        return found[0] if found else None
+        return matches[0] if matches else None
 
     def claim(self, claim: ImportClaim, **values: object) -> None:
-        """Note that it is carried or unneeded."""
+        """Mark this statement as carried over or unneeded, for the reason `claim`, whose text `values` fill in."""
         fate = LineFate.CARRIED if isinstance(claim, Carried) else LineFate.UNNEEDED
         self._mark(fate, claim.value.format(**values), claim)
 
     def differ(self, says: str) -> None:
-        """Note that farmd works otherwise."""
+        """Mark this statement as working differently in farmd. `says` explains how."""
         self._mark(LineFate.DIFFERS, says)
 
     def lose(self, says: str) -> None:
-        """Note that what it does ends with keepalived."""
+        """Mark this statement as lost: its effect ends with keepalived. `says` explains what to do."""
         self._mark(LineFate.LOST, says)
 
     def _mark(self, fate: LineFate, says: str, claim: ImportClaim | None = None) -> None:
+        """Record the statement's outcome `fate`, its explanation `says`, and the claim behind it, if any."""
         self.fate = fate
         self.says = says
         self.claimed = claim
 
     def walk(self) -> Iterator[ConfStatement]:
-        """All statements in its block, at any depth, in the file's order."""
-        for one in self.block:
-            yield one
-            yield from one.walk()
+        """Yield all statements in this block, at any depth, in the file's order."""
+        for statement in self.block:
+            yield statement
+            yield from statement.walk()
 
 
 def parse(lines: Iterable[ConfLine], start: ConfLine) -> ConfStatement:
-    """The whole file as the block of one statement at `start`. Raises ConfigError.
+    """Parse `lines` into a root statement at `start`, whose block is the whole file. Raises ConfigError.
 
     Like keepalived, it forgives a `}` too many between blocks, and one too few at the end.
     """
-    inside = [ConfStatement(start)]
+    open_blocks = [ConfStatement(start)]
     for line in lines:
         if odd := odd_character(re.sub(r'"[^"]*"', "", line.code)):
             raise line.error(f"the line has {odd}", "Type it again, with plain spaces, hyphens and straight quotes.")
@@ -153,21 +162,25 @@ def parse(lines: Iterable[ConfLine], start: ConfLine) -> ConfStatement:
             if piece == '"':
                 raise line.error('a " is not closed', "Add the second one.")
             if piece == "}":
-                del inside[max(len(inside) - 1, 1) :]
+                del open_blocks[max(len(open_blocks) - 1, 1) :]
             elif piece != "{":
-                inside[-1].block.append(_statement(replace(line, code=piece), inside))
-            elif inside[-1].block and len(inside) <= _MOST_DEPTH:
-                inside.append(inside[-1].block[-1])
+                open_blocks[-1].block.append(_statement(replace(line, code=piece), open_blocks))
+            elif open_blocks[-1].block and len(open_blocks) <= _MOST_DEPTH:
+                open_blocks.append(open_blocks[-1].block[-1])
             else:
                 step = "If this is a template, import the file that is made of it."
                 raise line.error("no keyword stands before this {, or it is nested too deeply", step)
-    return inside[0]
+    return open_blocks[0]
 
 
 def _statement(line: ConfLine, inside: list[ConfStatement]) -> ConfStatement:
+    """Return the statement for `line`, within the open blocks `inside`.
+
+    Raises ConfigError for an unexpanded `${NAME}`, or a top-level keyword in a block that was not closed.
+    """
     statement = ConfStatement(line)
-    if found := re.search(r"\$\{[^}]*\}", re.sub(r'"(?:\\.|[^"\\])*"', "", line.code)):
-        raise line.error(f"{found[0][:40]} has no fixed value on this node", "Define it above, or write its value.")
+    if parameter := re.search(r"\$\{[^}]*\}", re.sub(r'"(?:\\.|[^"\\])*"', "", line.code)):
+        raise line.error(f"{parameter[0][:40]} has no fixed value on this node", "Define it above, or write its value.")
     if statement.keyword in _ONLY_AT_TOP and len(inside) > 1:
         cause = f"the block of {inside[1].keyword} is still open at the {statement.keyword} of line {line.number}"
         raise inside[1].line.error(cause, "Add the missing }.")
@@ -175,6 +188,7 @@ def _statement(line: ConfLine, inside: list[ConfStatement]) -> ConfStatement:
 
 
 def _unescaped(code: str) -> str:
+    """Return the character that a backslash followed by `code` stands for: hexadecimal, octal, control or a letter."""
     if code[0] == "x" and code[1:]:
         return chr(int(code[1:], 16) & 0xFF)
     if code[0] == "c" and code[1:]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an instance tracks, as checks: scripts, interfaces, processes and files."""
+"""Translates the scripts, interfaces, processes and files that a VRRP instance tracks into checks."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ _DEFINED_BY = {
 _CLAIMS = {_SCRIPT: Carried.SCRIPT, _PROCESS: Carried.PROCESS, _FILE: Carried.FILE, _INTERFACE: Carried.INTERFACE}
 _OPENS_PORT = re.compile(r"<\s*/dev/tcp/([\w.:-]+)/([0-9]+)")
 _NOT_ZERO = "^[[:space:]]*[-+]?([1-9]|0+[1-7]|0[xX]0*[1-9a-fA-F])"
-"""What strtol() reads as a number other than 0."""
+"""Matches a text that strtol() reads as a number other than 0."""
 _PATIENCE_S = 5.0
-"""For what has no time limit in keepalived."""
+"""The timeout for checks that have none in keepalived."""
 
 
 class Tracker(Enum):
-    """Who has a `track_` block. By this keepalived decides what a weight means."""
+    """The kind of block that contains a `track_` block. It decides how keepalived treats weights."""
 
     INSTANCE = auto()
     MEMBER = auto()
@@ -52,7 +52,7 @@ def waiting_check(kind: CheckKind, name: str, target: str) -> ModuleCheck:
 
 
 def interface_check(name: str) -> ModuleCheck:
-    """The check of a tracked interface."""
+    """Return the check that watches the network interface `name`."""
     return waiting_check(CheckKind.INTERFACE, name, name)
 
 
@@ -62,10 +62,12 @@ class TrackedThings:
     def __init__(self, top: ConfStatement, scripts: NodeScripts) -> None:
         self._top = top
         self._scripts = scripts
-        self._places = {one: place for place, one in enumerate(top.walk())}
+        self._places = {statement: place for place, statement in enumerate(top.walk())}
 
     def checks(self, holder: ConfStatement, tracker: Tracker, own_interface: str = "") -> Iterator[ModuleCheck]:
-        """The checks of an instance or a sync group."""
+        """Yield the checks for the `track_` blocks of `holder`, an instance or a sync group, and
+        mark their statements.
+        """
         seen: dict[tuple[str, str], ConfStatement] = {}
         for block in holder.all(*_DEFINED_BY):
             block.claim(Carried.CHECKS)
@@ -81,15 +83,18 @@ class TrackedThings:
                     yield replace(check, action=ModuleAction.NONE if check.weight else ModuleAction.WAIT)
 
     def _entry(self, kind: str, entry: ConfStatement, tracker: Tracker) -> ModuleCheck | None:
+        """Translate one `entry` of the `track_` block `kind` into a check; None if it is ignored or farmd has no such
+        check.
+        """
         name = entry.keyword
-        found = [one for one in self._top.all(*_DEFINED_BY[kind]) if one.words[1:2] == [name]]
-        found = [one for one in found if kind != _SCRIPT or one.all("script")]
-        if not found and kind != _INTERFACE:
+        definitions = [candidate for candidate in self._top.all(*_DEFINED_BY[kind]) if candidate.words[1:2] == [name]]
+        definitions = [candidate for candidate in definitions if kind != _SCRIPT or candidate.all("script")]
+        if not definitions and kind != _INTERFACE:
             entry.claim(Unneeded.UNDEFINED, name=name)
             return None
-        definition = found[0] if found else ConfStatement(entry.line)
-        own = definition.last("weight") if kind == _SCRIPT else definition.first("weight")
-        written, is_reversed = _weight(entry, own, default=int(kind == _FILE))
+        definition = definitions[0] if definitions else ConfStatement(entry.line)
+        weight_line = definition.last("weight") if kind == _SCRIPT else definition.first("weight")
+        written, is_reversed = _weight(entry, weight_line, default=int(kind == _FILE))
         entry.claim(Carried.REVERSED if is_reversed else _CLAIMS[kind])
         if (weight := _counted_weight(kind, entry, written, tracker)) is None:
             return None
@@ -99,24 +104,25 @@ class TrackedThings:
         elif kind == _FILE:
             check = _file(entry, definition, weight, is_reversed=is_reversed)
         elif not is_reversed:
-            check = replace(_process(definition) if found else interface_check(name), weight=weight)
+            check = replace(_process(definition) if definitions else interface_check(name), weight=weight)
         if check is None:
             entry.lose("farmd has no such check: write a [[check]] with a `command` for it")
             return None
         definition.claim(_CLAIMS[kind])
-        if own:
-            own.claim(Carried.WEIGHT)
-        if found and self._places[definition] > self._places[entry]:
+        if weight_line:
+            weight_line.claim(Carried.WEIGHT)
+        if definitions and self._places[definition] > self._places[entry]:
             entry.differ(f"the check counts now; keepalived ignores it, because {name} is defined only further down")
         return check
 
     def _script(self, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck:
+        """Translate the `vrrp_script` block `definition` into a check with `weight`, inverted if `is_reversed`."""
         script = definition.last("script")
         assert script is not None
         if user := definition.last("user"):
             user.claim(Carried.USER)
-        for one in definition.all("init_fail"):
-            one.claim(Unneeded.INIT_FAIL)
+        for statement in definition.all("init_fail"):
+            statement.claim(Unneeded.INIT_FAIL)
         interval_s = _setting(definition, "interval", Carried.PACE, 86400) or 1.0
         check = replace(
             waiting_check(CheckKind.COMMAND, definition.value, self._scripts.command(script, Carried.SCRIPT)),
@@ -136,7 +142,10 @@ class TrackedThings:
 
 
 def _reversed(check: ModuleCheck) -> ModuleCheck:
-    """A script that hangs has failed, so the opposite passes. Therefore the time limit goes inside the negation."""
+    """Return a `command` check that passes when `check` fails.
+
+    A script that hangs has failed, so the inverse must pass. Therefore the time limit goes inside the negation.
+    """
     # Among the arguments of `timeout`, a `pgrep -f` would find itself.
     limited = f"""RUN={shlex.quote(check.target)} timeout -s KILL {check.timeout_s:g} sh -c 'eval "$RUN"'"""
     return replace(
@@ -150,14 +159,19 @@ def _reversed(check: ModuleCheck) -> ModuleCheck:
 
 
 def _setting(definition: ConfStatement, keyword: str, claim: Carried, most: float, key: str = "") -> float | None:
-    if (found := definition.last(keyword)) is None:
+    """Return the number, at most `most`, that `keyword` sets in `definition`, and mark it with
+    `claim`; None if unset.
+    """
+    if (statement := definition.last(keyword)) is None:
         return None
-    found.claim(claim, key=key or keyword)
-    return found.number(0, most, is_whole=keyword not in ("interval", "timeout"))
+    statement.claim(claim, key=key or keyword)
+    return statement.number(0, most, is_whole=keyword not in ("interval", "timeout"))
 
 
 def _weight(entry: ConfStatement, own: ConfStatement | None, default: int) -> tuple[int, bool]:
-    """The weight, and whether it is reversed. What the entry says overrides its definition's `own` line."""
+    """Return the weight of a tracked `entry`, and whether it is reversed. The entry overrides its definition's line
+    `own`.
+    """
     weight = int(own.number(-MAX_PRIORITY, MAX_PRIORITY)) if own else default
     if entry.words[1:]:
         weight = int(entry.number(-MAX_PRIORITY, MAX_PRIORITY, (*entry.words, "")[2]))
@@ -182,16 +196,17 @@ def _counted_weight(kind: str, entry: ConfStatement, weight: int, tracker: Track
 
 
 def _process(definition: ConfStatement) -> ModuleCheck:
+    """Translate the `vrrp_track_process` block `definition` into a `process` check. Raises ConfigError."""
     if (process := definition.first("process")) is None:
         raise definition.line.error("this vrrp_track_process has no process", "Add process NAME.")
     process.claim(Carried.PROCESS)
     name = process.value
     parameters = " ".join(process.words[2:])
     match = definition.last("param_match")
-    for one in definition.all("param_match", "full_command"):
-        one.claim(Carried.PROCESS_ARGUMENTS)
-    for one in definition.all("delay", "fork_delay", "terminate_delay"):
-        one.differ("a process's end counts at once; raise the check's `fall` to wait")
+    for statement in definition.all("param_match", "full_command"):
+        statement.claim(Carried.PROCESS_ARGUMENTS)
+    for statement in definition.all("delay", "fork_delay", "terminate_delay"):
+        statement.differ("a process's end counts at once; raise the check's `fall` to wait")
     check = waiting_check(
         CheckKind.PROCESS, definition.value, name if re.fullmatch(r"[\w-]+", name) else re.escape(name)
     )
@@ -205,7 +220,10 @@ def _process(definition: ConfStatement) -> ModuleCheck:
 
 
 def _file(entry: ConfStatement, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck | None:
-    """keepalived multiplies the file's number by the weight. A check only knows whether that number is 0."""
+    """Translate a tracked file into a `command` check; None for a `weight` that needs the file's actual number.
+
+    keepalived multiplies the file's number by the weight. A check only knows whether that number is 0.
+    """
     if (file := definition.first("file")) is None:
         raise definition.line.error("this track_file has no file", 'Add file "...".')
     weight = -weight if is_reversed else weight
@@ -214,11 +232,11 @@ def _file(entry: ConfStatement, definition: ConfStatement, weight: int, *, is_re
     file.claim(Carried.FILE)
     if weight:
         entry.differ("a check with that weight: any number but 0 in the file counts as 1")
-    for one in definition.all("init_file"):
-        if set(one.words[1:]) <= {"0", "overwrite"}:
-            one.differ("farmd does not write the file; a missing one counts as 0")
+    for statement in definition.all("init_file"):
+        if set(statement.words[1:]) <= {"0", "overwrite"}:
+            statement.differ("farmd does not write the file; a missing one counts as 0")
         else:
-            one.lose("farmd does not write the file: let tmpfiles.d or the script bin/prestart do it")
+            statement.lose("farmd does not write the file: let tmpfiles.d or the script bin/prestart do it")
     passes_at_zero = weight < 0 if weight else not is_reversed
     command = f"{'! ' * passes_at_zero}grep -Ezqs '{_NOT_ZERO}' {shlex.quote(file.value)}"
     check = waiting_check(CheckKind.COMMAND, definition.value, command)

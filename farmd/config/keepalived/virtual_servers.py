@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The virtual servers of an LVS director, as services that their real servers share without it."""
+"""Translates the virtual servers of an LVS director into services that their real servers share without a director."""
 
 from __future__ import annotations
 
@@ -55,31 +55,36 @@ class VirtualServers:
     def __init__(
         self, top: ConfStatement, scripts: NodeScripts, nodes: Mapping[Address, str], first: frozenset[Address]
     ) -> None:
-        """`nodes` is empty outside of a cluster. `first` has the first address of each node."""
+        """Prepare to translate the parsed file `top`.
+
+        `nodes` maps addresses to node names, and is empty outside of a cluster. `first` has each node's first address.
+        """
         self._top = top
         self._scripts = scripts
         self._nodes = nodes
         self._first = first
 
     def translate(self) -> Iterator[VirtualService]:
-        """Yield those that a farm can serve. Raises ConfigError."""
+        """Yield a service for each address and port of the virtual servers that a farm can serve.
+        Raises ConfigError.
+        """
         for service in self._top.all("virtual_server"):
             skip_ignored(service)
             if obstacle := self._obstacle(service):
                 service.lose(obstacle)
                 continue
             service.claim(Carried.VIRTUAL_SERVER)
-            for one in service.all("protocol"):
-                one.claim(Carried.PROTOCOL)
+            for statement in service.all("protocol"):
+                statement.claim(Carried.PROTOCOL)
             if not service.all("protocol"):
                 service.differ("it names no protocol, so it is UDP, as in keepalived. For TCP, write `protocol TCP`")
-            for one in service.walk():
-                if one.is_ignored:
+            for statement in service.walk():
+                if statement.is_ignored:
                     continue
-                if one.keyword in _METHOD:
-                    one.claim(Unneeded.DIRECTOR)
-                elif one.keyword in INHERITED:
-                    one.claim(Unneeded.UNUSED)  # Until a checker takes it.
+                if statement.keyword in _METHOD:
+                    statement.claim(Unneeded.DIRECTOR)
+                elif statement.keyword in INHERITED:
+                    statement.claim(Unneeded.UNUSED)  # Until a checker takes it.
             protocol = Protocol(_word(service, "udp", "protocol").lower())
             for vip, port in self._endpoints(service):
                 ports = range(port, port + 1) if port else ALL_PORTS
@@ -87,6 +92,7 @@ class VirtualServers:
                 yield VirtualService(rule, self._pool(service, port), service)
 
     def _obstacle(self, service: ConfStatement) -> str:
+        """Return why the virtual server `service` cannot become a farm, or "" if it can."""
         servers = service.all("real_server")
         methods = {_word(server, _word(service, "NAT", *_METHOD), *_METHOD) for server in servers} - {"DR"}
         scheduler = _word(service, "wlc", *_SCHEDULER)
@@ -105,14 +111,19 @@ class VirtualServers:
         return ""
 
     def _node(self, server: ConfStatement) -> str:
+        """Return the name of the node that is the real `server`; "" if none is. Outside of a
+        cluster, make a name up.
+        """
         if self._nodes:
             return self._nodes.get(server.address(), "")
         return "server-" + server.address().exploded.replace(".", "-").replace(":", "-")[-19:]
 
     def _groups(self, service: ConfStatement) -> list[ConfStatement]:
-        return [one for one in self._top.all("virtual_server_group") if one.words[1:2] == service.words[2:3]]
+        """Return the `virtual_server_group` blocks with the name that the virtual server `service` refers to."""
+        return [group for group in self._top.all("virtual_server_group") if group.words[1:2] == service.words[2:3]]
 
     def _endpoints(self, service: ConfStatement) -> Iterator[tuple[Address, int]]:
+        """Yield each (VIP, port) of the virtual server `service`, or of its group. The port 0 means all ports."""
         if service.value != "group":
             yield service.address(), _port(service, 2)
             return
@@ -126,6 +137,9 @@ class VirtualServers:
                 yield from ((vip, _port(entry, 1)) for vip in _address_range(entry))
 
     def _pool(self, service: ConfStatement, port: int) -> ServerPool:
+        """Build the pool of the real servers of `service`: their weights scaled to at most 100, and their checks by
+        node.
+        """
         scheduler = _word(service, "wlc", *_SCHEDULER)
         weights: dict[str, int] = {}
         checks: dict[str, tuple[ModuleCheck, ...]] = {}
@@ -138,8 +152,8 @@ class VirtualServers:
             weight = _weight(server, service)
             is_ignored = scheduler in _UNWEIGHTED and weight > 0
             weights[node] = 1 if is_ignored else weight
-            for one in (*service.all("weight"), *server.all("weight")):
-                one.claim(Unneeded.EQUAL_WEIGHTS if is_ignored else Carried.SERVER_WEIGHT)
+            for statement in (*service.all("weight"), *server.all("weight")):
+                statement.claim(Unneeded.EQUAL_WEIGHTS if is_ignored else Carried.SERVER_WEIGHT)
             host = THIS_NODE if server.address() in self._first else str(server.address())
             checks[node] = tuple(server_checks(server, service, host, _port(server, 2) or port, self._scripts))
         scale = _HIGHEST_WEIGHT / max(*weights.values(), 1)
@@ -148,40 +162,46 @@ class VirtualServers:
 
 
 def _word(holder: ConfStatement, default: str, *keywords: str) -> str:
-    found = holder.all(*keywords)
-    return found[-1].value if found else default
+    """Return the value of the last statement in `holder` with one of `keywords`, or `default` if there is none."""
+    statements = holder.all(*keywords)
+    return statements[-1].value if statements else default
 
 
 def _port(statement: ConfStatement, at: int) -> int:
+    """Parse the word with the index `at` in `statement` as a port; 0 if there is no such word."""
     return int(statement.number(0, 65535, statement.words[at])) if statement.words[at:] else 0
 
 
 def _weight(server: ConfStatement, service: ConfStatement) -> int:
-    found = [*service.all("weight"), *server.all("weight")]
-    return int(found[-1].number(0, 2**31 - 1)) if found else 1
+    """Return the LVS weight of the real `server`: its own, or else that of its virtual server `service`, or 1."""
+    statements = [*service.all("weight"), *server.all("weight")]
+    return int(statements[-1].number(0, 2**31 - 1)) if statements else 1
 
 
 def _affinity(service: ConfStatement) -> Affinity:
+    """Choose the affinity that matches the scheduler and persistence of the virtual server `service`, and mark those
+    lines.
+    """
     scheduler = _word(service, "wlc", *_SCHEDULER)
     with_port = service.all("sh-port", "mh-port", "flag-2")
     by_source = scheduler in _BY_SOURCE and not with_port
-    for one in filter(None, (service.last(*_SCHEDULER), *with_port)):
+    for statement in filter(None, (service.last(*_SCHEDULER), *with_port)):
         if by_source:
-            one.claim(Carried.SOURCE_HASH)
+            statement.claim(Carried.SOURCE_HASH)
         elif scheduler in _BY_LOAD:
-            one.differ(
+            statement.differ(
                 'balance = "load": a node that is clearly slower gets fewer clients; connections are not counted'
             )
         else:
-            one.differ("a hash places each connection, so the shares are right on average")
-    for one in service.all("ops"):
-        one.differ('datagrams of one client port stay together; see affinity = "packet-id"')
+            statement.differ("a hash places each connection, so the shares are right on average")
+    for statement in service.all("ops"):
+        statement.differ('datagrams of one client port stay together; see affinity = "packet-id"')
     timeout = service.last("persistence_timeout")
     mask = service.last("persistence_granularity")
     is_persistent = mask is not None or (timeout is not None and timeout.words[1:] != ["0"])
-    for one in filter(None, (timeout, mask)):
+    for statement in filter(None, (timeout, mask)):
         stays = 'affinity = "client-ip": a client stays on its node until the nodes or their shares change'
-        one.differ(stays if is_persistent else "left out: 0 means no persistence")
+        statement.differ(stays if is_persistent else "left out: 0 means no persistence")
     if mask and mask.value not in ("255.255.255.255", "128"):
         mask.differ('affinity = "client-network": each /24 of IPv4 or /64 of IPv6 stays together')
         return Affinity.CLIENT_NETWORK
@@ -189,7 +209,7 @@ def _affinity(service: ConfStatement) -> Affinity:
 
 
 def _address_range(entry: ConfStatement) -> list[Address]:
-    """Read `192.0.2.1`, `192.0.2.1-9`, `192.0.2.1-192.0.2.9` or `192.0.2.8/29`."""
+    """Expand `192.0.2.1`, `192.0.2.1-9`, `192.0.2.1-192.0.2.9` or `192.0.2.8/29` into addresses. Raises ConfigError."""
     start, _, end = entry.keyword.partition("-")
     try:
         network = ip_network(start)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What of a mirrored directory stays on its node: patterns, and what is wrong with one.
+"""Validates the patterns that exclude files of a mirrored directory from replication.
 
 A pattern without a slash names an entry at any depth (`*.tmp`, `lost+found`); one with a slash is a path below the
 directory, and a slash at its beginning only anchors it (`/pg_stat_tmp`, `cache/*.dat`). With each entry all below it is
@@ -15,7 +15,7 @@ MAX_BYTES = 1024
 
 
 def fault(pattern: str) -> str | None:
-    """What is wrong with `pattern`, or None."""
+    """Return why the exclusion `pattern` is invalid, or None if it is valid."""
     parts = pattern.removeprefix("/").split("/")
     if len(pattern.encode(errors="surrogateescape")) > MAX_BYTES:
         return f"a pattern has at most {MAX_BYTES} bytes"
@@ -37,16 +37,17 @@ def fault(pattern: str) -> str | None:
 
 
 def _open_bracket(part: str) -> bool:
-    at = 0
-    while at < len(part):
-        if part[at] == "\\":
-            at += 2
-        elif part[at] == "[":
-            first = at + 1 + (part[at + 1 : at + 2] in ("!", "^"))
+    """Return whether the pattern component `part` has an unescaped `[` without its `]`."""
+    position = 0
+    while position < len(part):
+        if part[position] == "\\":
+            position += 2
+        elif part[position] == "[":
+            first = position + 1 + (part[position + 1 : position + 2] in ("!", "^"))
             end = part.find("]", first + 1)
             if end < 0:
                 return True
-            at = end + 1
+            position = end + 1
         else:
-            at += 1
+            position += 1
     return False

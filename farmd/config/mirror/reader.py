@@ -73,7 +73,7 @@ _ID = re.compile(r"[0-9a-f]{32}")
 _PART = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 _MOST_PARSED = 32
 _parsed: dict[str, MirrorConfig] = {}
-"""By their text. Agents and farmd read the same files every few seconds."""
+"""A cache of parsed settings, by their text. Agents and farmd read the same files every few seconds."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,31 +132,34 @@ class MirrorConfig:
 
     @property
     def other(self) -> int:
-        """The peer's number."""
+        """The other node's number in the mirror: 1 or 2."""
         return 3 - self.node
 
     @property
     def stall_s(self) -> float:
-        """A primary goes on alone when its peer has held up a program for this long. By default 2 s."""
+        """How long the standby may hold up a program's write before the primary goes on alone. By default 2 s."""
         return self.standby_timeout_s or max(2.0, 0.4 * self.peer_timeout_s)
 
     @property
     def handover_s(self) -> float:
-        """A primary hands over when its disk has hung for this long. By default 30 s."""
+        """How long the primary's disk may hang before it hands over to the standby. By default 30 s."""
         return self.disk_timeout_s or 6 * self.peer_timeout_s
 
     @property
     def shape(self) -> dict[str, Any]:
         """The settings that must be equal on both nodes. Otherwise one node would delete files that the other keeps."""
-        alike: dict[str, Any] = {"exclude": sorted(self.exclude) if self.several else list(self.exclude)}
-        names = {"directories": sorted(each.name for each in self.directories)} if self.several else {}
-        return alike | {"image": self.image_bytes > 0 and (self.directories[0].name or True)} | names
+        exclusions_part: dict[str, Any] = {"exclude": sorted(self.exclude) if self.several else list(self.exclude)}
+        names = {"directories": sorted(directory.name for directory in self.directories)} if self.several else {}
+        return exclusions_part | {"image": self.image_bytes > 0 and (self.directories[0].name or True)} | names
 
     @property
     def identity(self) -> dict[str, Any]:
         """The first part of every status: which mirror this is, and its directories."""
-        named = [{"path": each.path, "name": each.name, "exclude": list(each.exclude)} for each in self.directories]
-        shown = [f"{each.name}:{pattern}" for each in self.directories for pattern in each.exclude]
+        named = [
+            {"path": directory.path, "name": directory.name, "exclude": list(directory.exclude)}
+            for directory in self.directories
+        ]
+        shown = [f"{directory.name}:{pattern}" for directory in self.directories for pattern in directory.exclude]
         return {
             "name": self.name,
             "mirror": self.mirror,
@@ -185,7 +188,7 @@ class MirrorConfig:
     @property
     def paths(self) -> tuple[Path, ...]:
         """Paths of all directories."""
-        return tuple(Path(each.path) for each in self.directories)
+        return tuple(Path(directory.path) for directory in self.directories)
 
     @property
     def image_bytes(self) -> int:
@@ -194,26 +197,28 @@ class MirrorConfig:
 
     @property
     def exclude(self) -> tuple[str, ...]:
-        """Patterns in the form that the C code reads (`cext/exclude.h`), for one tree that holds all directories."""
+        """The exclusion patterns of all directories, as the C code reads them (`cext/exclude.h`) for the one combined
+        tree.
+        """
         if not self.several:
             return self.directories[0].exclude
-        return tuple(f"//{each.name}/{pattern}" for each in self.directories for pattern in each.exclude)
+        return tuple(f"//{directory.name}/{pattern}" for directory in self.directories for pattern in directory.exclude)
 
     def has_module(self, folder: Path) -> bool:
-        """Whether farmd has made this mirror for a module. `folder`: the mirror's own."""
+        """Return whether farmd has made this mirror for a module. `folder` is the mirror's state folder."""
         return Path(self.keys or "/").resolve().is_relative_to((folder.parent.parent / MODULE_KEYS).resolve())
 
     def shown_path(self, path: bytes) -> bytes:
         """Turn a path in the replicated tree into one for people: with several directories, the path on this server."""
         name, _, rest = path.partition(b"/")
-        for each in self.directories if self.several else ():
-            if os.fsencode(each.name) == name:
-                return os.path.join(os.fsencode(each.path), rest) if rest else os.fsencode(each.path)
+        for directory in self.directories if self.several else ():
+            if os.fsencode(directory.name) == name:
+                return os.path.join(os.fsencode(directory.path), rest) if rest else os.fsencode(directory.path)
         return path
 
 
 def address(text: str) -> tuple[str, int]:
-    """Split `HOST:PORT`. Raises BadRequest."""
+    """Split `HOST:PORT` into the host and the port. Raises BadRequest."""
     try:
         return host_port(text)
     except ValueError as error:
@@ -221,22 +226,22 @@ def address(text: str) -> tuple[str, int]:
 
 
 def voter_places(text: str) -> dict[NodeId, tuple[str, int]]:
-    """Split `NUMBER=HOST:PORT,...`. Raises BadRequest."""
-    found = {}
-    for each in text.split(","):
-        number, _, place = each.partition("=")
+    """Parse `NUMBER=HOST:PORT,...` into each voter's host and port, by node id. Raises BadRequest."""
+    places = {}
+    for voter in text.split(","):
+        number, _, place = voter.partition("=")
         if not number.isdigit():
             raise NOT_VOTERS.error(text=text)
-        found[NodeId(int(number))] = address(place)
-    return found
+        places[NodeId(int(number))] = address(place)
+    return places
 
 
 def size(text: str) -> int:
     """Convert `512M`, `20G`, `2T` or a plain number to bytes. Raises BadRequest."""
-    found = re.fullmatch(r"([0-9]+)([KMGT]?)(?:i?B)?", text.strip(), re.IGNORECASE)
-    if not found:
+    parts = re.fullmatch(r"([0-9]+)([KMGT]?)(?:i?B)?", text.strip(), re.IGNORECASE)
+    if not parts:
         raise NOT_A_SIZE.error(text=text)
-    return int(found[1]) << 10 * "_KMGT".index(found[2].upper() or "_")
+    return int(parts[1]) << 10 * "_KMGT".index(parts[2].upper() or "_")
 
 
 def check(config: MirrorConfig) -> MirrorConfig:
@@ -247,7 +252,7 @@ def check(config: MirrorConfig) -> MirrorConfig:
 
 
 def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
-    """Every invalid value, with its place in the file."""
+    """Yield (path of the key in mirror.toml, error) for every invalid value in `config`."""
     top: dict[str, tuple[bool, str]] = {
         "name": (bool(_NAME.fullmatch(config.name)), "a name has lower-case letters, digits and '-', 32 at most"),
         "node": (config.node in (1, 2), "a mirror's nodes are 1 and 2"),
@@ -262,8 +267,8 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmE
     for key, least_s in (("standby_timeout_s", MIN_STANDBY_TIMEOUT_S), ("disk_timeout_s", MIN_DISK_TIMEOUT_S)):
         timeout_s = getattr(config, key)
         top[key] = (timeout_s == 0 or least_s <= timeout_s <= MAX_TIMEOUT_S, f"give {least_s} to {MAX_TIMEOUT_S}")
-    for key, (right, cause) in top.items():
-        if not right:
+    for key, (is_valid, cause) in top.items():
+        if not is_valid:
             yield (key,), BAD_SETTING.error(key=key, value=getattr(config, key), rule=cause)
     yield from _directory_faults(config)
     for key in ("listen", "peer", "arbiter"):
@@ -276,30 +281,36 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmE
 
 
 def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
-    for number, each in enumerate(config.directories):
-        place, path = ("directory", number), PurePosixPath(each.path)
+    """Yield (path of the key, error) for each invalid path, name, exclusion or image size of the
+    mirror's directories.
+    """
+    for number, directory in enumerate(config.directories):
+        place, path = ("directory", number), PurePosixPath(directory.path)
         if not path.is_absolute() or path == PurePosixPath("/") or ".." in path.parts:
-            yield (*place, "path"), PATH_NOT_ABSOLUTE.error(key="path", value=each.path)
-        for at, error in _exclude_faults(each):
-            yield (*place, *at), error
-        if each.image_bytes and each.image_bytes < MIN_IMAGE_BYTES:
+            yield (*place, "path"), PATH_NOT_ABSOLUTE.error(key="path", value=directory.path)
+        for key_path, error in _exclude_faults(directory):
+            yield (*place, *key_path), error
+        if directory.image_bytes and directory.image_bytes < MIN_IMAGE_BYTES:
             yield (
                 (*place, "image_bytes"),
-                IMAGE_TOO_SMALL.error(key="image_bytes", value=each.image_bytes, least_mib=MIN_IMAGE_BYTES >> 20),
+                IMAGE_TOO_SMALL.error(key="image_bytes", value=directory.image_bytes, least_mib=MIN_IMAGE_BYTES >> 20),
             )
-        if each.image_bytes and number:
+        if directory.image_bytes and number:
             yield (*place, "image_bytes"), IMAGE_NOT_FIRST.error(key="image_bytes")
         for before in config.directories[:number]:
-            if (how := overlap(before.path, each.path)) is not None:
-                yield (*place, "path"), OWN_DIRECTORIES_OVERLAP.error(path=each.path, how=how, theirs=before.path)
-            elif before.name == each.name:
-                taken = DIRECTORY_NAME_TAKEN.error(key="name", value=each.name, path=each.path, theirs=before.path)
+            if (how := overlap(before.path, directory.path)) is not None:
+                yield (*place, "path"), OWN_DIRECTORIES_OVERLAP.error(path=directory.path, how=how, theirs=before.path)
+            elif before.name == directory.name:
+                taken = DIRECTORY_NAME_TAKEN.error(
+                    key="name", value=directory.name, path=directory.path, theirs=before.path
+                )
                 yield (*place, "name"), taken
-        if config.several and not _PART.fullmatch(each.name):
-            yield (*place, "name"), DIRECTORY_UNNAMED.error(key="name", path=each.path)
+        if config.several and not _PART.fullmatch(directory.name):
+            yield (*place, "name"), DIRECTORY_UNNAMED.error(key="name", path=directory.path)
 
 
 def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
+    """Yield (path of the key, error) for each invalid exclusion of `directory`, and for exclusions in image mode."""
     for number, pattern in enumerate(each.exclude):
         cause = exclusions.fault(pattern)
         if cause is None and number >= exclusions.MAX_PATTERNS:
@@ -311,14 +322,15 @@ def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], Fa
 
 
 def overlap(path: str, other: str) -> str | None:
-    """Where `other` lies, seen from `path`: it "is the same as", "is below" or "holds" it. None if neither."""
-    one, two = PurePosixPath(path), PurePosixPath(other)
-    if one == two:
+    """Return how `other` relates to `path`: "is the same as", "is below" or "holds"; None if they do not overlap."""
+    first, second = PurePosixPath(path), PurePosixPath(other)
+    if first == second:
         return "is the same as"
-    return "is below" if one in two.parents else "holds" if two in one.parents else None
+    return "is below" if first in second.parents else "holds" if second in first.parents else None
 
 
 def _arbiter(text: str) -> None:
+    """Raise BadRequest unless `text` is a valid `arbiter`: operator, a witness, voters, or the place of a store."""
     kind, _, where = text.partition(":")
     if kind == "witness":
         address(where)
@@ -353,13 +365,15 @@ def load(folder: Path) -> MirrorConfig:
 
 
 def _migrate(old: Path) -> None:
-    """Write the settings of release a8d736c1 as FILE, and keep them under another name. Raises ConfigError.
+    """Convert the mirror.json `old` of release a8d736c1 to mirror.toml, and rename the old file. Raises ConfigError.
 
     FILE is durable before the old name goes, so a crash leaves one of them. `parse` then judges the values.
     """
     try:
         values = json.loads(old.read_bytes())
-        directories = (Directory(**it | {"exclude": tuple(it.get("exclude", ()))}) for it in values["directories"])
+        directories = (
+            Directory(**table | {"exclude": tuple(table.get("exclude", ()))}) for table in values["directories"]
+        )
         config = MirrorConfig(**values | {"directories": named(tuple(directories))})
         text = as_text(replace(config, peer_timeout_s=max(config.peer_timeout_s, 1.0)))  # That release allowed less.
         replace_file(old.with_name(FILE), text.encode())
@@ -374,13 +388,16 @@ def _migrate(old: Path) -> None:
 
 
 def _recalled(folder: Path) -> MirrorConfig | None:
+    """Return the settings with which the mirror's agent in `folder` last started; None if they cannot be read."""
     with contextlib.suppress(ConfigError):
         return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
     return None
 
 
 def load_or_recall(folder: Path) -> MirrorConfig:
-    """As `load`. But if the file has an error, return the settings of the agent's last start, if there are any."""
+    """Read the mirror's settings from `folder`. On a ConfigError, fall back to those of the agent's
+    last start, if any.
+    """
     try:
         return load(folder)
     except ConfigError:
@@ -390,12 +407,12 @@ def load_or_recall(folder: Path) -> MirrorConfig:
 
 
 def mirror_names(state: Path) -> list[str]:
-    """The mirrors that have a folder in `state`, even if somebody has moved their mirror.toml away."""
+    """Return the names of the mirrors that have a folder in `state`, even if their mirror.toml was moved away."""
     return sorted({path.parent.name for file in (FILE, STARTED_WITH, FIRST_FILE) for path in state.glob(f"*/{file}")})
 
 
 def remember(folder: Path, config: MirrorConfig) -> None:
-    """Keep the settings that the agent has started with, for `load_or_recall`."""
+    """Store `config` in `folder` as the settings that the agent has started with, for `load_or_recall`."""
     path, text = folder / STARTED_WITH, as_text(config).encode()
     with contextlib.suppress(OSError):  # A full disk must not keep the mirror from starting.
         if not path.exists() or path.read_bytes() != text:
@@ -403,9 +420,13 @@ def remember(folder: Path, config: MirrorConfig) -> None:
 
 
 def preload(folder: Path) -> None:
-    """Have a child read the files in `folder`, so that `load` needs no pydantic until somebody changes them."""
+    """Parse the settings in `folder` in a child process and cache them, so that `load` need not import pydantic.
+
+    That holds until somebody changes the files.
+    """
 
     def read() -> dict[str, MirrorConfig]:
+        """Load the settings, and return the cache entries for the parent process."""
         config = load(folder)
         return _parsed | {as_text(config): config}  # `remember` writes that.
 
@@ -415,7 +436,9 @@ def preload(folder: Path) -> None:
 
 
 def parse(text: str, path: Path) -> MirrorConfig:
-    """Read `text`, the contents of `path`. Raises ConfigError with line and column of every problem."""
+    """Parse `text`, the content of the mirror.toml `path`, with a cache. Raises ConfigError with
+    every problem's place.
+    """
     if (config := _parsed.get(text)) is None:
         if len(_parsed) >= _MOST_PARSED:
             _parsed.clear()
@@ -424,41 +447,47 @@ def parse(text: str, path: Path) -> MirrorConfig:
 
 
 def _parse(text: str, path: Path) -> MirrorConfig:
+    """Parse and validate `text`, the content of the mirror.toml `path`. Raises ConfigError."""
     from farmd.config.mirror.schema import MirrorFile
     from farmd.config.schema_errors import read_shape
 
     file = read_shape(MirrorFile, text, path).model_dump(exclude_unset=True)
     config = MirrorConfig(directories=named(from_json(tuple[Directory, ...], file.pop("directory"))), **file)
-    found = [
+    errors = [
         ValidationError(place, f"{error.subject}: {error.cause}", f"{error.next_step}.")
         for place, error in _faults(config)
     ]
-    if found:
-        raise config_error(found, text, path)
+    if errors:
+        raise config_error(errors, text, path)
     return config
 
 
 def named(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
-    """Fill in missing names. One of several directories gets the last part of its path; an only one has no name."""
+    """Return `directories` with names: each of several defaults to the last part of its path, and a
+    sole one has none.
+    """
     if len(directories) == 1:
         return (replace(directories[0], name=""),)
-    return tuple(replace(each, name=each.name or PurePosixPath(each.path).name) for each in directories)
+    return tuple(
+        replace(directory, name=directory.name or PurePosixPath(directory.path).name) for directory in directories
+    )
 
 
 def as_data(config: MirrorConfig) -> dict[str, Any]:
-    """Return all values, JSON-ready."""
+    """Return all settings of `config` as a dict that can be written as JSON."""
     return dict(to_json(config))
 
 
 def as_text(config: MirrorConfig) -> str:
-    """Return the file's contents. Default values are left out, except for `arbiter`, which people edit."""
+    """Serialize `config` as mirror.toml. Default values are left out, except for `arbiter`, which people edit."""
     lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_lines(config)]
-    for each in config.directories:
-        lines += ["", "[[directory]]", *_lines(each)]
+    for directory in config.directories:
+        lines += ["", "[[directory]]", *_lines(directory)]
     return "\n".join([*lines, ""])
 
 
 def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
+    """Yield a `key = value` line for `arbiter` and for each field of `values` that is not at its default."""
     for field in fields(values):
         value = getattr(values, field.name)
         if field.name != "directories" and (value != field.default or field.name == "arbiter"):
@@ -467,20 +496,20 @@ def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
 
 
 def clash(config: MirrorConfig, state: Path) -> FarmError | None:
-    """The refusal if another mirror below `state` has one of these directories, or one inside or around it."""
+    """Return an error if a directory of `config` overlaps one of another mirror in the folder `state`; else None."""
     for name in mirror_names(state):
         if name == config.name:
             continue
         with contextlib.suppress(FarmError):  # a file that cannot be read names no directory
             for theirs in load_or_recall(state / name).paths:
-                for mine in config.paths:
-                    if (how := overlap(str(theirs), str(mine))) is not None:
-                        return DIRECTORIES_OVERLAP.error(path=mine, how=how, theirs=theirs, other=name)
+                for own_path in config.paths:
+                    if (how := overlap(str(theirs), str(own_path))) is not None:
+                        return DIRECTORIES_OVERLAP.error(path=own_path, how=how, theirs=theirs, other=name)
     return None
 
 
 def save(folder: Path, config: MirrorConfig, *, replace_it: bool = False) -> None:
-    """Write the settings to `folder`, which is made.
+    """Validate `config`, and write it as mirror.toml into `folder`, which is created if needed.
 
     Raises Refused if it has settings already: its record may belong to the only good replica. `replace_it` allows it,
     for new settings of the same mirror. What a running agent does not adopt (`AddressMonitor`) counts from its next

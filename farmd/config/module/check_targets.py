@@ -18,7 +18,7 @@ _NOT_IN_URL = re.compile(r"[^!-~]")
 
 
 def target_fault(check: ModuleCheck, file: str) -> Finding | None:
-    """What is wrong with the host or the URL of a check in `file` that the reader has accepted."""
+    """Return a finding if the host or URL of `check`, from the module file `file`, can never work; else None."""
     if check.kind is CheckKind.HTTP and (odd := _NOT_IN_URL.search(check.target.partition("#")[0])):
         return CHECK_URL(file=file, check=check.resource, character=f"U+{ord(odd[0]):04X}", value=check.target)
     host, port = check.endpoint()
@@ -28,6 +28,7 @@ def target_fault(check: ModuleCheck, file: str) -> Finding | None:
 
 
 def _is_host(text: str) -> bool:
+    """Return whether `text` is an IP address or a well-formed host name."""
     with suppress(ValueError):
         return bool(ip_address(text))
     with suppress(OSError, ValueError):  # The resolver also takes short forms, such as 127.1.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a ready module adds to a module that exists already. Pure."""
+"""Merges what a template would generate into a module that exists already. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from farmd.model.rules import Affinity, Protocol
 
 
 def extended(text: str, plan: str, file: Path) -> str:
-    """Return the module.toml `text` with what is new in `plan`. Nothing in it goes.
+    """Return the module.toml `text` with the additions from `plan`, a template's module.toml. Nothing is removed.
 
     Raises Refused if the plan is for another application.
     """
@@ -64,72 +64,87 @@ def with_affinity(text: str, affinity: Affinity | None) -> str:
 
 def affinity_of(module: ModuleConfig) -> Affinity | None:
     """Return the affinity that all of a module's TCP rules have, if there is one."""
-    found = {rule.affinity for rule in module.rules if rule.protocol is Protocol.TCP}
-    return found.pop() if len(found) == 1 else None
+    affinities = {rule.affinity for rule in module.rules if rule.protocol is Protocol.TCP}
+    return affinities.pop() if len(affinities) == 1 else None
 
 
 def inherited_affinity(farm_toml: str, module: ModuleConfig) -> Affinity | None:
-    """Return the affinity that is written in the TCP rules of a valid farm.toml whose place `module` takes."""
+    """Return the affinity that is written in those TCP rules of `farm_toml` which `module` replaces.
+
+    Returns None if they name no affinity, or different ones.
+    """
     taken = {(rule.vip, rule.ports) for rule in module.rules if rule.protocol is Protocol.TCP}
-    found = set()
+    affinities = set()
     for rule in read_shape(FarmFile, farm_toml, Path("farm.toml")).rule:
         if rule.protocol is Protocol.TCP and (rule.vip, rule.port) in taken and "affinity" in rule.model_fields_set:
-            found.add(rule.affinity)
-    return found.pop() if len(found) == 1 else None
+            affinities.add(rule.affinity)
+    return affinities.pop() if len(affinities) == 1 else None
 
 
 def _is_same_application(old: ModuleConfig, new: ModuleConfig) -> bool:
+    """Return whether the planned module `new` is for the same application as `old`, so that it may extend `old`."""
     if old.pair or new.pair:  # A plan assumes a new mirror.
         return False
     if old.proxy and new.proxy:
         return (old.proxy.module, old.proxy.port) == (new.proxy.module, new.proxy.port)
     if new.floating:  # It names no service: only its checks say what it is for.
-        return old.floating and {one.target for one in new.checks} <= {one.target for one in old.checks}
+        return old.floating and {check.target for check in new.checks} <= {check.target for check in old.checks}
     return all(_has_unit(old, unit) for unit in new.services[-1:])  # Those before it are its backends.
 
 
 def _has_unit(module: ModuleConfig, unit: str) -> bool:
-    return unit.removesuffix(".service") in {one.removesuffix(".service") for one in module.services}
+    """Return whether the systemd `unit` is among the services of `module`, with or without `.service`."""
+    return unit.removesuffix(".service") in {service.removesuffix(".service") for service in module.services}
 
 
 def _new_in_shared(old: ModuleConfig, new: ModuleConfig) -> Iterator[Append | Set]:
-    """Yield the exclusions and reloads that the paths of `old` lack. A command that a person wrote stays as it is."""
-    planned = {one.path: one for one in new.shared}
-    for i, have in enumerate(old.shared):
-        wanted = planned.get(have.path, have)
-        yield from (Append(("shared", i, "exclude"), one) for one in wanted.exclude if one not in have.exclude)
-        if _commands(have.reload) < _commands(wanted.reload):
+    """Yield edits that add the exclusions and reload commands of `new` to the shared paths of `old`.
+
+    A command that a person wrote stays as it is.
+    """
+    planned = {shared.path: shared for shared in new.shared}
+    for i, existing in enumerate(old.shared):
+        wanted = planned.get(existing.path, existing)
+        yield from (
+            Append(("shared", i, "exclude"), pattern) for pattern in wanted.exclude if pattern not in existing.exclude
+        )
+        if _commands(existing.reload) < _commands(wanted.reload):
             yield Set(("shared", i, "reload_command"), wanted.reload)
 
 
 def _commands(line: str) -> set[str]:
+    """Split the shell `line` at ` && ` into the set of its commands."""
     return set(filter(None, line.split(" && ")))
 
 
 def _new_ports(old: ModuleConfig, new: ModuleConfig, planned: dict[str, Any]) -> Iterator[Append]:
-    """Yield rules for the ports that `old` lacks, and checks for those and for new sites.
+    """Yield edits that add rules for the ports of `new` that `old` lacks, and checks for those ports and for new sites.
 
     A person may have replaced the checks of the other ports.
     """
     ports = set()
     for rule, table in zip(new.rules, planned.get("rule", ()), strict=True):
-        if not any(_covers(one, rule) for one in old.rules):
+        if not any(_covers(old_rule, rule) for old_rule in old.rules):
             ports.add(rule.ports[0])
             yield Append(("rule",), table | {"vip": str(rule.vip)} if set(old.vips) - {rule.vip} else table)
-    checks = [] if new.proxy else [one for one in new.checks if one.kind is not CheckKind.SERVICE]
+    checks = [] if new.proxy else [new_check for new_check in new.checks if new_check.kind is not CheckKind.SERVICE]
     # A check of a site's certificate stops nothing, so it does not replace one of the site.
-    sites = {(one.host or one.endpoint()[0], one.endpoint()[1], not one.certificate_s) for one in old.checks}
+    sites = {
+        (old_check.host or old_check.endpoint()[0], old_check.endpoint()[1], not old_check.certificate_s)
+        for old_check in old.checks
+    }
     for check, table in zip(checks, planned.get("check", ()), strict=True):
         port = check.endpoint()[1]
         if check.host:
             is_new = (check.host, port, not check.certificate_s) not in sites
         else:
-            is_new = port in ports and all(one.target != check.target for one in old.checks)
+            is_new = port in ports and all(old_check.target != check.target for old_check in old.checks)
         if is_new:
-            is_taken = any(one.name == check.name for one in old.checks)
+            is_taken = any(old_check.name == check.name for old_check in old.checks)
             other_name = f"site-{check.name}" if check.host else f"port-{port}"
             yield Append(("check",), table | {"name": other_name} if is_taken else table)
 
 
 def _covers(rule: ModuleRule, other: ModuleRule) -> bool:
+    """Return whether `rule` has the VIP, the protocol and the first port of `other`."""
     return (rule.vip, rule.protocol) == (other.vip, other.protocol) and other.ports[0] in rule.ports

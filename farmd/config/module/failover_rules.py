@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Failover rules in SafeKit's language: text in, rules out. What they say to given resources is `modules.decisions`.
+"""Parses failover rules in SafeKit's language. `modules.decisions` evaluates them.
 
     LABEL: if (EXPRESSION) then ACTION();
 
@@ -64,7 +64,7 @@ Expression = Comparison | Combination
 
 @dataclass(frozen=True, slots=True)
 class FailoverRule:
-    """If the expression is true, the action is due."""
+    """A failover rule: when `condition` is true, `action` is due."""
 
     label: str
     condition: Expression
@@ -72,7 +72,7 @@ class FailoverRule:
 
 
 def parse_rules(text: str, *, has_peer: bool = True) -> tuple[FailoverRule, ...]:
-    """All rules of `text`. Raises RuleError at the first that cannot be read.
+    """Parse all failover rules in `text`. Raise RuleError at the first that cannot be read.
 
     `has_peer`: the module runs on one of two nodes, and what stands behind `remote.` is about the other one.
     """
@@ -86,7 +86,7 @@ def parse_rules(text: str, *, has_peer: bool = True) -> tuple[FailoverRule, ...]
 
 
 def resources_of(expression: Expression) -> Iterator[str]:
-    """The resources that an expression names, patterns included."""
+    """Yield the names of the resources that `expression` compares, patterns included."""
     if isinstance(expression, Comparison):
         yield expression.resource
     else:
@@ -95,38 +95,42 @@ def resources_of(expression: Expression) -> Iterator[str]:
 
 
 def matches(pattern: str, name: str) -> bool:
-    """Whether a resource `class.id` or `remote.class.id` is meant by a name in a rule."""
+    """Return whether the resource `name`, as `class.id` or `remote.class.id`, matches `pattern`
+    from a failover rule.
+    """
     if pattern.startswith(REMOTE) is not name.startswith(REMOTE):
         return False
     family, _, wanted = pattern.removeprefix(REMOTE).partition(".")
-    found, _, ident = name.removeprefix(REMOTE).partition(".")
-    return family == found and wanted in ("*", "?", ident)
+    name_family, _, ident = name.removeprefix(REMOTE).partition(".")
+    return family == name_family and wanted in ("*", "?", ident)
 
 
 class _RuleParser:
-    """Recursive descent over a list of tokens."""
+    """A recursive descent parser for failover rules."""
 
     def __init__(self, text: str, has_peer: bool) -> None:
+        """Split `text` into tokens. Raise RuleError at a character that begins no token."""
         self._has_peer = has_peer
         self._tokens: list[tuple[str, int]] = []
-        at = 0
-        while at < len(text):
-            token = _TOKEN.match(text, at)
+        offset = 0
+        while offset < len(text):
+            token = _TOKEN.match(text, offset)
             if token is None:
-                raise RuleError(at, f"{text[at]!r} means nothing here", _EXAMPLE)
+                raise RuleError(offset, f"{text[offset]!r} means nothing here", _EXAMPLE)
             if token.lastgroup != "space":
-                self._tokens += _split_label(token[0], at) if token.lastgroup == "word" else [(token[0], at)]
-            at = token.end()
-        self._end = at
+                self._tokens += _split_label(token[0], offset) if token.lastgroup == "word" else [(token[0], offset)]
+            offset = token.end()
+        self._end = offset
         self._next = 0
 
     def rules(self) -> Iterator[FailoverRule]:
+        """Parse and yield each `LABEL: if (EXPRESSION) then ACTION();`. Raises RuleError, also for a repeated label."""
         labels: set[str] = set()
         while self._next < len(self._tokens):
-            at = self._tokens[self._next][1]
+            offset = self._tokens[self._next][1]
             label = self._word("a rule's name")
             if label in labels:
-                raise RuleError(at, f'two rules are named "{label}"', "Give each a name of its own")
+                raise RuleError(offset, f'two rules are named "{label}"', "Give each a name of its own")
             labels.add(label)
             self._take(":")
             self._take("if")
@@ -137,25 +141,30 @@ class _RuleParser:
             yield FailoverRule(label, condition, self._action())
 
     def _action(self) -> ModuleAction:
-        at = self._place()
+        """Parse `ACTION();`, and return the action. Raise RuleError for an unknown one."""
+        offset = self._place()
         word = self._word("an action")
         if "." in word:
             raise RuleError(
-                at,
+                offset,
                 f'a rule cannot set "{word}": farmd itself decides between the nodes',
                 "Leave the rule out, or use restart(), stopstart(), swap(), stop() or wait()",
             )
         known = [action.value for action in ModuleAction if action is not ModuleAction.NONE]
         if word not in known:
-            raise RuleError(at, f'there is no action "{word}"', f"Use one of {', '.join(f'{one}()' for one in known)}")
-        for one in "();":
-            self._take(one)
+            raise RuleError(
+                offset, f'there is no action "{word}"', f"Use one of {', '.join(f'{name}()' for name in known)}"
+            )
+        for symbol in "();":
+            self._take(symbol)
         return ModuleAction(word)
 
     def _any(self, depth: int) -> Expression:
+        """Parse a whole expression, in which `&&` binds tighter than `||`. `depth` is the level of nesting."""
         return self._joined("||", partial(self._joined, "&&", self._one), depth)
 
     def _joined(self, operator: str, inner: Callable[[int], Expression], depth: int) -> Expression:
+        """Parse one or more operands with `inner`, separated by `operator`. A single operand is returned as it is."""
         parts = [inner(depth)]
         while self._peek() == operator:
             self._take(operator)
@@ -163,6 +172,9 @@ class _RuleParser:
         return parts[0] if len(parts) == 1 else Combination(operator, tuple(parts))
 
     def _one(self, depth: int) -> Expression:
+        """Parse a negation, an expression in parentheses, or a comparison. Raise RuleError if it is
+        nested too deeply.
+        """
         if depth > MAX_DEPTH:
             raise RuleError(
                 self._place(), f"more than {MAX_DEPTH} parentheses within each other", "Write it as several rules"
@@ -178,18 +190,19 @@ class _RuleParser:
         return self._comparison()
 
     def _comparison(self) -> Comparison:
-        at = self._place()
+        """Parse `RESOURCE == STATE` or `RESOURCE != STATE`. Raises RuleError."""
+        offset = self._place()
         name = self._word("a resource such as tcp.web")
         if name.startswith(REMOTE) and not self._has_peer:
             cause = f'"{name}" is about the other one of two nodes, which only modules of mode mirror have'
-            raise RuleError(at, cause, "Leave the rule out, or name a resource of this node")
+            raise RuleError(offset, cause, "Leave the rule out, or name a resource of this node")
         name = name.removeprefix("local.")
         if name == "cluster":
             self._take("(")
             self._take(")")
             name = CLUSTER
         elif name.removeprefix(REMOTE).count(".") < 1 or name.endswith("."):
-            raise RuleError(at, f'"{name}" is not a resource', "Write class.id, such as tcp.web, ip.* or module.?")
+            raise RuleError(offset, f'"{name}" is not a resource', "Write class.id, such as tcp.web, ip.* or module.?")
         operator, place = self._peek(), self._place()
         if operator not in ("==", "!="):
             raise RuleError(place, f'after "{name}" there is no == or !=', f"Write ({name} == down)")
@@ -201,18 +214,24 @@ class _RuleParser:
         return Comparison(name, ResourceState(word), operator == "==")
 
     def _peek(self) -> str:
+        """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._next][0] if self._next < len(self._tokens) else ""
 
     def _place(self) -> int:
+        """Return the offset of the next token in the text, or the text's length at the end."""
         return self._tokens[self._next][1] if self._next < len(self._tokens) else self._end
 
     def _take(self, expected: str) -> None:
+        """Consume the next token, and raise RuleError if it is not `expected`."""
         if self._peek() != expected:
-            found = f'"{self._peek()}"' if self._peek() else "the end"
-            raise RuleError(self._place(), f'expected "{expected}", but found {found}', _EXAMPLE)
+            actual = f'"{self._peek()}"' if self._peek() else "the end"
+            raise RuleError(self._place(), f'expected "{expected}", but found {actual}', _EXAMPLE)
         self._next += 1
 
     def _word(self, what: str) -> str:
+        """Consume and return the next token if it is a word. Otherwise raise a RuleError that says
+        `what` is missing.
+        """
         word = self._peek()
         if not re.match(r"[A-Za-z_]", word):
             raise RuleError(self._place(), f"{what} is missing", _EXAMPLE)
@@ -221,7 +240,10 @@ class _RuleParser:
 
 
 def _split_label(word: str, at: int) -> list[tuple[str, int]]:
-    """`name:if` is a label, a colon and a word; in a resource such as `ip.fd00::7` a colon belongs to the name."""
+    """Split a `word` such as `name:if` at its colon into (token, offset) pairs; `at` is the word's offset.
+
+    In a resource such as `ip.fd00::7` a colon belongs to the name, which stays one token.
+    """
     label, colon, rest = word.partition(":")
     if not colon or "." in label:
         return [(word, at)]

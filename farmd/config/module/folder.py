@@ -25,41 +25,48 @@ if TYPE_CHECKING:
 MODULES = "modules"
 """The folder beside `farm.toml` that has a folder for each module."""
 MOST_BYTES = 700 << 10
-"""Of all modules' files together: every server gets each revision whole, and `farm-web` takes no more than 1 MiB."""
+"""The size limit for all modules' files together: every node gets each revision whole, and `farm-web` takes no more
+than 1 MiB.
+"""
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,30}")
 
 
 def load_modules(farm_toml: Path) -> tuple[ModuleConfig, ...]:
-    """Every module beside `farm_toml`, by name. Raises ConfigError with the problems of all."""
+    """Load every module in the folder `modules` beside `farm_toml`, sorted by name. Raises ConfigError with all
+    problems.
+    """
     folder = farm_toml.absolute().parent / MODULES
-    found: list[ModuleConfig] = []
+    modules: list[ModuleConfig] = []
     problems: list[Problem] = []
     if not folder.is_dir():
         return ()
     for path in sorted(folder.iterdir()):
         if not path.is_dir() or path.name.startswith("."):
             continue
-        if wrong := name_problem(path.name):
-            problems.append(Problem(str(path), 0, 0, *wrong))
+        if name_error := name_problem(path.name):
+            problems.append(Problem(str(path), 0, 0, *name_error))
             continue
         try:
-            found.append(load_any(path))
+            modules.append(load_any(path))
         except ConfigError as error:
             problems += error.problems
     if problems:
         raise ConfigError(tuple(problems))
-    return tuple(found)
+    return tuple(modules)
 
 
 def load_any(folder: Path) -> ModuleConfig:
-    """The module in `folder`, in either syntax. Raises ConfigError."""
+    """Load the module in `folder`, whether it is a module.toml or a SafeKit package. Raises ConfigError."""
     from farmd.config.safekit.package import is_package, load_package
 
     return load_package(folder).config if is_package(folder) else load_module(folder)
 
 
 def plain_file(name: str, data: bytes) -> bytes:
-    """The file `name` of a module as every release reads it. What release 80bd2e1d has read stays as it is."""
+    """Return `data`, the content of the module's file `name`, in the encoding and spellings that every release reads.
+
+    A file that release 80bd2e1d could read is returned unchanged.
+    """
     from farmd.config.safekit.package import USERCONFIG, in_utf8
 
     if name == USERCONFIG and encoding_of(data) != "utf-8":
@@ -68,7 +75,7 @@ def plain_file(name: str, data: bytes) -> bytes:
 
 
 def check_name(name: str) -> None:
-    """Raises BadRequest if a module cannot have this name."""
+    """Raise BadRequest if `name` is malformed or reserved as a module's name."""
     if not _NAME.fullmatch(name):
         raise NAME_MALFORMED.error(module=name)
     if name == "default":
@@ -76,7 +83,7 @@ def check_name(name: str) -> None:
 
 
 def name_problem(name: str) -> tuple[str, str] | None:
-    """Why a module cannot have this name, and the next step."""
+    """Return the cause and the next step if a module cannot be called `name`, or None if it can."""
     try:
         check_name(name)
     except BadRequest as error:
@@ -85,17 +92,23 @@ def name_problem(name: str) -> tuple[str, str] | None:
 
 
 def circles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Modules that wait for each other: none of them would ever start."""
+    """Yield a problem for the first cycle of `modules` that wait for each other, since none of them
+    would ever start.
+    """
     needs = {
-        module.name: [one.target for one in module.checks if one.kind is CheckKind.MODULE and one.action == "wait"]
+        module.name: [
+            check.target for check in module.checks if check.kind is CheckKind.MODULE and check.action == "wait"
+        ]
         for module in modules
     }
     for module in modules:
-        way = [module.name]
-        while (following := next((one for one in needs.get(way[-1], ()) if one in needs), "")) and following not in way:
-            way.append(following)
+        chain = [module.name]
+        while (
+            following := next((needed for needed in needs.get(chain[-1], ()) if needed in needs), "")
+        ) and following not in chain:
+            chain.append(following)
         if following == module.name:
-            cause = f"it waits for itself: {' waits for '.join([*way, module.name])}"
+            cause = f"it waits for itself: {' waits for '.join([*chain, module.name])}"
             yield Problem(str(module.file), 0, 0, cause, "Take one of these checks away.")
             return
 
@@ -108,6 +121,7 @@ class Merge:
     """
 
     def __init__(self, file: FarmFile, modules: Sequence[ModuleConfig]) -> None:
+        """Merge the VIPs, groups and rules of `modules` into `self.file`, and remember which module added each."""
         from farmd.config.farm.schema import VipTable
         from farmd.config.farm.values import Delivery
 
@@ -135,18 +149,21 @@ class Merge:
         self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
 
     def problems(self, found: Sequence[ValidationError]) -> Iterator[Problem]:
-        """Errors of the merged file that come from a module, with the module's file as their place."""
-        own = dict(zip(self._homes, self._own, strict=True))
-        for one in found:
-            table, index = (one.path[0], one.path[1]) if len(one.path) > 1 else ("", 0)
+        """Convert the merged file's validation `errors` into problems, each placed at the file of the module that
+        caused it.
+        """
+        own_counts = dict(zip(self._homes, self._own, strict=True))
+        for error in found:
+            table, index = (error.path[0], error.path[1]) if len(error.path) > 1 else ("", 0)
             place = MODULES
-            if table in own and isinstance(index, int) and index >= own[str(table)]:
-                place = str(self._homes[str(table)][index - own[str(table)]].file)
-            yield Problem(place, 0, 0, one.cause, one.next_step)
+            if table in own_counts and isinstance(index, int) and index >= own_counts[str(table)]:
+                place = str(self._homes[str(table)][index - own_counts[str(table)]].file)
+            yield Problem(place, 0, 0, error.cause, error.next_step)
 
 
 def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: str) -> str:
-    """The valid farm.toml `text` without the rules whose place the module `removed` took, if its mode is `mirror`.
+    """Return the farm.toml `text` without the rules that the module named `removed` had replaced, if it is a mirror
+    module.
 
     Such a rule would count again, and spread clients over two databases that know nothing of each other.
     """
@@ -155,12 +172,13 @@ def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: 
 
     rules = (rule for module in modules if module.name == removed and module.pair for rule in module.rules)
     taken = {(rule.vip, rule.protocol, rule.ports) for rule in rules}
-    own = read_shape(FarmFile, text, Path("farm.toml")).rule if taken else []
-    edits = [Remove(("rule", i)) for i, rule in enumerate(own) if (rule.vip, rule.protocol, rule.port) in taken]
+    own_rules = read_shape(FarmFile, text, Path("farm.toml")).rule if taken else []
+    edits = [Remove(("rule", i)) for i, rule in enumerate(own_rules) if (rule.vip, rule.protocol, rule.port) in taken]
     return edit(text, *reversed(edits))
 
 
 def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
+    """Return the `[[group]]` table for `module`. If one node serves it at a time, all weights start at 0."""
     from farmd.config.farm.schema import GroupTable
 
     weights = dict(module.weights)
@@ -171,6 +189,7 @@ def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
 
 
 def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
+    """Yield a `[[rule]]` table in the module's group for each rule of `module`."""
     from farmd.config.farm.schema import LimitsTable, RuleTable
 
     limits = module.client_limits and LimitsTable.model_construct(**asdict(module.client_limits))
