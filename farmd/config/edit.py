@@ -121,26 +121,26 @@ def _check(text: str, meant: Mapping[str, Any], path: Path, file: str) -> None:
         raise KEY_NOT_REWRITTEN.error(file=file, key=_dotted(path))
 
 
-def _make(one: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
+def _make(change: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
     """Apply one edit twice: to the text in `draft`, and to the parsed values `meant`."""
-    path = one.path
+    path = change.path
     old = _value_at(meant, path)
-    match one:
+    match change:
         case Set():
-            draft.set(path, old, one.value)
-            _parent(meant, path)[path[-1]] = _copy(one.value)
+            draft.set(path, old, change.value)
+            _parent(meant, path)[path[-1]] = _copy(change.value)
         case Append():
-            draft.append(path, one.value, one.written)
-            _parent(meant, path)[path[-1]] = [*(old or ()), _copy(one.value)]
+            draft.append(path, change.value, change.written)
+            _parent(meant, path)[path[-1]] = [*(old or ()), _copy(change.value)]
         case Rename():
-            draft.rename(path, one.name, one.part)
+            draft.rename(path, change.name, change.part)
             parent = _parent(meant, path)
-            if one.part is EntryPart.KEY:
-                parent[one.name] = parent.pop(path[-1])
+            if change.part is EntryPart.KEY:
+                parent[change.name] = parent.pop(path[-1])
             else:
-                parent[path[-1]] = one.name
+                parent[path[-1]] = change.name
         case Remove() if old is not None:
-            draft.remove(path, as_comment=one.as_comment)
+            draft.remove(path, as_comment=change.as_comment)
             del _parent(meant, path)[path[-1]]
             # A table that only dotted keys made ends with the last of them, and so does an array of [[tables]].
             while (path := path[:-1]) and not _value_at(meant, path) and not draft.below(path):
@@ -171,10 +171,10 @@ def _copy(value: object) -> object:
     return list(map(_copy, value)) if isinstance(value, list | tuple) else value
 
 
-def _same(one: object, other: object) -> bool:
+def _same(first: object, other: object) -> bool:
     """Return whether two TOML values are equal in both type and content."""
     # For `==`, true is 1, and nan is not nan.
-    return json.dumps(one, sort_keys=True, default=repr) == json.dumps(other, sort_keys=True, default=repr)
+    return json.dumps(first, sort_keys=True, default=repr) == json.dumps(other, sort_keys=True, default=repr)
 
 
 def _dotted(path: Path) -> str:

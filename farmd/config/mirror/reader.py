@@ -309,15 +309,15 @@ def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, .
             yield (*place, "name"), DIRECTORY_UNNAMED.error(key="name", path=directory.path)
 
 
-def _exclude_faults(each: Directory) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
+def _exclude_faults(directory: Directory) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
     """Yield (path of the key, error) for each invalid exclusion of `directory`, and for exclusions in image mode."""
-    for number, pattern in enumerate(each.exclude):
+    for number, pattern in enumerate(directory.exclude):
         cause = exclusions.fault(pattern)
         if cause is None and number >= exclusions.MAX_PATTERNS:
             cause = f"more than {exclusions.MAX_PATTERNS} patterns"
         if cause is not None:
             yield ("exclude", number), BAD_SETTING.error(key="exclude", value=repr(pattern), rule=cause)
-    if each.image_bytes and each.exclude:
+    if directory.image_bytes and directory.exclude:
         yield ("exclude",), IMAGE_WITH_EXCLUSIONS.error(key="exclude")
 
 

@@ -148,12 +148,12 @@ class Merge:
             vips = [vip.model_copy(update={"on_host": True}) if vip.address in routed else vip for vip in vips]
         self.file = file.model_copy(update={"vip": vips, "group": groups, "rule": rules})
 
-    def problems(self, found: Sequence[ValidationError]) -> Iterator[Problem]:
+    def problems(self, errors: Sequence[ValidationError]) -> Iterator[Problem]:
         """Convert the merged file's validation `errors` into problems, each placed at the file of the module that
         caused it.
         """
         own_counts = dict(zip(self._homes, self._own, strict=True))
-        for error in found:
+        for error in errors:
             table, index = (error.path[0], error.path[1]) if len(error.path) > 1 else ("", 0)
             place = MODULES
             if table in own_counts and isinstance(index, int) and index >= own_counts[str(table)]:
