@@ -48,25 +48,25 @@ class Launcher(Protocol):
     """The two ways to start a program."""
 
     async def start(self, program: LastingProcess) -> None:
-        """Start it; it is not ready yet. Raises KernelError."""
+        """Start `program`, without waiting until it is ready. Raises KernelError."""
 
     async def runs(self, program: LastingProcess) -> bool:
-        """Whether it runs. Only systemd also knows what an earlier farmd has started."""
+        """Return whether `program` runs. Only systemd also knows what an earlier farmd has started."""
 
     async def last_words(self, program: LastingProcess) -> str | None:
-        """The last line that the process wrote, or why it ended. None while it runs."""
+        """Return the last line that the ended `program` wrote, or why it ended; None while it runs."""
 
     async def used_ns(self, program: LastingProcess) -> int:
-        """The processor time that it has used since its start."""
+        """Return the processor time that `program` has used since its start."""
 
     async def end(self, program: LastingProcess) -> None:
-        """End the process that `start` began, at once. Raises KernelError."""
+        """Kill `program` at once. Raises KernelError."""
 
     def see_log(self, program: LastingProcess) -> str:
-        """The next step for people who want to know more."""
+        """Return advice on where an operator finds the log of `program`."""
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """Begin a long command, `python -m MODULE WORDS`, that writes to `output`. It goes on while farmd restarts.
+        """Start the long command `python -m MODULE WORDS`, which writes to `output` and outlives a restart of farmd.
 
         Raises KernelError; Refused if the last command of this `unit` still runs.
         """
@@ -75,7 +75,9 @@ class Launcher(Protocol):
 async def launch(
     launcher: Launcher, program: LastingProcess, name: str, poll: Callable[[], Awaitable[_T | None]]
 ) -> _T:
-    """Start a program, and return what `poll` finds once it is ready. It may take its time as long as it works.
+    """Start `program`, and return the first result of `poll` that is not None.
+
+    The start may take its time as long as the program keeps using the processor.
 
     Raises FarmError with `name` as its subject if the program ends, and TimedOut after ending one that hangs.
     """
@@ -83,15 +85,15 @@ async def launch(
     now_s, see_log = asyncio.get_running_loop().time, launcher.see_log(program)
     began_s = now_s()
     progress = StartProgress(began_s)
-    while (found := await poll()) is None:
-        if (said := await launcher.last_words(program)) is not None:
-            raise START_FAILED.error(process=name, said=said, see_log=see_log)
+    while (result := await poll()) is None:
+        if (last_line := await launcher.last_words(program)) is not None:
+            raise START_FAILED.error(process=name, said=last_line, see_log=see_log)
         if progress.is_due(now_s()) and not progress.goes_on(now_s(), await launcher.used_ns(program)):
             await launcher.end(program)  # Else it might come up later, beside the next one.
             raise START_HANGS.error(process=name, why=progress.verdict(), see_log=see_log)
         # Each poll runs systemctl, which takes processor time from a start that is slow already.
         await asyncio.sleep(min(max(_POLL_S, (now_s() - began_s) / 30), _SLOW_POLL_S))
-    return found
+    return result
 
 
 class PlainProcesses:
@@ -101,7 +103,7 @@ class PlainProcesses:
         self._running: dict[str, subprocess.Popen[bytes]] = {}
 
     async def start(self, program: LastingProcess) -> None:
-        """In a session of its own, so that no signal meant for the daemon's group reaches it."""
+        """Start `program` in a session of its own, so that no signal meant for the daemon's group reaches it."""
         if (earlier := self._running.pop(program.unit, None)) is not None:
             earlier.poll()  # Reaps it.
         try:
@@ -110,42 +112,44 @@ class PlainProcesses:
             raise PROCESS_NOT_STARTED.error(program=program.unit, cause=reason_and_file(error)) from error
 
     async def runs(self, program: LastingProcess) -> bool:
-        """Whether the process that `start` began has not ended."""
+        """Return whether the process that `start` began for `program` still runs."""
         return (process := self._running.get(program.unit)) is not None and process.poll() is None
 
     async def last_words(self, program: LastingProcess) -> str | None:
-        """The last line of its log."""
+        """Return the last line of the ended program's log, or its exit status; None while it runs."""
         process = self._running.get(program.unit)
         if process is None or process.poll() is None:
             return None
-        said = last_line_of(program.log) if program.log else ""
-        return said or f"it ended with status {process.returncode}"
+        last_line = last_line_of(program.log) if program.log else ""
+        return last_line or f"it ended with status {process.returncode}"
 
     async def used_ns(self, program: LastingProcess) -> int:
-        """As /proc says."""
+        """Return the processor time that the process of `program` has used, from /proc; 0 if there is none."""
         process = self._running.get(program.unit)
         return 0 if process is None else processes.used_ns(process.pid)
 
     def see_log(self, program: LastingProcess) -> str:
-        """Name the log file."""
+        """Return advice that names the log file of `program`."""
         return f"See {program.log or 'the log of farmd'}"
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """As a plain process whose log is `output`."""
+        """Start `python -m MODULE WORDS` as a plain process that logs to `output`. Refused if the
+        last one still runs.
+        """
         if (earlier := self._running.get(unit)) is not None and earlier.poll() is None:
             raise UNIT_STILL_RUNS.error(unit=unit)
         await asyncio.to_thread(output.write_bytes, b"")
         await self.start(LastingProcess(unit, module, tuple(words), output))
 
     async def end(self, program: LastingProcess) -> None:
-        """Do what `kill -9` does."""
+        """Kill the process of `program` with SIGKILL, and reap it."""
         if (process := self._running.get(program.unit)) is not None:
             process.kill()
             await reap(process.pid)
 
 
 def _begin(program: LastingProcess) -> subprocess.Popen[bytes]:
-    """Start the process with `subprocess`: asyncio would kill it when its loop closes."""
+    """Spawn `program` in a new session. This uses `subprocess`, because asyncio kills children when its loop closes."""
     command = [sys.executable, "-P", "-m", program.module, *program.arguments]
     with open(os.devnull, "rb") as nothing, contextlib.ExitStack() as files:
         log = None if program.log is None else files.enter_context(program.log.open("ab"))
@@ -153,7 +157,7 @@ def _begin(program: LastingProcess) -> subprocess.Popen[bytes]:
 
 
 async def reap(pid: int) -> None:
-    """Reap a process that is just ending, if it is a child of ours. farmd has such children after a reload, too."""
+    """Reap the ending process `pid` if it is a child of this process. farmd has such children after a reload, too."""
     with contextlib.suppress(ChildProcessError):
         for _ in range(_REAP_POLLS):
             if os.waitpid(pid, os.WNOHANG)[0]:  # noqa: ASYNC222 - it does not wait
@@ -165,7 +169,7 @@ class SystemdUnits:
     """Implements `Launcher` with units that the package installs."""
 
     async def start(self, program: LastingProcess) -> None:
-        """Do what `systemctl start` does."""
+        """Start the unit of `program`. A timeout is no error while systemd goes on starting it."""
         try:
             await systemd.start(program.unit, _START_S)
         except FarmError:
@@ -173,28 +177,28 @@ class SystemdUnits:
                 raise
 
     async def runs(self, program: LastingProcess) -> bool:
-        """A unit of the type `oneshot` is `activating` until it ends."""
+        """Return whether the unit of `program` runs or is activating, as a `oneshot` unit is until it ends."""
         state = await systemd.show(program.unit)
         return state.runs or state.active == "activating"
 
     async def last_words(self, program: LastingProcess) -> str | None:
-        """The last line in its journal."""
+        """Return the last line in the journal of the program's ended unit, or why it ended; None while it runs."""
         state = await systemd.show(program.unit)
         if state.runs or state.active == "activating":
             return None
-        said = await systemd.last_line(state.invocation) if state.invocation else ""
-        return said or f"{program.unit} {state.why_not_running}"
+        last_line = await systemd.last_line(state.invocation) if state.invocation else ""
+        return last_line or f"{program.unit} {state.why_not_running}"
 
     async def used_ns(self, program: LastingProcess) -> int:
-        """Of all processes of the unit."""
+        """Return the processor time that all processes of the program's unit have used."""
         return (await systemd.show(program.unit)).used_ns
 
     def see_log(self, program: LastingProcess) -> str:
-        """Name the unit's journal."""
+        """Return advice that names the journal of the program's unit."""
         return f"See `journalctl -u {program.unit}`"
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """In a unit of its own, without farmd's restrictions."""
+        """Start `python -m MODULE WORDS` in the transient `unit`, without farmd's restrictions, logging to `output`."""
         if (await systemd.show(unit)).runs:
             raise UNIT_STILL_RUNS.error(unit=unit)
         program = [sys.executable, "-I", "-m", module, *words]
@@ -203,5 +207,5 @@ class SystemdUnits:
             raise SYSTEMD_RUN_FAILED.error(program="systemd-run", cause=failure)
 
     async def end(self, program: LastingProcess) -> None:
-        """Do what `systemctl kill` does."""
+        """Kill the unit of `program`, as `systemctl kill` does."""
         await systemd.kill(program.unit)

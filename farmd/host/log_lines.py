@@ -48,22 +48,24 @@ def parse_line(line: str) -> tuple[bytes, int] | None:
 
 
 def is_loopback(address: bytes) -> bool:
-    """Whether a packed address is in 127.0.0.0/8, or is ::1."""
+    """Return whether the packed `address` is in 127.0.0.0/8, or is ::1."""
     return address[0] == 127 if len(address) == 4 else address == _LOOPBACK6
 
 
 def _text_fields(line: str) -> tuple[str, str]:
-    if found := _HAPROXY.match(line):
-        return found[1], found[2]
+    """Return the client and status of a log `line` in HAProxy's or the common format. Raises ValueError."""
+    if match := _HAPROXY.match(line):
+        return match[1], match[2]
     if "\\" in line:
         line = line.replace("\\\\", "_").replace('\\"', "_")
-    if (found := _COMMON.match(line)) is None:
+    if (match := _COMMON.match(line)) is None:
         raise ValueError("not the common log format")
-    first, second, status = found.groups()
+    first, second, status = match.groups()
     return (first if second == "-" else second).rpartition(",")[2], status  # Traefik writes X-Forwarded-For there.
 
 
 def _json_fields(line: str) -> tuple[str, str]:
+    """Return the client and status of a JSON log `line`, as nginx, Caddy or Traefik write it. Raises ValueError."""
     if "\\" in line:
         line = line.replace("\\x", "\\u00")  # Without escape=json, nginx writes \x22.
     entry, _ = _JSON.raw_decode(line)
@@ -79,7 +81,7 @@ def _json_fields(line: str) -> tuple[str, str]:
 
 
 def _packed(client: str) -> bytes:
-    """Pack an address that may have a port or a zone. Raises OSError or ValueError."""
+    """Return the packed IP address of `client`, which may have a port or a zone. Raises OSError or ValueError."""
     if client == "unix:":  # nginx's name for a client on a Unix socket.
         return _LOOPBACK6
     if client.count(":") < 2:

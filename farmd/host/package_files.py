@@ -41,55 +41,66 @@ class PackageFiles:
 
 
 async def of_unit(unit: str) -> PackageFiles:
-    """Look up the package that brings the unit's file or init script. Raises FarmError."""
+    """Return the settings and data paths of the package that brings the file of `unit`. Raises FarmError."""
     if source := await systemd.source_file(unit):
         for program, ask in (("dpkg-query", _ask_dpkg), ("rpm", _ask_rpm)):
-            if shutil.which(program) and (found := await ask(source)):
-                return await asyncio.to_thread(classified, *found)
+            if shutil.which(program) and (listing := await ask(source)):
+                return await asyncio.to_thread(classified, *listing)
     return PackageFiles()
 
 
 def classified(packages: Collection[str], paths: Collection[str], all_settings: Iterable[str]) -> PackageFiles:
-    """Sort the `paths` of `packages`. `all_settings` are the configuration files of every installed package."""
+    """Sort the `paths` of `packages` into settings and data folders.
+
+    `all_settings` are the configuration files of every installed package.
+    """
     listed = set(map(PurePath, paths))
     # rpm does not list the folders that a package shares.
-    tree = {one for path in listed if path.is_relative_to(_ETC) for one in (path, *path.parents)}
-    tops = sorted(one for one in tree if one.parent == _ETC)
+    tree = {part for path in listed if path.is_relative_to(_ETC) for part in (path, *path.parents)}
+    tops = sorted(path for path in tree if path.parent == _ETC)
     settings = [str(place) for top in tops for place in _settings_at(top, tree, packages)]
-    folders = tuple(f"{one}/" for one in settings)
-    foreign = sorted(one for one in all_settings if one.startswith(folders) and PurePath(one) not in listed)
-    data = sorted(str(one) for one in listed if str(one.parent) in _DATA_ROOTS)
+    folders = tuple(f"{place}/" for place in settings)
+    foreign = sorted(file for file in all_settings if file.startswith(folders) and PurePath(file) not in listed)
+    data = sorted(str(path) for path in listed if str(path.parent) in _DATA_ROOTS)
     return PackageFiles(tuple(sorted(packages)), tuple(settings), tuple(foreign), tuple(data))
 
 
 def _settings_at(top: PurePath, tree: Collection[PurePath], packages: Collection[str]) -> list[PurePath]:
-    """The service's settings at or below `top`, which is a name in /etc."""
+    """Return the service's settings at or below `top`, which is a name in /etc.
+
+    `tree` has the paths in /etc of the service's `packages`, with their parents.
+    """
     if top.name.partition(".")[0] in packages:
         return [top]
-    leaves = {*tree} - {one.parent for one in tree}
-    files = sorted(one for one in leaves if one.is_relative_to(top) and not os.path.isdir(one))
+    leaves = {*tree} - {path.parent for path in tree}
+    files = sorted(path for path in leaves if path.is_relative_to(top) and not os.path.isdir(path))
     if top.name in _FILE_PER_SERVICE:
         return files
     if any(fnmatch(top.name, pattern) for pattern in _OF_THE_SYSTEM):
         return []
     place = top
     # A folder with only a subfolder is another program's, as /etc/docker is to /etc/docker/registry.
-    while len(inside := [one for one in tree if one.parent == place]) == 1 and inside[0] not in files:
+    while len(inside := [path for path in tree if path.parent == place]) == 1 and inside[0] not in files:
         place = inside[0]
     return files if place.name.endswith(_DROP_INS) else [place]
 
 
 def _family(package: str) -> str:
+    """Return the first part of the name of `package`, such as `nginx` for `nginx-common`."""
     return package.partition("-")[0]
 
 
 def _with_relatives(packages: Collection[str], dependencies: str) -> list[str]:
-    """`packages`, and their dependencies of a like name. Settings often come in one, such as nginx-common."""
+    """Return `packages` and those of their `dependencies` with a like name, such as nginx-common.
+
+    Settings often come in such a package.
+    """
     families = set(map(_family, packages))
-    return sorted({*packages, *(one for one in re.findall(r"[\w.+-]+", dependencies) if _family(one) in families)})
+    return sorted({*packages, *(name for name in re.findall(r"[\w.+-]+", dependencies) if _family(name) in families)})
 
 
 async def _ask_dpkg(file: str) -> tuple[list[str], list[str], list[str]] | None:
+    """Return the Debian packages that belong to `file`, their paths, and all packages' conffiles; None if no owner."""
     if not (owners := await dpkg.owners([file]) - {"farmd"}):
         return None
     packages = _with_relatives(owners, await _output("dpkg-query", "--show", "--showformat=${Depends}\n", *owners))
@@ -99,8 +110,9 @@ async def _ask_dpkg(file: str) -> tuple[list[str], list[str], list[str]] | None:
 
 
 async def _ask_rpm(file: str) -> tuple[list[str], list[str], list[str]] | None:
-    said = await _output("rpm", "--query", "--queryformat=%{NAME}\n", "--file", file)
-    if not (owners := {line for line in said.splitlines() if " " not in line} - {"farmd"}):  # Not "is not owned by".
+    """Return the RPM packages that belong to `file`, their paths, and all packages' settings; None if no owner."""
+    output = await _output("rpm", "--query", "--queryformat=%{NAME}\n", "--file", file)
+    if not (owners := {line for line in output.splitlines() if " " not in line} - {"farmd"}):  # Not "is not owned by".
         return None
     packages = _with_relatives(owners, await _output("rpm", "--query", "--requires", *owners))
     paths = await _output("rpm", "--query", "--list", *packages)
@@ -109,5 +121,8 @@ async def _ask_rpm(file: str) -> tuple[list[str], list[str], list[str]] | None:
 
 
 async def _output(*argv: str) -> str:
-    """The exit status is ignored: a dependency may be an alternative that is not installed."""
+    """Run the package query `argv`, and return its output.
+
+    The exit status is ignored: a dependency may be an alternative that is not installed.
+    """
     return (await command.run(list(argv), f"Check the installation of {argv[0]}")).output

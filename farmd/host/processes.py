@@ -36,12 +36,12 @@ _last: tuple[float, tuple[ServerProcess, ...]] = (-1.0, ())
 
 
 def every() -> tuple[ServerProcess, ...]:
-    """All processes, without zombies; read at most ten times a second."""
+    """Return all processes except zombies. /proc is read at most ten times a second."""
     global _last
     if time.monotonic() - _last[0] > _FRESH_S:
-        found = [find(int(name)) for name in os.listdir("/proc") if name.isdigit()]
+        listed = [find(int(name)) for name in os.listdir("/proc") if name.isdigit()]
         # Take the time after reading: on a busy server the reading itself may take longer than `_FRESH_S`.
-        _last = (time.monotonic(), tuple(one for one in found if one is not None))
+        _last = (time.monotonic(), tuple(process for process in listed if process is not None))
     return _last[1]
 
 
@@ -52,7 +52,7 @@ def forget() -> None:
 
 
 def find(pid: int) -> ServerProcess | None:
-    """The process `pid`; None if there is none, or only a zombie. Raises OSError if it cannot look."""
+    """Return the process `pid`; None if there is none, or only a zombie. Raises OSError if /proc cannot be read."""
     try:
         stat = _stat(pid)
         with open(f"/proc/{pid}/cmdline", "rb") as file:
@@ -63,12 +63,13 @@ def find(pid: int) -> ServerProcess | None:
 
 
 def listens(pid: int) -> bool:
-    """Whether the process has a TCP or Unix socket that accepts connections."""
+    """Return whether the process `pid` has a TCP or Unix socket that accepts connections."""
     held = open_files(pid)
     return any(f"socket:[{inode}]" in held for inode in _listening_inodes(pid))
 
 
 def _listening_inodes(pid: int) -> Iterator[str]:
+    """Yield the inode numbers of the listening TCP and Unix sockets in the network namespace of `pid`."""
     for table in ("tcp", "tcp6"):
         with suppress(OSError), open(f"/proc/{pid}/net/{table}") as file:
             file.readline()
@@ -79,21 +80,24 @@ def _listening_inodes(pid: int) -> Iterator[str]:
 
 
 def state_of(pid: int) -> str:
-    """Its letter in proc(5): T if a signal has stopped it, D if it waits for its disk. "" if there is none."""
+    """Return the state letter of the process `pid`, as in proc(5); "" if there is no such process.
+
+    T means stopped by a signal, and D waiting for its disk.
+    """
     with suppress(OSError):
         return _stat(pid).state
     return ""
 
 
 def used_ns(pid: int) -> int:
-    """The processor time of this process and of its children that have ended. 0 if there is none."""
+    """Return the processor time of the process `pid` and of its ended children; 0 if there is no such process."""
     with suppress(OSError):
         return _stat(pid).used_ticks * 1_000_000_000 // os.sysconf("SC_CLK_TCK")
     return 0
 
 
 def is_ending(pid: int) -> bool:
-    """Whether the kernel is taking this process down. False if there is none."""
+    """Return whether the process `pid` is exiting; False if there is no such process."""
     with suppress(OSError):
         return bool(_stat(pid).flags & _PF_EXITING)
     return False
@@ -112,25 +116,25 @@ def detached_from(leader: int, pids: Sequence[int]) -> set[int]:
 
 
 def ancestors_among(pids: Sequence[int]) -> list[int]:
-    """Those of `pids` that live and whose parent is not one of them, the oldest first."""
-    found = []
+    """Return those of `pids` that live and whose parent is not among them, the oldest first."""
+    ancestors = []
     for pid in pids:
         with suppress(FileNotFoundError, ProcessLookupError):
             stat = _stat(pid)
             if stat.state not in "ZX" and stat.parent not in pids:
-                found.append((stat.start_ticks, pid))
-    return [pid for _, pid in sorted(found)]
+                ancestors.append((stat.start_ticks, pid))
+    return [pid for _, pid in sorted(ancestors)]
 
 
 def user_of(pid: int) -> int:
-    """The effective user id of a process; 0 also if there is none."""
+    """Return the effective user id of the process `pid`; 0 also if there is no such process."""
     with suppress(OSError):
         return os.stat(f"/proc/{pid}").st_uid
     return 0
 
 
 def up_since_ms() -> int:
-    """When process 1 of this server was started: UTC in milliseconds since 1970."""
+    """Return when process 1 of this server was started, in milliseconds since 1970."""
     ago_s = time.clock_gettime(time.CLOCK_BOOTTIME) - _stat(1).start_ticks / os.sysconf("SC_CLK_TCK")
     return round((time.time() - ago_s) * 1000)
 
@@ -148,6 +152,7 @@ class _ProcStat(NamedTuple):
 
 
 def _stat(pid: int) -> _ProcStat:
+    """Parse /proc/PID/stat of the process `pid`. Raises OSError."""
     with open(f"/proc/{pid}/stat", "rb") as file:
         # The name stands in brackets, and may itself contain brackets and spaces.
         name, _, rest = file.read().partition(b"(")[2].rpartition(b")")
@@ -158,7 +163,7 @@ def _stat(pid: int) -> _ProcStat:
 
 
 async def end_of(pid: int) -> None:
-    """Returns when the process has ended; at once if there is none."""
+    """Wait until the process `pid` has ended; return at once if there is none."""
     while True:
         with suppress(TimeoutError):
             async with asyncio.timeout(_AGAIN_S):
@@ -166,7 +171,7 @@ async def end_of(pid: int) -> None:
 
 
 async def any_end(pids: Sequence[int]) -> None:
-    """Returns when one of these processes has ended; never if `pids` is empty."""
+    """Wait until one of the processes `pids` has ended; forever if `pids` is empty."""
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
     with ExitStack() as handles:

@@ -18,17 +18,20 @@ class StartProgress:
         self._used_ns = 0
 
     def is_due(self, now_s: float) -> bool:
-        """Whether it is time to measure, and to call `goes_on`."""
+        """Return whether it is time to measure the start's processor time again, and to call `goes_on`."""
         return now_s - self._evaluated_s >= QUIET_S
 
     def goes_on(self, now_s: float, used_ns: int) -> bool:
-        """Whether the start has worked since the last call. `used_ns`: all its processor time so far."""
+        """Return whether the start has done work since the last call, and is within `LONGEST_S`.
+
+        `used_ns` is all its processor time so far.
+        """
         has_worked = abs(used_ns - self._used_ns) >= _LEAST_NS  # A unit that has restarted counts from zero.
         self._evaluated_s, self._used_ns = now_s, used_ns
         return has_worked and now_s - self._began_s < LONGEST_S
 
     def verdict(self) -> str:
-        """Why the start was given up, as the cause of an error."""
+        """Return why the start was given up, as the cause of an error."""
         waited_s = self._evaluated_s - self._began_s
         doing = "is still busy" if waited_s >= LONGEST_S else f"has done no work for {QUIET_S:g} s"
         return f"it does not answer after {waited_s:.0f} s, and {doing}"

@@ -16,7 +16,7 @@ _PRIORITY = 10
 
 
 def run_first() -> str:
-    """Run before all ordinary processes (SCHED_RR)."""
+    """Give this process real-time priority (SCHED_RR). Return why the kernel refuses, or ""."""
     try:
         os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(_PRIORITY))
     except OSError as error:
@@ -25,13 +25,13 @@ def run_first() -> str:
 
 
 def run_in_turn() -> None:
-    """Run as an ordinary process. Raises OSError."""
+    """Give this process ordinary scheduling and the nice value 0. Raises OSError."""
     os.sched_setscheduler(0, os.SCHED_OTHER, os.sched_param(0))
     os.setpriority(os.PRIO_PROCESS, 0, 0)  # An inherited nice value would starve the others, or this process.
 
 
 def wanted_ns() -> int:
-    """For how long this thread has run, or has waited for a processor. Not every kernel counts the waiting."""
+    """Return for how long this thread has run or waited for a processor. Not every kernel counts the waiting."""
     try:
         with scoped(os.open("/proc/thread-self/schedstat", os.O_RDONLY)) as file:
             waited_ns = int(os.read(file, 128).split()[1])
@@ -41,7 +41,7 @@ def wanted_ns() -> int:
 
 
 def lock_memory() -> str:
-    """Keep all memory, also future memory, out of the swap space."""
+    """Lock all of this process's memory, also future memory, out of swap. Return why the kernel refuses, or ""."""
     try:
         libc.call("mlockall", _MCL_CURRENT | _MCL_FUTURE)
     except OSError as error:

@@ -23,40 +23,48 @@ from farmd.model.rules import Address
 
 
 def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]:
-    """All that farm.toml and its modules need here. `more`: further networks that may reach the cluster's ports."""
-    found: list[Opening] = []
+    """Return the firewall openings that farm.toml and its modules need on this node.
+
+    `more` are further networks that may reach the cluster's ports.
+    """
+    needed: list[Opening] = []
     first = config.me.addresses[0]
-    for place, own in enumerate(config.me.addresses):
-        others = [ip_network(one.addresses[place]) for one in config.members if place < len(one.addresses)]
-        ports = [("udp", config.port, "heartbeats"), *(_tcp_ports(config) if own == first else ())]
-        found += _for_networks(own, [*more, *others] if own == first else others, ports)
+    for place, own_address in enumerate(config.me.addresses):
+        others = [ip_network(member.addresses[place]) for member in config.members if place < len(member.addresses)]
+        ports = [("udp", config.port, "heartbeats"), *(_tcp_ports(config) if own_address == first else ())]
+        needed += _for_networks(own_address, [*more, *others] if own_address == first else others, ports)
     if config.me.role is Role.NODE:
-        elsewhere = {one.name for one in config.modules if one.pair and config.me.name not in one.pair.nodes}
-        rules = (one for one in config.service_rules if config.groups[one.group].name not in elsewhere)
+        elsewhere = {
+            module.name for module in config.modules if module.pair and config.me.name not in module.pair.nodes
+        }
+        rules = (rule for rule in config.service_rules if config.groups[rule.group].name not in elsewhere)
         if services := [(rule.protocol, rule.ports, rule.vip.version, rule.vip) for rule in rules]:
-            found += _for_services(config, services)
+            needed += _for_services(config, services)
     for module in config.modules:
         if module.pair and config.me.name in module.pair.nodes:
-            found += [one for peer in module.pair.nodes for one in for_peer(config, peer, module.pair.port)]
+            needed += [opening for peer in module.pair.nodes for opening in for_peer(config, peer, module.pair.port)]
         for port in module.proxied_ports if config.me.role is Role.NODE else ():
-            found += [opening for node in config.nodes for opening in for_peer(config, node.name, port)]
-    return list(dict.fromkeys(found))
+            needed += [opening for node in config.nodes for opening in for_peer(config, node.name, port)]
+    return list(dict.fromkeys(needed))
 
 
 def to_join(own: Address, sources: Sequence[Network], heartbeat_port: int) -> list[Opening]:
-    """What a server needs for the members' test, before it has a farm.toml."""
+    """Return the openings that a joining server at `own` needs for the members' test, before it has a farm.toml."""
     return list(_for_networks(own, sources, [("udp", heartbeat_port, "heartbeats"), *_tcp_ports(None)]))
 
 
 def for_clients(
     config: FarmConfig, protocol: str, ports: range, version: int, vip: Address | None = None
 ) -> list[Opening]:
-    """A service's ports, on each interface that its clients come by. Raises KernelError."""
+    """Return the openings for a service's `ports` on each interface that its clients come by. Raises KernelError."""
     return list(_for_services(config, [(protocol, ports, version, vip)]))
 
 
 def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, Address | None]]) -> Iterator[Opening]:
-    """Each service is the arguments of `for_clients`. The kernel is asked once for all of them."""
+    """Yield the openings for `services`, each of which is a tuple of the arguments of `for_clients`.
+
+    The kernel is asked once for all of them.
+    """
     names = cards.of_clients(config, {vip for *_, vip in services})
     for_checks = cache(lambda peer, port: for_peer(config, peer, port, "port checks"))
     for protocol, ports, version, vip in services:
@@ -64,13 +72,15 @@ def _for_services(config: FarmConfig, services: Sequence[tuple[str, range, int, 
             yield Opening(str(protocol), ports[0], ports[-1], ANYONE[version], name, "clients", str(vip or ""))
         if config.filters and protocol == "tcp" and len(ports) == 1:
             # Nodes try such a port at each other's first address, and refuse a switchover if it is silent.
-            checks = (one for node in config.nodes for one in for_checks(node.name, ports[0]))
-            yield from (one for one in checks if one.interface not in names[vip])
+            checks = (opening for node in config.nodes for opening in for_checks(node.name, ports[0]))
+            yield from (opening for opening in checks if opening.interface not in names[vip])
 
 
 def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "other nodes") -> list[Opening]:
-    """A TCP port for one member. Empty if `peer` is this server, or no member."""
-    others = (ip_network(one.addresses[0]) for one in config.members if one.name == peer and one != config.me)
+    """Return the openings of the TCP `port` for the member `peer`; [] if that is this node, or no member."""
+    others = (
+        ip_network(member.addresses[0]) for member in config.members if member.name == peer and member != config.me
+    )
     return [
         Opening("tcp", port, port, str(other), name, purpose)
         for other in others
@@ -79,6 +89,7 @@ def for_peer(config: FarmConfig, peer: str, port: int, purpose: str = "other nod
 
 
 def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
+    """Yield the protocol, port and purpose of each TCP port on which farmd listens for other hosts."""
     yield "tcp", API_PORT, "API and console"
     yield "tcp", REGISTER_PORT, "votes on a mirror's primary"
     yield "tcp", SYNC_PORT, "shared paths"
@@ -88,10 +99,10 @@ def _tcp_ports(config: FarmConfig | None) -> Iterator[tuple[str, int, str]]:
 
 
 def _for_networks(own: Address, others: Iterable[Network], ports: Sequence[tuple[str, int, str]]) -> Iterator[Opening]:
-    """`ports` for the network of the address `own`, and for those of `others` that lie outside of it."""
-    sources: list[Network] = [one.network for one, _ in addresses.with_networks() if one.ip == own][:1]
+    """Yield openings of `ports` for the network of the address `own`, and for those of `others` outside of it."""
+    sources: list[Network] = [address.network for address, _ in addresses.with_networks() if address.ip == own][:1]
     for other in others:
-        sources += [] if any(is_within(other, known) for known in sources) else [other]
+        sources += [] if any(is_within(other, source) for source in sources) else [other]
     for source in sources:
         for name in cards.of_source(source, own):
             yield from (Opening(protocol, port, port, str(source), name, purpose) for protocol, port, purpose in ports)

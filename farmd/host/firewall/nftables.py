@@ -54,11 +54,11 @@ class InputChain:
     """A rule, not the policy, drops the rest. So a new rule must come first."""
 
     def lacks(self, opening: Opening) -> bool:
-        """Whether it sees the packets of `opening`, and has no rule for them."""
+        """Return whether this chain sees the packets of `opening`, and has no rule that accepts them."""
         return opening.network.version in _VERSIONS[self.family] and not is_settled(opening, self.allowed)
 
     def rule(self, opening: Opening) -> str:
-        """The command for nft."""
+        """Return the nft command that adds a rule for `opening` to this chain."""
         source = f"ip{'6' * (opening.network.version == 6)} saddr {opening.source}"
         card = f'iifname "{opening.interface}" ' if opening.interface else ""
         match = f"{card}{source} {opening.protocol} dport {opening.ports()}"
@@ -70,38 +70,44 @@ class Ruleset:
     """The output of `nft --json list ruleset`. Pure."""
 
     def __init__(self, text: str) -> None:
-        self._objects = [(kind, one) for each in json.loads(text)["nftables"] for kind, one in each.items()]
+        self._objects = [(kind, body) for item in json.loads(text)["nftables"] for kind, body in item.items()]
 
     def input_chains(self, interface: str | None = None) -> list[InputChain]:
-        """The chains that drop by default on `interface`, or without one, on any.
+        """Return the input chains that drop by default on `interface`, or on any interface if that is None.
 
         Those of iptables, which are called INPUT, are left out: it cannot read rules that nft has added.
         """
-        found = []
+        chains = []
         for chain in self._all("chain", hook="input", type="filter"):
             table = {"family": chain["family"], "table": chain["table"]}
             if chain["family"] not in _VERSIONS or (chain["name"] == "INPUT" and chain["family"] != "inet"):
                 continue
-            rules = [one for one in self._rules(table, chain["name"]) if self._sees(table, one, interface)]
+            rules = [rule for rule in self._rules(table, chain["name"]) if self._sees(table, rule, interface)]
             has_last_word = any(_has(rule, "drop", "reject") and _is_general(rule) for rule in rules)
             if has_last_word or chain.get("policy") == "drop":
-                allowed = tuple(one for rule in rules if _has(rule, "accept") for one in self._allowed(table, rule))
-                found.append(InputChain(chain["family"], chain["table"], chain["name"], allowed, has_last_word))
-        return found
+                allowed = tuple(
+                    accepted for rule in rules if _has(rule, "accept") for accepted in self._allowed(table, rule)
+                )
+                chains.append(InputChain(chain["family"], chain["table"], chain["name"], allowed, has_last_word))
+        return chains
 
     def _all(self, kind: str, **wanted: str) -> list[Mapping[str, Any]]:
-        return [one for its, one in self._objects if its == kind and wanted.items() <= one.items()]
+        """Return the ruleset's objects of `kind`, such as `chain` or `rule`, that have all the `wanted` fields."""
+        return [body for object_kind, body in self._objects if object_kind == kind and wanted.items() <= body.items()]
 
     def _rules(self, table: Mapping[str, str], chain: str) -> Iterator[_Statements]:
-        """The rules of a chain. Those of a chain that it jumps to begin with the conditions of the jump."""
+        """Yield the statements of each rule of `chain` in `table`, following jumps.
+
+        The rules of a chain that is jumped to begin with the conditions of the jump.
+        """
         written = self._all("rule", **table, chain=chain)
-        for rule in (one for each in written for one in self._by_card(table, each["expr"])):
+        for rule in (expanded for written_rule in written for expanded in self._by_card(table, written_rule["expr"])):
             yield rule
-            for jump in (one[verb] for one in rule for verb in ("jump", "goto") if verb in one):
+            for jump in (statement[verb] for statement in rule for verb in ("jump", "goto") if verb in statement):
                 yield from ([*rule, *below] for below in self._rules(table, jump["target"]))
 
     def _by_card(self, table: Mapping[str, str], rule: _Statements) -> Iterator[_Statements]:
-        """The rule itself, or one rule for each entry of its `iifname vmap`."""
+        """Yield `rule` itself, or one rule for each entry of its `iifname vmap`."""
         verdicts = rule[-1].get("vmap") if rule else None
         if verdicts is None or verdicts["key"] not in _CARD:
             yield rule
@@ -110,66 +116,84 @@ class Ruleset:
             yield [*rule[:-1], {"match": {"op": "==", "left": verdicts["key"], "right": name}}, verdict]
 
     def _sees(self, table: Mapping[str, str], rule: _Statements, interface: str | None) -> bool:
-        """Whether a rule counts for the packets of `interface`."""
+        """Return whether `rule` applies to the packets of `interface`; always True if that is None."""
         if interface is None:
             return True
-        for match in (one for one in _matches(rule) if one["left"] in _CARD):
-            is_named = any(names_interface(str(one), interface) for one in self._elements(table, match["right"]))
+        for match in (condition for condition in _matches(rule) if condition["left"] in _CARD):
+            is_named = any(
+                names_interface(str(pattern), interface) for pattern in self._elements(table, match["right"])
+            )
             if is_named == (match["op"] == "!="):
                 return False
         return True
 
     def _allowed(self, table: Mapping[str, str], rule: _Statements) -> Iterator[Allowed]:
+        """Yield the protocols, ports and sources that the accepting `rule` lets in, as far as farmd understands it."""
         protocol, ports, sources = "", list[range](), list[Network | None]()
-        conditions = [one for one in _matches(rule) if one["left"] not in _CARD]
+        conditions = [condition for condition in _matches(rule) if condition["left"] not in _CARD]
         if _matches(rule) and not conditions and not _has(rule, "limit", "xt"):
             yield Allowed()  # The whole interface is trusted.
         for match in conditions:
             left = match["left"].get("payload", {}) if match["op"] in ("==", "in") else {}
             if left.get("field") == "dport":
                 protocol = "" if left["protocol"] == "th" else left["protocol"]
-                ports = [_ports(one) for one in self._elements(table, match["right"])]
+                ports = [_ports(element) for element in self._elements(table, match["right"])]
             elif left.get("field") == "saddr" and left["protocol"] in ("ip", "ip6"):
-                sources = [one for one in map(_network, self._elements(table, match["right"])) if one is not None]
+                sources = [
+                    network for network in map(_network, self._elements(table, match["right"])) if network is not None
+                ]
                 sources = sources or [network_of(ANYONE[6 if left["protocol"] == "ip6" else 4])]
         if ports or (sources and len(conditions) == 1):
-            yield from (Allowed(protocol, one, source) for one in ports or [ALL_PORTS] for source in sources or [None])
+            yield from (
+                Allowed(protocol, port_range, source)
+                for port_range in ports or [ALL_PORTS]
+                for source in sources or [None]
+            )
 
     def _elements(self, table: Mapping[str, str], value: Any) -> list[Any]:
-        """The single values in the right side of a match."""
+        """Return the single values on the right side of a match, with named and anonymous sets expanded."""
         if isinstance(value, str) and value.startswith("@"):
-            named = [one for kind in ("set", "map") for one in self._all(kind, **table, name=value[1:])]
-            value = {"set": [one for each in named for one in each.get("elem", ())]}
+            named = [named_set for kind in ("set", "map") for named_set in self._all(kind, **table, name=value[1:])]
+            value = {"set": [element for named_set in named for element in named_set.get("elem", ())]}
         values = value["set"] if isinstance(value, dict) and "set" in value else [value]
-        return [one["elem"]["val"] if isinstance(one, dict) and "elem" in one else one for one in values]
+        return [
+            element["elem"]["val"] if isinstance(element, dict) and "elem" in element else element for element in values
+        ]
 
 
 def _has(rule: _Statements, *verdicts: str) -> bool:
-    return any(verdict in one for one in rule for verdict in verdicts)
+    """Return whether the nftables `rule` has a statement of one of the kinds `verdicts`, such as `drop`."""
+    return any(verdict in statement for statement in rule for verdict in verdicts)
 
 
 def _matches(rule: _Statements) -> list[Mapping[str, Any]]:
-    return [one["match"] for one in rule if isinstance(one.get("match", {}).get("left"), dict)]
+    """Return the matches of the nftables `rule` whose left side is an expression."""
+    return [statement["match"] for statement in rule if isinstance(statement.get("match", {}).get("left"), dict)]
 
 
 def _is_general(rule: _Statements) -> bool:
-    """Whether a rule is for any address and port: it asks at most for the protocol, the interface or the like."""
+    """Return whether `rule` is for any address and port: it matches at most the protocol, interface or the like."""
     return all("meta" in match["left"] for match in _matches(rule))
 
 
 def _ports(value: Any) -> range:
+    """Convert a port or port range in nft's JSON to a range, which is empty for anything else."""
     first, last = value.get("range", (0, -1)) if isinstance(value, dict) else (value, value)
     return range(first, last + 1) if isinstance(first, int) else range(0)
 
 
 def _network(value: Any) -> Network | None:
+    """Convert an address or prefix in nft's JSON to a network; None for anything else."""
     if isinstance(value, dict) and "prefix" in value:
         value = f"{value['prefix']['addr']}/{value['prefix']['len']}"
     return network_of(str(value))
 
 
 def with_rules(text: str, rules: Sequence[tuple[InputChain, str]]) -> str:
-    """The text of `RULES` with more rules. Each makes its chain if that is gone: an error would load no firewall."""
+    """Return `text`, the content of the file `RULES`, with `rules` added.
+
+    Each rule first creates its table and chain if they are gone: an error would load no firewall at all.
+    """
     lines = (text or _HEAD).splitlines()
     for chain, rule in rules:
         table = f"{chain.family} {chain.table}"
@@ -187,23 +211,32 @@ class Nftables:
         self._chains = cache(Ruleset(text).input_chains)
 
     def runs(self) -> bool:
-        """Whether a chain drops by default."""
+        """Return whether nftables is this server's firewall: some input chain drops by default."""
         return bool(self._chains())
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
-        """By the rules in force."""
-        return [one for one in openings if self._rules([one])]
+        """Return the `openings` that the nftables rules in force do not accept."""
+        return [opening for opening in openings if self._rules([opening])]
 
     def _rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
-        lacking = ((chain, one) for one in openings for chain in self._chains(one.interface) if chain.lacks(one))
-        return list(dict.fromkeys((chain, chain.rule(one)) for chain, one in lacking))
+        """Return the nft commands that `openings` need, each with the chain that lacks the rule."""
+        lacking = (
+            (chain, opening)
+            for opening in openings
+            for chain in self._chains(opening.interface)
+            if chain.lacks(opening)
+        )
+        return list(dict.fromkeys((chain, chain.rule(opening)) for chain, opening in lacking))
 
     def commands(self, opening: Opening) -> list[list[str]]:
-        """One for each chain."""
+        """Return the nft commands that allow `opening`, one for each chain that lacks it."""
         return [["nft", rule] for _, rule in self._rules([opening])]
 
     def open(self, openings: Sequence[Opening]) -> str:
-        """The rules come into force without a reload, which would flush the tables of other programs."""
+        """Add rules for `openings` now, and to `RULES` for the next boot. Return a warning if they will not last.
+
+        The rules come into force without a reload, which would flush the tables of other programs.
+        """
         rules = self._rules(openings)
         run(["nft", "; ".join(rule for _, rule in rules)])
         with writing(RULES, "The ports are open until the next boot. Add the rules to your firewall's own file"):
@@ -213,14 +246,14 @@ class Nftables:
                 return f"{lasting.text}. {lasting.remedy}"
             if _INCLUDE.encode() not in (text := main.read_bytes()):
                 # Not appended: a power cut could leave zeros at its end, and the next boot without any firewall.
-                was = main.stat()
-                replace_file(main, text + f"\n{_INCLUDE}\n".encode(), mode=S_IMODE(was.st_mode), group=was.st_gid)
+                status = main.stat()
+                replace_file(main, text + f"\n{_INCLUDE}\n".encode(), mode=S_IMODE(status.st_mode), group=status.st_gid)
         return ""
 
 
 def _boot_file() -> Path | None:
-    """The file that nftables.service loads; None if that unit is not enabled."""
+    """Return the file that nftables.service loads at boot; None if that unit is not enabled, or has no file."""
     if not succeeds(["systemctl", "is-enabled", "nftables.service"]):
         return None
-    found = re.search(r" -f (/\S+)", run(["systemctl", "show", "--property=ExecStart", "nftables.service"]))
-    return Path(found[1]).resolve() if found and Path(found[1]).is_file() else None
+    match = re.search(r" -f (/\S+)", run(["systemctl", "show", "--property=ExecStart", "nftables.service"]))
+    return Path(match[1]).resolve() if match and Path(match[1]).is_file() else None

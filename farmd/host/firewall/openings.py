@@ -36,16 +36,16 @@ class Opening:
 
     @property
     def network(self) -> Network:
-        """`source`, parsed."""
+        """The opening's `source` as a network object."""
         return ip_network(self.source)
 
     @property
     def is_public(self) -> bool:
-        """Whether it is for everybody."""
+        """Whether the opening is for every source address."""
         return self.network.prefixlen == 0
 
     def ports(self, dash: str = "-") -> str:
-        """`80`, or `8000-8010`."""
+        """Return the opening's ports as text: `80`, or `8000-8010` with `dash` between."""
         return str(self.first) if self.first == self.last else f"{self.first}{dash}{self.last}"
 
     def __str__(self) -> str:
@@ -63,17 +63,20 @@ class Allowed:
     source: Network | None = None
 
     def settles(self, opening: Opening) -> bool:
-        """Whether farmd has nothing to add. A person who opened a service's port for some clients only has decided."""
+        """Return whether this rule makes a rule for `opening` unnecessary.
+
+        A rule that opens a service's port for some clients only counts too: the operator has decided so.
+        """
         if self.protocol not in ("", opening.protocol) or not (
             opening.first in self.ports and opening.last in self.ports
         ):
             return False
-        own, wanted = self.source, opening.network
-        if own is None:
+        allowed_source, wanted = self.source, opening.network
+        if allowed_source is None:
             return True
-        if own.version != wanted.version:
+        if allowed_source.version != wanted.version:
             return False
-        return is_within(wanted, own) or (opening.is_public and self.ports != ALL_PORTS)
+        return is_within(wanted, allowed_source) or (opening.is_public and self.ports != ALL_PORTS)
 
 
 class Firewall(Protocol):
@@ -82,58 +85,58 @@ class Firewall(Protocol):
     name: str
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
-        """Those that it has no rule for."""
+        """Return the `openings` for which the firewall has no rule."""
 
     def commands(self, opening: Opening) -> list[list[str]]:
-        """The commands that `open` runs."""
+        """Return the commands that `open` runs to allow `opening`."""
 
     def open(self, openings: Sequence[Opening]) -> str:
-        """Open them now and after each boot. Returns what a person must know besides, or ""."""
+        """Allow `openings` now and after each boot. Return a remark that the operator must know, or ""."""
 
 
 def is_settled(opening: Opening, rules: Iterable[Allowed]) -> bool:
-    """Whether one of the rules for its interface settles an opening."""
+    """Return whether one of `rules`, which are those for its interface, makes a rule for `opening` unnecessary."""
     return any(rule.settles(opening) for rule in rules)
 
 
 def names_interface(pattern: str, interface: str) -> bool:
-    """Whether a name in a rule means `interface`. At its end, `+` or nft's `*` stands for any rest."""
+    """Return whether a rule's `pattern` matches `interface`. A final `+`, or nft's `*`, stands for any rest."""
     return interface.startswith(pattern[:-1]) if pattern.endswith(("+", "*")) else interface == pattern
 
 
 def is_within(inner: Network, outer: Network) -> bool:
-    """As `subnet_of`, also for two versions of IP."""
+    """Return whether the network `inner` lies within `outer`. Unlike `subnet_of`, this accepts mixed IP versions."""
     return inner.network_address in outer and inner.broadcast_address in outer
 
 
 def network_of(text: str) -> Network | None:
-    """None if `text` is no address or network."""
+    """Parse `text` as an address or network; return None if it is neither."""
     with suppress(ValueError):
         return ip_network(text, strict=False)
     return None
 
 
 def port_range(text: str) -> range:
-    """`80`, `8000-8010` or `8000:8010`. Empty for anything else."""
+    """Parse `80`, `8000-8010` or `8000:8010` as a range of ports, which is empty for any other `text`."""
     first, _, last = text.replace(":", "-").partition("-")
     return range(int(first), int(last or first) + 1) if (first + last).isdecimal() and first else range(0)
 
 
 def run(argv: Sequence[str]) -> str:
-    """The output of a firewall's program, in English. Raises FarmError."""
+    """Run a firewall's program `argv` in the C locale, and return its output. Raises FarmError if it fails."""
     env = os.environ | {"LC_ALL": "C", "LANGUAGE": "C"}
     try:
         done = programs.run(argv, _WITHIN_S, environment=env)
     except OSError as error:
         raise FIREWALL_FAILED.error(program=argv[0], why=reason(error)) from error
     if done.status:
-        said = " ".join((done.errors or done.output).split())
-        raise FIREWALL_FAILED.error(program=argv[0], why=said or f"exit status {done.status}")
+        message = " ".join((done.errors or done.output).split())
+        raise FIREWALL_FAILED.error(program=argv[0], why=message or f"exit status {done.status}")
     return done.output
 
 
 def succeeds(argv: Sequence[str]) -> bool:
-    """Whether a program that answers by its exit status says yes."""
+    """Run `argv`, and return whether it exits with status 0; False if it cannot be run."""
     with suppress(OSError):
         return not programs.run(argv, _WITHIN_S).status
     return False

@@ -25,18 +25,18 @@ _PORTS = re.compile(r"(?:^|\s)(\d+(?:[,:]\d+)*)(?:/(tcp|udp))?(?=\s|$)")
 
 
 def allowed(status: str, interface: str) -> Iterator[Allowed]:
-    """What `ufw status verbose` says is accepted on an interface."""
+    """Yield the traffic that is accepted on `interface`, according to the output `status` of `ufw status verbose`."""
     if re.search(r"(?m)^Default: allow \(incoming\)", status):
         yield Allowed()
     for target, origin in _RULE.findall(status):
-        to, card = found.groups() if (found := _ON_CARD.fullmatch(target)) else (target, interface)
+        to, card = match.groups() if (match := _ON_CARD.fullmatch(target)) else (target, interface)
         if not names_interface(card, interface):
             continue
         address, _, protocol = origin.rpartition("/") if origin.endswith(("/tcp", "/udp")) else (origin, "", "")
         source = network_of(address) or network_of(ANYONE[6 if "(v6)" in to else 4])
         # An application's name stands in brackets behind its ports.
-        if found := _PORTS.search(to.partition("(")[0]):
-            yield from (Allowed(found[2] or "", port_range(ports), source) for ports in found[1].split(","))
+        if match := _PORTS.search(to.partition("(")[0]):
+            yield from (Allowed(match[2] or "", port_range(ports), source) for ports in match[1].split(","))
         elif to.startswith("Anywhere"):
             yield Allowed(protocol, ALL_PORTS, source)
 
@@ -48,22 +48,24 @@ class Ufw:
 
     @staticmethod
     def runs() -> bool:
-        """Whether it is this server's firewall. Its unit is active also while it is disabled."""
+        """Return whether ufw is installed and enabled. Its unit does not tell: that is active even
+        if ufw is disabled.
+        """
         return shutil.which("ufw") is not None and run(["ufw", "status"]).startswith("Status: active")
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
-        """By its list of rules."""
+        """Return the `openings` that ufw's list of rules does not accept."""
         status = run(["ufw", "status", "verbose"])
-        return [one for one in openings if not is_settled(one, allowed(status, one.interface))]
+        return [opening for opening in openings if not is_settled(opening, allowed(status, opening.interface))]
 
     def commands(self, opening: Opening) -> list[list[str]]:
-        """One `ufw allow`."""
+        """Return the `ufw allow` command for `opening`, as a list of one command."""
         rule = ["proto", opening.protocol, "from", opening.source, "to", "any", "port", opening.ports(":")]
         card = ["in", "on", opening.interface] if opening.interface else []
         return [["ufw", "allow", *card, *rule, "comment", "farmd"]]
 
     def open(self, openings: Sequence[Opening]) -> str:
-        """Run the commands."""
+        """Run `ufw allow` for each of `openings`, and return an empty remark."""
         for opening in openings:
             run(*self.commands(opening))
         return ""

@@ -41,7 +41,7 @@ AddressClaim = tuple[Address, bytes]
 
 
 def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
-    """Sockets that receive the frames on `interface` that may claim one of `vips`. Raises KernelError."""
+    """Open sockets that receive the frames on `interface` which may claim one of `vips`. Raises KernelError."""
     arp = [(LOAD_WORD, 0, 0, _ARP_SENDER_AT), *_accept_one_of([vip for vip in vips if vip.version == 4])]
     discovery = [
         (LOAD_BYTE, 0, 0, 20),
@@ -66,7 +66,7 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
 
 
 def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
-    """Instructions that accept a frame if the word just loaded is the last four bytes of one of `addresses`."""
+    """Return BPF instructions that accept a frame if the word just loaded ends one of `addresses`."""
     program: list[Instruction] = []
     for address in addresses:
         program += [(JUMP_IF_EQUAL, 0, 1, int.from_bytes(address.packed[-4:])), (RETURN, 0, 0, _FRAME_BYTES)]
@@ -76,40 +76,47 @@ def _accept_one_of(addresses: Sequence[Address]) -> list[Instruction]:
 def heard(
     captures: Sequence[socket.socket], config: FarmConfig, own: Collection[bytes]
 ) -> tuple[set[AddressClaim], set[AddressClaim]]:
-    """The claims heard since the last call: first those for VIPs, then those for this server's addresses.
+    """Read the waiting frames from `captures`, and return other hosts' claims of VIPs and of this node's addresses.
 
     `own` are this server's MAC addresses. Of a flood only a part is read. In a directed farm the claims for VIPs
     include the nodes' own. Floating VIPs are left out: only `rivals` can tell their owner from another host.
     """
     addresses = {*config.vips, *config.me.addresses}
-    found = {read_claim(frame, addresses) for capture in captures for frame in queued(capture, _AT_ONCE)}
-    stolen = {one for one in found if one and one[0] in config.me.addresses and one[1] not in own}
-    return {one for one in found if one and one[0] in config.shared_vips and one[1] != config.virtual_mac}, stolen
+    frame_claims = {read_claim(frame, addresses) for capture in captures for frame in queued(capture, _AT_ONCE)}
+    stolen = {claim for claim in frame_claims if claim and claim[0] in config.me.addresses and claim[1] not in own}
+    return {
+        claim for claim in frame_claims if claim and claim[0] in config.shared_vips and claim[1] != config.virtual_mac
+    }, stolen
 
 
 def rivals(config: FarmConfig, links: Sequence[InterfaceFacts]) -> dict[Address, set[bytes]]:
-    """The MACs on `links` that answer for each VIP and are not the farm's. Takes a second; raises KernelError."""
-    found: dict[Address, set[bytes]] = {vip: set() for vip in config.vips}
-    own = next((address for address in config.me.addresses if isinstance(address, IPv6Address)), None)
+    """Return for each VIP the MACs on `links` that answer for it and are not the cluster's.
+
+    This takes a second. Raises KernelError.
+    """
+    rival_macs: dict[Address, set[bytes]] = {vip: set() for vip in config.vips}
+    own_ipv6 = next((address for address in config.me.addresses if isinstance(address, IPv6Address)), None)
     farm = {config.virtual_mac, config.spare_mac}
     # Peers rightly answer for these at their own MAC addresses.
-    at_nodes = set(config.vips if config.delivery is Delivery.DIRECTED else config.floating_vips) & found.keys()
+    at_nodes = set(config.vips if config.delivery is Delivery.DIRECTED else config.floating_vips) & rival_macs.keys()
     for link in links:
         peers: set[bytes] = set()
         if at_nodes:
             others = [address for member in config.members if member != config.me for address in member.addresses]
-            peers = set().union(*claims(others, link, own).values())
-        for vip, macs in claims(config.vips, link, own).items():
-            found[vip] |= macs - {*farm, link.mac, *(peers if vip in at_nodes else ())}
-    return found
+            peers = set().union(*claims(others, link, own_ipv6).values())
+        for vip, macs in claims(config.vips, link, own_ipv6).items():
+            rival_macs[vip] |= macs - {*farm, link.mac, *(peers if vip in at_nodes else ())}
+    return rival_macs
 
 
 def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | None) -> dict[Address, set[bytes]]:
-    """The MACs that hosts on `link` give for each of `vips`, the farm's own included. Raises KernelError.
+    """Ask on `link` who has each of `vips`, and return the MACs that answer, the cluster's own included.
+
+    Raises KernelError.
 
     IPv4 is asked as RFC 5227 probes do, without a source; IPv6 with `source`, an address of this node.
     """
-    found: dict[Address, set[bytes]] = {vip: set() for vip in vips}
+    macs_by_vip: dict[Address, set[bytes]] = {vip: set() for vip in vips}
     try:
         for version, protocol in ((4, neighbour.ETH_P_ARP), (6, neighbour.ETH_P_IPV6)):
             asked = [vip for vip in vips if vip.version == version]
@@ -117,28 +124,30 @@ def claims(vips: Sequence[Address], link: InterfaceFacts, source: IPv6Address | 
                 with PacketSocket() as wire:
                     wire.bind((link.name, protocol))
                     for vip, mac in _ask(wire, asked, link.mac, source):
-                        found[vip].add(mac)
+                        macs_by_vip[vip].add(mac)
     except OSError as error:
         raise CANNOT_ASK_ABOUT_VIPS.error(interface=link.name, cause=reason(error)) from error
-    return found
+    return macs_by_vip
 
 
 def _ask(wire: PacketSocket, vips: Sequence[Address], mac: bytes, source: IPv6Address | None) -> Iterator[AddressClaim]:
-    known = set(vips)
+    """Ask `_ATTEMPTS` times on `wire` who has each of `vips`, and yield the claims that arrive."""
+    asked_vips = set(vips)
     for _ in range(_ATTEMPTS):
         for vip in vips:
             wire.send(_question(vip, mac, source))
-        yield from (claim for frame in arriving(wire, _PATIENCE_S) if (claim := read_claim(frame, known)))
+        yield from (claim for frame in arriving(wire, _PATIENCE_S) if (claim := read_claim(frame, asked_vips)))
 
 
 def _question(vip: Address, mac: bytes, source: IPv6Address | None) -> bytes:
+    """Return the ARP probe or Neighbour Solicitation from `mac` that asks who has `vip`."""
     if isinstance(vip, IPv4Address):
         return neighbour.arp_request(mac, None, vip)
     return neighbour.solicitation(mac, source, vip)
 
 
 def read_claim(frame: bytes, vips: Collection[Address]) -> AddressClaim | None:
-    """Which VIP a frame announces, and at which MAC; None if it announces none of them."""
+    """Return which of `vips` the `frame` announces, and at which MAC; None if it announces none of them."""
     sender = IPv4Address(frame[28:32].ljust(4))
     if neighbour.is_arp_from(frame, sender) and sender in vips:
         return sender, frame[22:28]

@@ -50,7 +50,7 @@ class Outcome(StrEnum):
 
     @property
     def for_client(self) -> Outcome:
-        """The same as a client sees it, to whom it does not matter who refuses."""
+        """The outcome as a client sees it: a reset counts as refused, since it does not matter who refuses."""
         return Outcome.REFUSED if self is Outcome.RESET else self
 
 
@@ -63,22 +63,22 @@ class ClientProbe:
 
     @property
     def is_answerable(self) -> bool:
-        """Whether a healthy service answers it."""
+        """Whether a healthy service answers this probe, which is so for TCP and DNS."""
         return self.protocol is Protocol.TCP or self.ends.vip_port == DNS_PORT
 
     def question(self) -> bytes:
-        """The IP packet that asks."""
+        """Return the probe's IP packet: a TCP SYN, a DNS query, or another UDP datagram."""
         if self.protocol is Protocol.TCP:
             return self._segment(SEQUENCE, _SYN)
         payload, ends = _QUESTION if self.is_answerable else PAYLOAD, self.ends
         return self._packet(struct.pack("!4H", ends.client_port, ends.vip_port, 8 + len(payload), 0) + payload)
 
     def reset(self) -> bytes:
-        """The IP packet that ends the half-open connection."""
+        """Return the IP packet with the TCP reset that ends the probe's half-open connection."""
         return self._segment(SEQUENCE + 1, _RST)
 
     def outcome(self, packet: bytes) -> Outcome | None:
-        """What a received IP packet says of this probe; None if it is about something else."""
+        """Return the outcome that the received IP `packet` shows for this probe; None if it is about something else."""
         ends, version = self.ends, self.ends.vip.version
         source, to, protocol, rest = _parts(packet, version)
         if to != ends.client.packed:
@@ -98,50 +98,61 @@ class ClientProbe:
         return Outcome.RESET if is_reset else Outcome.ANSWERED
 
     def _segment(self, sequence: int, flags: int) -> bytes:
-        """With the option MSS: firewalls take a SYN without one for an attack."""
+        """Return an IP packet with the probe's TCP segment of these `flags` and `sequence` number.
+
+        A SYN gets the option MSS: firewalls take one without it for an attack.
+        """
         ports, option = (self.ends.client_port, self.ends.vip_port), struct.pack("!BBH", 2, 4, 1220) * (flags == _SYN)
         words = 5 + len(option) // 4
         return self._packet(struct.pack("!HHIIBBHHH", *ports, sequence, 0, words << 4, flags, 65535, 0, 0) + option)
 
     def _packet(self, message: bytes) -> bytes:
+        """Wrap the TCP or UDP `message` in an IP packet from the probe's client to the VIP."""
         return ip_packet(self.ends.client, self.ends.vip, PROTOCOL_NUMBER[self.protocol], message, flags=DONT_FRAGMENT)
 
 
 async def ask(probes: Sequence[ClientProbe], interface: str, mac: bytes, within_s: float) -> list[Outcome]:
-    """Send `probes`, which are of one IP version, to the node at `mac`. Raises OSError if this host cannot."""
+    """Send `probes`, all of one IP version, to the node at `mac`, and return each one's outcome within `within_s`.
+
+    Raises OSError if this host cannot send them.
+    """
     version = probes[0].ends.vip.version
-    there, found = (interface, _ETHERTYPE[version], 0, 0, mac), dict[ClientProbe, Outcome]()
+    destination, outcomes = (interface, _ETHERTYPE[version], 0, 0, mac), dict[ClientProbe, Outcome]()
     # Open only for this moment: the socket's filter runs for every packet of the interface.
     wire = PacketSocket(has_header=False)
 
     def read() -> None:
+        """Read the waiting packets, record the probes' outcomes, and reset each TCP probe that was answered."""
         with suppress(BlockingIOError):
             for _ in range(_AT_ONCE):
                 packet = wire.recv(_ENOUGH_BYTES)
                 for probe in probes:
-                    if probe not in found and (outcome := probe.outcome(packet)) is not None:
-                        found[probe] = outcome
+                    if probe not in outcomes and (outcome := probe.outcome(packet)) is not None:
+                        outcomes[probe] = outcome
                         if probe.protocol is Protocol.TCP and outcome is Outcome.ANSWERED:
-                            wire.sendto(probe.reset(), there)
+                            wire.sendto(probe.reset(), destination)
 
     try:
         attach(wire, _answers_to(probes[0].ends))
-        wire.bind(there[:2])
+        wire.bind(destination[:2])
         for probe in probes:
-            wire.sendto(probe.question(), there)
+            wire.sendto(probe.question(), destination)
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
-                while len(found) < len(probes):
+                while len(outcomes) < len(probes):
                     await readable(wire)
                     read()
         read()  # The time may have passed while this process stood still.
     finally:
         await asyncio.to_thread(wire.close)  # That takes the kernel tens of milliseconds.
-    return [found.get(probe, Outcome.SILENT) for probe in probes]
+    return [outcomes.get(probe, Outcome.SILENT) for probe in probes]
 
 
 def _answers_to(ends: ClientConnection) -> list[Instruction]:
-    """Packets to a probe's port, and ICMP errors that quote one. The ports of all probes have the same first byte."""
+    """Return a BPF program that accepts packets to the probes' ports, and ICMP errors that quote a probe.
+
+    The client ports of all probes have the same first byte as that in `ends`.
+    """
     version, first = ends.vip.version, ends.client_port >> 8
     size, protocol_at = _HEADER_BYTES[version], 9 if version == 4 else 6
     to_me = (LOAD_WORD, size - 4, int.from_bytes(ends.client.packed[-4:]))
@@ -150,7 +161,10 @@ def _answers_to(ends: ClientConnection) -> list[Instruction]:
 
 
 def _parts(packet: bytes, version: int) -> tuple[bytes, bytes, int, bytes]:
-    """Source, destination, protocol and content of an IP packet without options. A short one gives short parts."""
+    """Split an IP `packet` without options into source, destination, protocol and payload.
+
+    A short packet gives short parts.
+    """
     if version == 4:
         return packet[12:16], packet[16:20], int.from_bytes(packet[9:10]), packet[20:]
     return packet[8:24], packet[24:40], int.from_bytes(packet[6:7]), packet[40:]

@@ -41,7 +41,7 @@ async def reachable(
     source: Address | None = None,
     shared_mac: bytes | None = None,
 ) -> bool:
-    """Whether `gateway` answers on `interface` within `timeout_s`; returns as soon as it does.
+    """Return whether `gateway` answers ARP or Neighbour Discovery on `interface` within `timeout_s`.
 
     `source`: this node's address, which goes into the question if it has the gateway's IP version. The result is False
     if this host lacks that address, or if the interface is down or gone. `shared_mac`: a MAC address that switches
@@ -67,7 +67,7 @@ async def reachable(
 def _questions(
     gateway: Address, interface: InterfaceFacts, source: Address | None, shared_mac: bytes | None
 ) -> tuple[tuple[bytes, bytes], Callable[[bytes], bool], int]:
-    """Two frames to send by turns, a test that recognises an answer, and the EtherType to listen for.
+    """Return two frames that ask for `gateway` by turns, a test that recognises an answer, and its EtherType.
 
     If possible, the second frame asks for an answer that reaches all hosts.
     """
@@ -84,13 +84,16 @@ def _questions(
 
 
 def _own(interface: InterfaceFacts) -> IPv6Address:
-    """The interface's link-local address, or the one that it would have."""
-    return next((one for one in ipv6_of(interface.name) if one.is_link_local), neighbour.link_local(interface.mac))
+    """Return the IPv6 link-local address of `interface`, or the one that it would have."""
+    return next(
+        (address for address in ipv6_of(interface.name) if address.is_link_local), neighbour.link_local(interface.mac)
+    )
 
 
 async def _ask(
     link: socket.socket, questions: tuple[bytes, bytes], answers: Callable[[bytes], bool], timeout_s: float
 ) -> bool:
+    """Send the `questions` by turns on `link`, and return whether a frame that `answers` comes in `timeout_s`."""
     loop = asyncio.get_running_loop()
     for attempt in range(ATTEMPTS):
         await loop.sock_sendall(link, questions[attempt % 2])

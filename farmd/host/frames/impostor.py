@@ -22,10 +22,10 @@ _SENDER = slice(28, 32)
 
 
 def listen(interface: str, mac: bytes) -> socket.socket:
-    """A socket with the ARP frames that come in by `interface` from the MAC address `mac`. Raises KernelError."""
+    """Open a socket for the ARP frames that arrive on `interface` from the address `mac`. Raises KernelError."""
     return hear(interface, ETH_P_ARP, [*accept_if(bytes_at(6, mac))])
 
 
 def senders(heard: socket.socket) -> set[IPv4Address]:
-    """The IPv4 addresses of hosts that have sent from that MAC address since the last call; not all of a flood."""
+    """Return the sender IPv4 addresses of the ARP frames waiting on the socket `heard`; not all of a flood."""
     return {IPv4Address(frame[_SENDER].ljust(4, b"\0")) for frame in queued(heard, _AT_ONCE)}

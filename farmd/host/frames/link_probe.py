@@ -29,7 +29,7 @@ class LinkProbe:
     """One socket on one interface. It speaks the IP version of `own`."""
 
     def __init__(self, link: InterfaceFacts, own: IPv4Interface | IPv6Interface) -> None:
-        """Raises KernelError."""
+        """Open a packet socket on `link`, to ask from this node's address `own`. Raises KernelError."""
         self.own = own
         self._link = link
         self._overhears = False
@@ -38,11 +38,14 @@ class LinkProbe:
         self._wire = hear(link.name, _ETHERTYPE[own.version], list(self._program()))
 
     def close(self) -> None:
-        """Give the socket back."""
+        """Close the packet socket."""
         self._wire.close()
 
     def ask(self, hosts: Iterable[Address], *, overhears: bool) -> None:
-        """Send each host one question. With `overhears`, other hosts' questions are received, too. Raises OSError."""
+        """Send each of `hosts` one ARP request or Neighbour Solicitation. Raises OSError.
+
+        With `overhears`, other hosts' requests are received, too.
+        """
         if overhears != self._overhears:
             self._overhears = overhears
             attach(self._wire, list(self._program()))
@@ -55,7 +58,7 @@ class LinkProbe:
                 self._wire.send(self._macs.get(host, frame[:6]) + frame[6:])
 
     def read(self) -> tuple[dict[Address, bytes], list[Address]]:
-        """Return the hosts that have answered this one since the last call, with their MACs, and those overheard."""
+        """Return the hosts that have answered this node since the last call, with their MACs, and those overheard."""
         self._macs = {}
         overheard = []
         for frame in queued(self._wire, _AT_ONCE):
@@ -75,6 +78,7 @@ class LinkProbe:
         return self._macs, overheard
 
     def _program(self) -> Iterator[Instruction]:
+        """Yield the socket's BPF program, which accepts answers, and while overhearing also requests."""
         yield from accept_if(_ANSWER[self.own.version])
         if self._overhears:
             yield from accept_if(_QUESTION[self.own.version])

@@ -40,7 +40,7 @@ _SOLICITED = IPv6Address("ff02::1:ff00:0").packed[:13]
 
 
 def arp_request(mac: bytes, source: IPv4Address | None, target: IPv4Address, sender: bytes | None = None) -> bytes:
-    """A broadcast frame that asks who has `target`. Without a source it is an RFC 5227 probe, from 0.0.0.0.
+    """Return a broadcast ARP request for `target`. Without a `source` it is an RFC 5227 probe, from 0.0.0.0.
 
     The answer goes to `mac`. `sender`: the MAC address that the frame comes from, if that is another.
     """
@@ -50,14 +50,14 @@ def arp_request(mac: bytes, source: IPv4Address | None, target: IPv4Address, sen
 
 
 def announcement(mac: bytes, address: Address, sender: bytes | None = None) -> bytes:
-    """A frame that tells all neighbours that `address` is at `mac`. It comes from `sender`, if that is given."""
+    """Return a frame that tells all neighbours that `address` is at `mac`. It comes from `sender`, if given."""
     if isinstance(address, IPv4Address):
         return arp_request(mac, address, address, sender)  # RFC 5227, 2.3
     return advertisement(mac, address, sender)
 
 
 def is_arp_from(frame: bytes, sender: IPv4Address) -> bool:
-    """Whether `frame` is an ARP message in which `sender` says where it is."""
+    """Return whether `frame` is an ARP message in which `sender` announces its MAC."""
     if len(frame) < 14 + _ARP.size or frame[12:14] != ETH_P_ARP.to_bytes(2):
         return False
     *kind, _operation, _mac, address, _target_mac, _target = _ARP.unpack_from(frame, 14)
@@ -65,22 +65,22 @@ def is_arp_from(frame: bytes, sender: IPv4Address) -> bool:
 
 
 def is_arp_reply(frame: bytes, target: IPv4Address) -> bool:
-    """Whether `frame` is an ARP reply in which `target` says where it is."""
+    """Return whether `frame` is an ARP reply in which `target` announces its MAC."""
     return is_arp_from(frame, target) and frame[20:22] == _ARP_REPLY.to_bytes(2)
 
 
 def solicited_group(address: IPv6Address) -> IPv6Address:
-    """The group to which solicitations for an address go (RFC 4291, 2.7.1)."""
+    """Return the solicited-node multicast group of the IPv6 `address` (RFC 4291, 2.7.1)."""
     return IPv6Address(_SOLICITED + address.packed[13:])
 
 
 def link_local(mac: bytes) -> IPv6Address:
-    """The link-local address that is made of a MAC address (EUI-64)."""
+    """Return the IPv6 link-local address that is derived from `mac` (EUI-64)."""
     return IPv6Address(b"\xfe\x80" + bytes(6) + bytes((mac[0] ^ 2, *mac[1:3], 0xFF, 0xFE, *mac[3:])))
 
 
 def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address, answer_to: bytes | None = None) -> bytes:
-    """A Neighbour Solicitation for `target` to its solicited-node group.
+    """Return a Neighbour Solicitation frame from `mac` for `target`, sent to its solicited-node group.
 
     Without a source it is the one of duplicate address detection, which is answered to all nodes. A host that is
     testing `target` just then gives it up (RFC 4862, 5.4.3). `answer_to`: the MAC address of `source`, if not `mac`.
@@ -91,7 +91,7 @@ def solicitation(mac: bytes, source: IPv6Address | None, target: IPv6Address, an
 
 
 def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None) -> bytes:
-    """An unsolicited Neighbour Advertisement to all nodes (RFC 4861, 7.2.6): `address` is at `mac` now.
+    """Return an unsolicited Neighbour Advertisement to all nodes that `address` is at `mac` (RFC 4861, 7.2.6).
 
     `sender`: the MAC address that it comes from, if that is another.
     """
@@ -100,13 +100,16 @@ def advertisement(mac: bytes, address: IPv6Address, sender: bytes | None = None)
 
 
 def is_advertisement(frame: bytes, target: IPv6Address) -> bool:
-    """Whether `frame` is a valid Neighbour Advertisement in which `target` says where it is."""
+    """Return whether `frame` is a valid Neighbour Advertisement for `target`."""
     _sender, message = _read_discovery(frame)
     return message[:1] == bytes([_ADVERTISEMENT]) and message[8:24] == target.packed
 
 
 def discovered(frame: bytes) -> tuple[IPv6Address, bytes] | None:
-    """The address and its MAC that a neighbour learns from `frame`. A solicitation tells those of its sender."""
+    """Return the IPv6 address and MAC that a neighbour learns from `frame`, or None if it learns none.
+
+    An advertisement tells those of its target, and a solicitation those of its sender.
+    """
     sender, message = _read_discovery(frame)
     if not message:
         return None
@@ -118,6 +121,7 @@ def discovered(frame: bytes) -> tuple[IPv6Address, bytes] | None:
 
 
 def _mac_in(options: bytes, kind: bytes) -> bytes:
+    """Return the MAC address in the option of type `kind` among Neighbour Discovery `options`; b"" if none."""
     while len(options) >= 8 and options[1]:
         if options.startswith(kind):
             return options[2:8]
@@ -126,7 +130,7 @@ def _mac_in(options: bytes, kind: bytes) -> bytes:
 
 
 def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
-    """The sender and the message of a valid solicitation or Neighbour Advertisement; both empty for other frames."""
+    """Return the source address and ICMPv6 message of a valid Neighbour Discovery `frame`; both empty otherwise."""
     start = 14 + _IPV6.size
     if len(frame) < start or frame[12:14] != ETH_P_IPV6.to_bytes(2):
         return b"", b""
@@ -144,10 +148,11 @@ def _read_discovery(frame: bytes) -> tuple[bytes, bytes]:
 
 
 def _discovery(mac: bytes, source: IPv6Address, group: IPv6Address, message: bytes) -> bytes:
-    """A frame from `mac` to a group, with an ICMPv6 message that has no checksum yet."""
+    """Return an Ethernet frame from `mac` and `source` to `group` with the ICMPv6 `message`, its checksum added."""
     packet = ip_packet(source, group, _ICMPV6, message, hops=_HOP_LIMIT)
     return _frame(b"\x33\x33" + group.packed[12:], mac, ETH_P_IPV6, packet)
 
 
 def _frame(destination: bytes, source: bytes, protocol: int, body: bytes) -> bytes:
+    """Return an Ethernet frame with the EtherType `protocol` and the payload `body`."""
     return destination + source + protocol.to_bytes(2) + body

@@ -26,21 +26,26 @@ Field = tuple[int, int, int]
 
 
 def bytes_at(start: int, value: bytes) -> list[Field]:
-    """Return the fields of a packet that has `value`, of even length, at the offset `start`."""
-    parts = {start + at: value[at : at + 4] for at in range(0, len(value), 4)}
-    return [(LOAD_WORD if len(part) == 4 else LOAD_HALF, at, int.from_bytes(part)) for at, part in parts.items()]
+    """Return the fields that match a packet with the bytes `value`, of even length, at the offset `start`."""
+    parts = {start + offset: value[offset : offset + 4] for offset in range(0, len(value), 4)}
+    return [
+        (LOAD_WORD if len(part) == 4 else LOAD_HALF, offset, int.from_bytes(part)) for offset, part in parts.items()
+    ]
 
 
 def accept_if(fields: Sequence[Field]) -> Iterator[Instruction]:
-    """Instructions that accept a packet with all these `fields`, and else go on behind them."""
-    for place, (load, at, value) in enumerate(fields):
-        yield load, 0, 0, at
+    """Yield BPF instructions that accept a packet with all these `fields`, and else fall through."""
+    for place, (load, offset, value) in enumerate(fields):
+        yield load, 0, 0, offset
         yield JUMP_IF_EQUAL, 0, 2 * (len(fields) - place - 1) + 1, value
     yield RETURN, 0, 0, WHOLE
 
 
 def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
-    """A socket with the frames of one EtherType that `interface` gets and `program` accepts. Raises KernelError."""
+    """Open a packet socket for the frames of EtherType `protocol` on `interface` that `program` accepts.
+
+    Raises KernelError.
+    """
     with ExitStack() as undo:
         try:
             capture = undo.enter_context(PacketSocket())
@@ -53,7 +58,10 @@ def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socke
 
 
 def attach(receiver: socket.socket, program: Sequence[Instruction]) -> None:
-    """Let `receiver` get the packets for which `program` returns how many bytes to keep. Raises OSError."""
+    """Attach the BPF `program` to `receiver` as its filter. Raises OSError.
+
+    The program returns how many bytes of a packet to keep.
+    """
     _attach(receiver, _SO_ATTACH_FILTER, program)
 
 
@@ -66,5 +74,6 @@ def steer(receiver: socket.socket, program: Sequence[Instruction]) -> None:
 
 
 def _attach(receiver: socket.socket, option: int, program: Sequence[Instruction]) -> None:
+    """Set the socket `option` of `receiver` to the BPF `program`, with a final instruction that returns 0."""
     code = array("B", b"".join(struct.pack("=HBBI", *instruction) for instruction in (*program, _DROP)))
     receiver.setsockopt(socket.SOL_SOCKET, option, struct.pack("HP", len(code) // 8, code.buffer_info()[0]))

@@ -59,7 +59,7 @@ MacPair = tuple[bytes, bytes]
 
 
 def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -> FarmConfig:
-    """`config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
+    """Return `config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
 
     `report` gets a sentence if that farmd has left a note which cannot be read.
     """
@@ -78,16 +78,16 @@ def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -
 
 
 def note(config: FarmConfig) -> None:
-    """For `recall`: VIPs are at this virtual MAC now."""
+    """Write the virtual MAC of `config` to a file in `run_dir`, from which the next farmd's `recall` reads it."""
     with suppress(OSError):  # The next farmd finds out by itself, in three seconds.
         (config.run_dir / _PLACE).write_text(config.virtual_mac.hex())
 
 
 class Choice:
-    """Which of two addresses brings frames to every node. Pure."""
+    """Chooses which of the usual and the spare virtual MAC brings frames to every node. Pure."""
 
     def __init__(self, usual: bytes, spare: bytes, best: bytes = b"") -> None:
-        """`best`: the address that was used last."""
+        """Start with the virtual MAC `best`, which was used last, or else with `usual`."""
         self.usual, self.spare = usual, spare
         self.best = best or usual
         self.has_lost = False
@@ -95,11 +95,11 @@ class Choice:
         self._rounds: deque[frozenset[MacPair]] = deque(maxlen=_MISSED)
 
     def end_round(self, heard: Collection[MacPair], *, peer_has_lost: bool = False) -> bytes:
-        """Take the frames heard since the last call, and return the address to use now."""
+        """Record the frames `heard` since the last call, and return the virtual MAC to use now."""
         self._rounds.append(frozenset(heard))
         senders = {sender for _, sender in heard}
-        at_usual = {sender for sender in senders if any((self.usual, sender) in one for one in self._rounds)}
-        lost = {sender for sender in senders - at_usual if all((self.spare, sender) in one for one in self._rounds)}
+        at_usual = {sender for sender in senders if any((self.usual, sender) in pairs for pairs in self._rounds)}
+        lost = {sender for sender in senders - at_usual if all((self.spare, sender) in pairs for pairs in self._rounds)}
         if lost and len(self._rounds) == _MISSED:
             self.best, self.has_lost = self.spare, True
         elif at_usual == senders != set():
@@ -116,26 +116,29 @@ class Silence:
         """When each ended, and how long it was."""
 
     def end(self, now_s: float) -> None:
-        """A node was heard."""
+        """Record that a node was heard at `now_s`, which ends the current silence."""
         if (gap_s := now_s - self._heard_s) > _GAP_S:
             self._gaps = [(at_s, long_s) for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S] + [(now_s, gap_s)]
         self._heard_s = now_s
 
     def is_on(self, now_s: float) -> bool:
-        """Whether nobody is heard just now."""
+        """Return whether no node has been heard for at least `_QUIET_S`."""
         return now_s - self._heard_s >= _QUIET_S
 
     def is_long(self, now_s: float) -> bool:
-        """Whether the silence is so long that clients hardly get through either."""
+        """Return whether the silence, or the sum of recent ones, is so long that clients hardly get through either."""
         lately_s = sum(long_s for at_s, long_s in self._gaps if at_s > now_s - _LATELY_S)
         return now_s - self._heard_s >= _SILENT_S or lately_s >= _GAPS_S
 
 
 class Reach:
-    """Sends and hears these frames on some interfaces."""
+    """Exchanges test frames at both virtual MACs with the other nodes, to find out which one works."""
 
     def __init__(self, usual: bytes, spare: bytes, key: bytes, best: bytes = b"") -> None:
-        """`key` is a secret of the nodes, `best` the address that was used last."""
+        """Set up the test of the virtual MACs `usual` and `spare`.
+
+        `key` is a secret of the nodes, and `best` the address that was used last.
+        """
         self._choice = Choice(usual, spare, best)
         self._seals = Seals(key)
         self._wires: list[tuple[socket.socket, bytes]] = []
@@ -152,9 +155,9 @@ class Reach:
             self._wires.append((wire, mac))
 
     def poll(self) -> bytes:
-        """End a round and begin the next one; the address at which neighbours should know the VIPs."""
+        """Read the peers' frames, send this node's, and return the virtual MAC that the VIPs should be announced at."""
         before, runs = self._siege, self._seals.runs
-        heard = {found for wire, _ in self._wires for found in self._read(wire)}
+        heard = {pair for wire, _ in self._wires for pair in self._read(wire)}
         if before and self._siege == before:
             self._siege -= 1
         if bool(before) != bool(self._siege):
@@ -174,32 +177,36 @@ class Reach:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether no peer's frames come just now."""
+        """Whether no peer's frames have arrived lately."""
         return self._silence.is_on(time.monotonic())
 
     @property
     def is_lost(self) -> bool:
-        """Whether neither address seems to bring frames here. Also True if all peers' daemons are stalled."""
+        """Whether neither virtual MAC seems to bring frames to this node. Also True if all peers' daemons stall."""
         return self._silence.is_long(time.monotonic())
 
     def begin_anew(self) -> None:
-        """Forget how long nobody was heard."""
+        """Reset the measured time in which no peer was heard."""
         self._silence = Silence(time.monotonic())
 
     def close(self) -> None:
-        """Send and hear no more."""
+        """Close all sockets, which stops sending and receiving."""
         for wire, _ in self._wires:
             wire.close()
         self._wires = []
 
     def _read(self, wire: socket.socket) -> set[MacPair]:
+        """Read the waiting frames from `wire`, and return the destination and source MAC of the valid ones.
+
+        A flood of invalid frames starts a period in which only known nodes are admitted.
+        """
         opened = [self._seals.open(frame) for frame in queued(wire, _AT_ONCE, FRAME_BYTES)]
         if opened.count(None) >= _FLOOD:
             self._siege = _SIEGE_ROUNDS
         return set(filter(None, opened))
 
     def _admitted(self) -> list[Instruction]:
-        """The socket's filter: only frames for the two addresses, and during a flood only from known nodes."""
+        """Return the sockets' BPF filter: frames for the two virtual MACs, and during a flood only from known nodes."""
         program: list[Instruction] = []
         for to in (self._choice.usual, self._choice.spare):
             ways = [to + sender for sender in self._seals.senders if self._siege] or [to]
@@ -209,7 +216,7 @@ class Reach:
 
 
 class Seals:
-    """Makes these frames, and tells those of the farm's nodes from all others."""
+    """Builds the authenticated test frames, and tells those of the cluster's nodes from all others."""
 
     def __init__(self, key: bytes) -> None:
         self._key = key
@@ -221,22 +228,25 @@ class Seals:
 
     @property
     def senders(self) -> set[bytes]:
-        """The addresses of the nodes that were heard."""
+        """The MAC addresses of the nodes that were heard."""
         return {sender for (_, sender), _ in self._newest}
 
     @property
     def runs(self) -> int:
-        """How many runs of farmd were heard so far."""
+        """The number of distinct runs of farmd whose frames were heard so far."""
         return len({run for _, run in self._newest})
 
     def frame(self, to: bytes, sender: bytes, *, has_lost: bool = False) -> bytes:
-        """The next frame of this run. Frames carry a counter, not a time, because clocks may be set back."""
+        """Return the next authenticated test frame from the MAC `sender` to `to`.
+
+        Frames carry a counter, not a time, because clocks may be set back.
+        """
         self._sent += 1
         body = to + sender + ETH_P_FARM.to_bytes(2) + self._run + self._sent.to_bytes(8)
         return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
 
     def open(self, frame: bytes) -> MacPair | None:
-        """The frame's destination and source. None if it is forged or replayed."""
+        """Verify a test `frame`, and return its destination and source MAC; None if it is forged or replayed."""
         heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
         before = self._newest.get((heard, frame[_RUN]), b"")
         if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:
@@ -247,7 +257,9 @@ class Seals:
         return heard
 
     def _loss(self, body: bytes) -> bytes:
+        """Return the second authentication tag for `body`, which says that the sender has lost the usual MAC."""
         return self._seal(body + b"lost")[:_LOSS_BYTES]
 
     def _seal(self, body: bytes) -> bytes:
+        """Return the 16-byte keyed hash that authenticates `body`."""
         return hashlib.blake2b(body, digest_size=16, key=self._key, person=b"farmd reach").digest()

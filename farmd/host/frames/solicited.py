@@ -21,7 +21,7 @@ from farmd.model.rules import Address
 
 
 def join(vips: Sequence[Address], interfaces: Sequence[InterfaceFacts]) -> socket.socket | None:
-    """Join the groups of all IPv6 VIPs on every interface; the membership lasts as long as the socket that is returned.
+    """Join the solicited-node groups of all IPv6 `vips` on `interfaces`, for as long as the returned socket lasts.
 
     None if there is no IPv6 VIP. Raises KernelError.
     """

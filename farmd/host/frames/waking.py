@@ -34,7 +34,9 @@ _ANSWER_S = 0.5
 
 
 def wake_each(clients: Collection[ClientConnection]) -> None:
-    """Wake these clients, and delete what connection tracking notes of that. Errors are ignored.
+    """Provoke a reset of each of the `clients`' dead connections, and delete the tracking entries that this makes.
+
+    Errors are ignored.
 
     Behind NAT the entry is deleted at once, because the client may connect again at once. A strict firewall then drops
     the client's answer. So such clients get a second ACK, whose entry stays for `_ANSWER_S`.
@@ -43,44 +45,54 @@ def wake_each(clients: Collection[ClientConnection]) -> None:
         return
     nat_ports: set[tuple[Address, int]] = set()
     with suppress(KernelError):
-        nat_ports = {(one.vip, one.vip_port) for one in conntrack.all_passed_on({one.vip for one in clients})}
-    behind_nat = {one for one in clients if (one.vip, one.vip_port) in nat_ports}
-    for one in clients:
-        wake(one)
-        if one in behind_nat:
-            _delete_entries([one])
+        nat_ports = {
+            (passed.vip, passed.vip_port)
+            for passed in conntrack.all_passed_on({connection.vip for connection in clients})
+        }
+    behind_nat = {connection for connection in clients if (connection.vip, connection.vip_port) in nat_ports}
+    for connection in clients:
+        wake(connection)
+        if connection in behind_nat:
+            _delete_entries([connection])
     threading.Thread(target=_follow_up, args=(tuple(clients), behind_nat), daemon=True).start()
 
 
 def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[ClientConnection]) -> None:
+    """Wake the clients `behind_nat` a second time, and after a pause delete the tracking entries of all `clients`."""
     if behind_nat:
         time.sleep(_ANSWER_S)
-    for one in behind_nat:
-        wake(one)
+    for connection in behind_nat:
+        wake(connection)
     time.sleep(_ANSWER_S)
     if may_have_bypassed_nat := _delete_entries(clients).intersection(behind_nat):
         _reset_if_nat_bypassed(may_have_bypassed_nat)
 
 
 def _delete_entries(clients: Collection[ClientConnection]) -> set[ClientConnection]:
-    """Returns the clients that had an entry of farmd's making."""
+    """Delete the tracking entries that waking `clients` has made, and return the clients that had one."""
     deleted = set()
-    for one in clients:
+    for connection in clients:
         with suppress(OSError):
-            if conntrack.forget_if_begun_here(one):
-                deleted.add(one)
+            if conntrack.forget_if_begun_here(connection):
+                deleted.add(connection)
     return deleted
 
 
 def _reset_if_nat_bypassed(clients: Collection[ClientConnection]) -> None:
     """Reset the clients that have connected again while their entry led them past NAT."""
     with suppress(KernelError, OSError):
-        found = sockets.connections({one.vip for one in clients})
-        sockets.end(one for one in found if ClientConnection(one.client, one.cport, one.vip, one.vport) in clients)
+        local_sockets = sockets.connections({connection.vip for connection in clients})
+        sockets.end(
+            connection
+            for connection in local_sockets
+            if ClientConnection(connection.client, connection.cport, connection.vip, connection.vport) in clients
+        )
 
 
 def wake(one: ClientConnection) -> None:
-    """Send the ACK from the VIP, in four forms. Needs CAP_NET_RAW. Errors are ignored.
+    """Send the client of `connection` an out-of-window ACK from the VIP, in four forms, to provoke a reset.
+
+    Needs CAP_NET_RAW. Errors are ignored.
 
     A Linux firewall on the way passes an ACK only if its sequence and acknowledgement numbers lie behind the true ones.
     These numbers wrap around, so of two that are 2^31 apart, one always lies behind.
@@ -94,5 +106,6 @@ def wake(one: ClientConnection) -> None:
 
 
 def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
+    """Return an IP packet with a bare ACK from the VIP to the client of `connection`, with these numbers."""
     header = struct.pack("!HHIIBBHHH", one.vip_port, one.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0)
     return ip_packet(one.vip, one.client, socket.IPPROTO_TCP, header)

@@ -29,41 +29,44 @@ _interface = lru_cache(1024)(ip_interface)
 
 
 def places() -> dict[Address, tuple[str, ...]]:
-    """Every address, and the interfaces that have it; `BGP_SIGNAL` does not count. Raises KernelError."""
-    found: dict[Address, tuple[str, ...]] = {}
+    """Map each local IP address to the interfaces that have it, except `BGP_SIGNAL`. Raises KernelError."""
+    by_address: dict[Address, tuple[str, ...]] = {}
     try:
         names = dict(socket.if_nameindex())
         for address, _, ifindex, _ in _read():
             if names.get(ifindex) != BGP_SIGNAL:
-                found[address] = (*found.get(address, ()), names.get(ifindex, "?"))
+                by_address[address] = (*by_address.get(address, ()), names.get(ifindex, "?"))
     except OSError as error:
         raise ADDRESSES_NOT_LISTED.error(cause=reason(error)) from error
-    return found
+    return by_address
 
 
 def interface_of(address: Address) -> str:
-    """The interface that has `address`; "" if none has. Raises KernelError."""
+    """Return the name of the interface that has `address`; "" if none has. Raises KernelError."""
     return next(iter(places().get(address, ())), "")
 
 
 def ipv6_of(interface: str) -> list[IPv6Address]:
     """Return the IPv6 addresses of an interface. Raises KernelError."""
-    return [one for one, names in places().items() if isinstance(one, IPv6Address) and interface in names]
+    return [address for address, names in places().items() if isinstance(address, IPv6Address) and interface in names]
 
 
 def on_interface(index: int) -> list[Address]:
-    """The addresses of one interface. Raises OSError."""
+    """Return the IP addresses of the interface with this `index`. Raises OSError."""
     return [address for address, _, ifindex, _ in _read() if ifindex == index]
 
 
 def with_networks(only: Collection[int] | None = None) -> list[tuple[IPv4Interface | IPv6Interface, int]]:
-    """Every address with its network, and the index of its interface; `only` names such indexes. Raises OSError."""
-    found = (one for one in _read() if only is None or one[2] in only)
-    return [(_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in found]
+    """Return each local address with its prefix, and the index of its interface. Raises OSError.
+
+    `only` limits the result to the interfaces with these indexes.
+    """
+    rows = (row for row in _read() if only is None or row[2] in only)
+    return [(_interface((address.packed, prefix)), ifindex) for address, prefix, ifindex, _ in rows]
 
 
 def beyond_host() -> set[Address]:
-    """The addresses whose scope is wider than `host`. Raises KernelError."""
+    """Return the local addresses whose scope is wider than `host`. Raises KernelError."""
     try:
         return {address for address, _, _, scope in _read() if scope < SCOPE_HOST}
     except OSError as error:
@@ -71,6 +74,7 @@ def beyond_host() -> set[Address]:
 
 
 def _read() -> Iterator[tuple[Address, int, int, int]]:
+    """Yield the address, prefix length, interface index and scope of each local address, from netlink."""
     for data, start, end in dump(socket.NETLINK_ROUTE, _GET_ADDRESS, bytes(_MESSAGE.size)):
         _, prefix, _, scope, ifindex = _MESSAGE.unpack_from(data, start)
         values = fields(data, start + _MESSAGE.size, end)

@@ -18,26 +18,32 @@ _ANYWAY_S = 5.0
 
 
 class KernelChanges:
-    """Opens its socket at the first question, in the namespace of the asking thread."""
+    """Watches netlink for changes of the network. The socket is opened at the first question, in the namespace of the
+    asking thread.
+    """
 
     def __init__(self) -> None:
         self._news: socket.socket | None = None
         self._yes_s = -math.inf
 
     def may_have_happened(self, now_s: float) -> bool:
-        """Whether something may have changed since the last call. Every five seconds the answer is yes anyway."""
+        """Return whether the network may have changed since the last call. Every five seconds it is True anyway."""
         if self._has_news() or now_s - self._yes_s >= _ANYWAY_S:
             self._yes_s = now_s
             return True
         return False
 
     def close(self) -> None:
-        """Give the socket back, until the next question."""
+        """Close the netlink socket. The next question opens a new one."""
         if self._news is not None:
             self._news.close()
             self._news = None
 
     def _has_news(self) -> bool:
+        """Return whether the kernel has reported a change, or reports may have been missed.
+
+        Reports about neighbours count only if the neighbour has failed.
+        """
         try:
             if self._news is None:
                 self._news = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK)

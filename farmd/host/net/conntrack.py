@@ -50,17 +50,23 @@ _Fields = dict[int, bytes]
 
 
 def passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
-    """Every open connection to one of `vips` that NAT passes on in this network namespace, and whether it is only
-    half-open. Raises KernelError."""
-    return {one: state == _HALF_OPEN for one, state in _entries(vips, _OPEN)}
+    """Map each open TCP connection to `vips` that NAT passes on to whether it is only half-open.
+
+    Raises KernelError.
+    """
+    return {connection: state == _HALF_OPEN for connection, state in _entries(vips, _OPEN)}
 
 
 def all_passed_on(vips: Collection[Address]) -> dict[ClientConnection, bool]:
-    """Like `passed_on`, with unanswered and lately closed connections. The value says whether one is open."""
-    return {one: state in _OPEN for one, state in _entries(vips, _ALL_STATES)}
+    """Map each TCP connection to `vips` that NAT passes on, even unanswered or just closed, to whether it is open."""
+    return {connection: state in _OPEN for connection, state in _entries(vips, _ALL_STATES)}
 
 
 def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[ClientConnection, bytes | None]]:
+    """Return the NAT-forwarded connections to `vips` that are in one of the TCP `states`, each with its state.
+
+    The list is empty if the kernel does not track connections. Raises KernelError.
+    """
     if sysctl.read("netfilter/nf_conntrack_count") == 0:
         return []  # The kernel would walk its whole table all the same, which takes milliseconds.
     try:
@@ -72,19 +78,19 @@ def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[
 
 
 def forget(one: ClientConnection) -> None:
-    """Have the kernel forget a connection that NAT passes on; nothing happens if it knows none."""
+    """Delete the kernel's tracking entry of `connection`, if it has one."""
     with may_be_gone():
         change(_NETLINK_NETFILTER, _DELETE, _about(one))
 
 
 def forget_all() -> None:
-    """Have the kernel forget every connection of this network namespace, as a boot does."""
+    """Delete all connection tracking entries of this network namespace, as a boot does."""
     with may_be_gone():
         change(_NETLINK_NETFILTER, _DELETE, bytes(_NFGENMSG_BYTES))
 
 
 def forget_if_begun_here(one: ClientConnection) -> bool:
-    """Have the kernel forget this connection, if it takes the VIP for the side that has begun it.
+    """Delete the tracking entry of `connection` if it has the VIP as the side that began the connection.
 
     Returns whether that was so. Raises OSError.
     """
@@ -99,7 +105,7 @@ def forget_if_begun_here(one: ClientConnection) -> bool:
 
 
 def _about(one: ClientConnection) -> bytes:
-    """Return the body of a request that names this connection."""
+    """Return the body of a ctnetlink request that names `connection`."""
     version6 = one.vip.version == 6
     addresses = attribute(_FROM[version6], one.client.packed) + attribute(_TO[version6], one.vip.packed)
     ports = ((_FROM_PORT, one.client_port), (_TO_PORT, one.vip_port))
@@ -110,7 +116,7 @@ def _about(one: ClientConnection) -> bytes:
 
 
 def ipvs_untracked() -> bool:
-    """Whether IPVS has services here whose connections `passed_on` cannot see."""
+    """Return whether IPVS has services on this host whose connections `passed_on` cannot see."""
     try:
         tracked = _IPVS_TRACKS.read_text().strip()
         services = Path("/proc/net/ip_vs").read_text()
@@ -122,7 +128,9 @@ def ipvs_untracked() -> bool:
 
 
 def _question() -> bytes:
-    """Asks only for entries whose destination NAT has changed: a flood can fill the table with others.
+    """Return the body of a dump request for only the entries whose destination NAT has changed.
+
+    A flood can fill the table with other entries.
 
     A kernel that does not know the mask sends all entries. IPVS does not mark its entries, so then we ask for all.
     """
@@ -133,6 +141,7 @@ def _question() -> bytes:
 
 
 def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientConnection, bytes | None]]:
+    """Yield each tracked TCP connection to the packed `vips` that NAT redirects and is in `states`, with its state."""
     tcp = attribute(_NUMBER, _TCP)
     for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
         if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
@@ -146,13 +155,13 @@ def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientCo
             continue
         answering, its_ports = _tuple(entry[_REPLY])
         if (_first(answering, _FROM), its_ports[_FROM_PORT]) != (vip, ports[_TO_PORT]):
-            client_port, port = (int.from_bytes(ports[one], "big") for one in (_FROM_PORT, _TO_PORT))
+            client_port, port = (int.from_bytes(ports[kind], "big") for kind in (_FROM_PORT, _TO_PORT))
             client = ip_address(_first(asked, _FROM))
             yield ClientConnection(client, client_port, ip_address(vip), port), state
 
 
 def _state(entry: _Fields) -> bytes | None:
-    """The TCP state of an entry: entries outlive their connections by minutes."""
+    """Return the TCP state of a tracking `entry`, or None if it has none. Entries outlive their connections."""
     if _STATE not in entry:  # A flowtable takes only established connections, and gives them back at a FIN or reset.
         status = int.from_bytes(entry.get(_STATUS, b""), "big")
         return _ESTABLISHED if status & _OFFLOADED else None
@@ -161,10 +170,11 @@ def _state(entry: _Fields) -> bytes | None:
 
 
 def _tuple(data: bytes) -> tuple[_Fields, _Fields]:
-    """Addresses and transport of one direction."""
+    """Parse a conntrack tuple, which describes one direction, into its address and its transport attributes."""
     parts = fields(data)
     return fields(parts.get(_ADDRESSES, b"")), fields(parts.get(_TRANSPORT, b""))
 
 
 def _first(addresses: _Fields, kinds: tuple[int, int]) -> bytes:
+    """Return the value of the first of the two attribute `kinds`, IPv4 and IPv6, that `addresses` has; else b""."""
     return addresses.get(kinds[0]) or addresses.get(kinds[1], b"")

@@ -24,7 +24,7 @@ _KIND = 0x3FFF
 
 @contextmanager
 def requested(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[socket.socket]:
-    """A blocking socket on which the kernel answers this request. Raises OSError."""
+    """Send a netlink request of type `kind`, and yield the blocking socket that gets the answer. Raises OSError."""
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol) as link:
         link.setblocking(True)
         link.send(HEADER.pack(HEADER.size + len(question), kind, flags, 1, 0) + question)
@@ -32,7 +32,10 @@ def requested(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_D
 
 
 def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[tuple[bytes, int, int]]:
-    """(buffer, begin, end) of the body of every message with which the kernel answers. Raises OSError."""
+    """Send a netlink request, and yield (buffer, start, end) for the body of each message of the answer.
+
+    Raises OSError.
+    """
     with requested(protocol, kind, question, flags) as link:
         while True:
             data = link.recv(_RECEIVE_BYTES)
@@ -52,23 +55,23 @@ def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) 
 
 
 def change(protocol: int, kind: int, message: bytes, flags: int = 0) -> None:
-    """Send a request, and read the kernel's acknowledgement. Raises OSError."""
+    """Send a netlink request that changes something, and wait for the kernel's acknowledgement. Raises OSError."""
     list(dump(protocol, kind, message, REQUEST | _ACKNOWLEDGE | flags))
 
 
 def fields(data: bytes, start: int = 0, end: int | None = None) -> dict[int, bytes]:
-    """Return the values of the attributes between `start` and `end`, by type."""
-    found = {}
+    """Return the values of the netlink attributes in `data` between `start` and `end`, by type."""
+    values = {}
     end = len(data) if end is None else end
     while start + _ATTRIBUTE.size <= end:
         size, kind = _ATTRIBUTE.unpack_from(data, start)
         if size < _ATTRIBUTE.size:
             break
-        found[kind & _KIND] = data[start + _ATTRIBUTE.size : min(start + size, end)]
+        values[kind & _KIND] = data[start + _ATTRIBUTE.size : min(start + size, end)]
         start += (size + 3) & ~3
-    return found
+    return values
 
 
 def attribute(kind: int, value: bytes) -> bytes:
-    """Return one attribute of a request."""
+    """Return the netlink attribute of type `kind` with `value`, padded to four bytes."""
     return _ATTRIBUTE.pack(_ATTRIBUTE.size + len(value), kind) + value + bytes(-len(value) % 4)

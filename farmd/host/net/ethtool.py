@@ -27,7 +27,10 @@ _OLD_NAMES = {"rx-lro": "large-receive-offload"}
 
 
 def driver_of(interface: str) -> str:
-    """The name of the kernel driver; "" if the interface does not say. Raises KernelError for a lack."""
+    """Return the name of the kernel driver of `interface`; "" if it does not say.
+
+    Raises KernelError if farmd lacks descriptors or memory.
+    """
     try:
         raw = _ask(interface, _DRIVER.pack(_GET_DRIVER, b""))
     except OSError as error:
@@ -39,7 +42,9 @@ def driver_of(interface: str) -> str:
 
 
 def features(interface: str) -> dict[str, bool]:
-    """Which features are on, by the kernel's names ("rx-gro-hw"); LRO as "large-receive-offload".
+    """Return whether each offload feature of `interface` is on, by the kernel's name, such as "rx-gro-hw".
+
+    LRO is called "large-receive-offload".
 
     Empty if the interface is gone or its driver does not say.
     """
@@ -58,7 +63,7 @@ def features(interface: str) -> dict[str, bool]:
 
 
 def has_lro(interface: str) -> bool:
-    """Whether LRO is on. Cheaper than `features`."""
+    """Return whether large receive offload is on for `interface`. This is cheaper than `features`."""
     try:
         return bool(struct.unpack("=II", _ask(interface, struct.pack("=II", _GET_FLAGS, 0)))[1] & _FLAG_LRO)
     except OSError:
@@ -66,7 +71,7 @@ def has_lro(interface: str) -> bool:
 
 
 def receive_queues(interface: str) -> int | None:
-    """How many queues the driver receives on; None if it does not say."""
+    """Return on how many queues `interface` receives; None if its driver does not say."""
     try:
         raw = _ask(interface, struct.pack("=9I", _GCHANNELS, *[0] * 8))
     except OSError:
@@ -76,11 +81,12 @@ def receive_queues(interface: str) -> int | None:
 
 
 def switch(interface: str, feature: int, on: bool) -> None:
-    """Switch a feature (`GRO`, `TX_CHECKSUM`) on or off. OSError if the driver refuses."""
+    """Switch a `feature` of `interface`, `GRO` or `TX_CHECKSUM`, on or off. Raises OSError if the driver refuses."""
     _ask(interface, struct.pack("=II", feature, on))
 
 
 def _feature_names(interface: str) -> list[str]:
+    """Return the kernel's names of the offload features of `interface`, in the order of their bits."""
     raw = _ask(interface, struct.pack("=IIQI", _GSSET_INFO, 0, 1 << _SET_FEATURES, 0))
     count = struct.unpack_from("=I", raw, 16)[0]
     raw = _ask(interface, struct.pack("=III", _GSTRINGS, _SET_FEATURES, count) + bytes(_NAME_BYTES * count))
@@ -89,7 +95,7 @@ def _feature_names(interface: str) -> list[str]:
 
 
 def _ask(interface: str, command: bytes) -> bytes:
-    """The command's buffer after the kernel has filled it in."""
+    """Send the ethtool ioctl `command` for `interface`, and return its buffer as the kernel has filled it in."""
     buffer = array.array("B", command)
     request = struct.pack("16sP", interface.encode(), buffer.buffer_info()[0])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:

@@ -36,69 +36,76 @@ class KernelLink:
     """An interface, read from the kernel's message. `parent` and `master` are indexes in this namespace, or 0."""
 
     def __init__(self, data: bytes, start: int, end: int) -> None:
-        said = fields(data, start + _LINK.size, end)
-        info = fields(said.get(_INFO, b""))
+        attributes = fields(data, start + _LINK.size, end)
+        info = fields(attributes.get(_INFO, b""))
         hardware, self.index, self.flags = _LINK.unpack_from(data, start)
         self.is_ethernet = hardware == _ETHERNET
-        self.name = os.fsdecode(said[_NAME].rstrip(b"\0"))
+        self.name = os.fsdecode(attributes[_NAME].rstrip(b"\0"))
         self.kind = info.get(_KIND, b"").rstrip(b"\0").decode()
-        self.mac = said.get(_MAC, b"")
-        self.mtu = int.from_bytes(said[_MTU], sys.byteorder)
-        self.parent = 0 if _FOREIGN_PARENT in said else int.from_bytes(said.get(_PARENT, b""), sys.byteorder)
-        self.master = int.from_bytes(said.get(_MASTER, b""), sys.byteorder)
+        self.mac = attributes.get(_MAC, b"")
+        self.mtu = int.from_bytes(attributes[_MTU], sys.byteorder)
+        self.parent = (
+            0 if _FOREIGN_PARENT in attributes else int.from_bytes(attributes.get(_PARENT, b""), sys.byteorder)
+        )
+        self.master = int.from_bytes(attributes.get(_MASTER, b""), sys.byteorder)
         self.is_port = info.get(_MASTER_KIND) in (b"bridge\0", b"bond\0")
-        self.is_promiscuous = any(said[_PROMISCUITY])
+        self.is_promiscuous = any(attributes[_PROMISCUITY])
         self.has_mac = len(self.mac) == 6 and self.name != "lo"
 
 
 def kernel_links() -> list[KernelLink]:
     """Return all interfaces, by index. Raises KernelError."""
     with refusals("network interfaces"):
-        found = [KernelLink(*one) for one in dump(socket.NETLINK_ROUTE, _GET_LINK, bytes(_LINK.size))]
-    return sorted(found, key=lambda link: link.index)
+        links = [KernelLink(*message) for message in dump(socket.NETLINK_ROUTE, _GET_LINK, bytes(_LINK.size))]
+    return sorted(links, key=lambda link: link.index)
 
 
 def every() -> tuple[InterfaceFacts, ...]:
-    """Facts about all Ethernet-like interfaces, by index; loopback and tunnels without a MAC address are left out."""
+    """Return facts about all Ethernet-like interfaces, by index, without loopback and tunnels that have no MAC."""
     links = kernel_links()
     return tuple(
-        InterfaceFacts(one.name, one.index, one.mac, one.kind, driver_of(one.name), one.mtu, _gets_lro(one, links))
-        for one in links
-        if one.has_mac
+        InterfaceFacts(
+            link.name, link.index, link.mac, link.kind, driver_of(link.name), link.mtu, _gets_lro(link, links)
+        )
+        for link in links
+        if link.has_mac
     )
 
 
 def _gets_lro(link: KernelLink, links: Sequence[KernelLink]) -> bool:
-    """Only cards join segments. The flag of a bond or a VLAN just allows the cards below it to do so."""
+    """Return whether large receive offload joins segments for `link`, on itself or on a card below it in `links`.
+
+    Only cards join segments. The flag of a bond or a VLAN just allows the cards below it to do so.
+    """
     if link.kind in _STACKED and (
-        below := [one for one in links if link.index == one.master or link.parent == one.index]
+        below := [other for other in links if link.index == other.master or link.parent == other.index]
     ):
-        return any(_gets_lro(one, links) for one in below)
+        return any(_gets_lro(other, links) for other in below)
     return has_lro(link.name)
 
 
 def facts(wanted: Sequence[str] | Sequence[Address]) -> tuple[InterfaceFacts, ...]:
-    """The interfaces that `wanted` names, or that have its addresses: in its order, each once.
+    """Return facts about the interfaces that `wanted` names, or that have its addresses: in order, each once.
 
     Raises KernelError for a name that does not exist and for an address that no interface has.
     """
     links = {link.name: link for link in every()}
     holders = places()
-    found = []
+    chosen = []
     for item in wanted:
         names = (item,) if isinstance(item, str) else holders.get(item, ())
-        if link := next((one for one in links.values() if one.name in names), None):
-            found.append(link)
+        if link := next((candidate for candidate in links.values() if candidate.name in names), None):
+            chosen.append(link)
         elif isinstance(item, str):
             hint = suggestion(item, list(links), f"There are: {', '.join(sorted(links)) or 'none'}.")
             raise INTERFACE_MISNAMED.error(interface=item, suggestion=hint)
         else:
             raise NO_INTERFACE_WITH_ADDRESS.error(address=item)
-    return tuple(dict.fromkeys(found))
+    return tuple(dict.fromkeys(chosen))
 
 
 def for_clients(config: ClusterConfig) -> tuple[str, ...]:
-    """The interfaces that clients come by: those that farm.toml names, or the one with this member's first address.
+    """Return the interfaces that clients come by: those in farm.toml, or the one with this node's first address.
 
     A bridge or bond stands for its ports, unless farm.toml asks for native mode, which only a port can have. Cheap
     enough for every second. Raises KernelError if no interface has the address.
@@ -109,7 +116,10 @@ def for_clients(config: ClusterConfig) -> tuple[str, ...]:
 
 
 def top_of(name: str) -> str:
-    """The bridge or bond that takes an interface's frames before any socket; else the interface. OSError for a lack."""
+    """Return the bridge or bond that takes the frames of the interface `name`, or else `name` itself.
+
+    Raises OSError if farmd lacks descriptors or memory.
+    """
     with may_be_gone():
         if (link := _ask(name)).is_port:
             return top_of(socket.if_indextoname(link.master))
@@ -117,11 +127,13 @@ def top_of(name: str) -> str:
 
 
 def _ask(name: str) -> KernelLink:
+    """Read the interface `name` from the kernel. Raises OSError."""
     (answer,) = dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(0, number_of(name), 0), REQUEST)
     return KernelLink(*answer)
 
 
 def _with_address(address: Address) -> str:
+    """Return the name of the interface that has `address`, preferably Ethernet. Raises KernelError if none has."""
     for name in places().get(address, ()):
         with may_be_gone():
             if _ask(name).is_ethernet:
@@ -130,6 +142,6 @@ def _with_address(address: Address) -> str:
 
 
 def present(names: Sequence[str]) -> tuple[InterfaceFacts, ...]:
-    """Those of the interfaces `names` that exist. Raises KernelError if there are none."""
-    there = {link.name for link in every()}
-    return facts([name for name in names if name in there] or names)
+    """Return facts about those of the interfaces `names` that exist. Raises KernelError if none does."""
+    existing = {link.name for link in every()}
+    return facts([name for name in names if name in existing] or names)

@@ -16,7 +16,7 @@ _UP, _RUNNING, NO_ARP = 0x1, 0x40, 0x80
 
 
 def index_of(name: str, ask: socket.socket) -> int:
-    """The number of interface `name`; 0 if it is not there.
+    """Return the index of the interface `name`, by ioctl on the socket `ask`; 0 if it does not exist.
 
     `socket.if_nametoindex` needs a descriptor of its own, and says "no such interface" if it gets none.
     """
@@ -24,12 +24,15 @@ def index_of(name: str, ask: socket.socket) -> int:
 
 
 def mtu_of(name: str, ask: socket.socket) -> int:
-    """The MTU of interface `name`; 0 if it is not there."""
+    """Return the MTU of the interface `name`, by ioctl on the socket `ask`; 0 if it does not exist."""
     return _get(_GET_MTU, "i", name, ask) or 0
 
 
 def number_of(name: str) -> int:
-    """`index_of` for a caller without a socket. Raises OSError: ENODEV if the interface is not there, or a lack."""
+    """Return the index of the interface `name`, using a socket of its own.
+
+    Raises OSError: ENODEV if the interface does not exist, or another error if farmd lacks descriptors.
+    """
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
         if index := index_of(name, ask):
             return index
@@ -37,24 +40,24 @@ def number_of(name: str) -> int:
 
 
 def mac_of(name: str, ask: socket.socket) -> bytes:
-    """The MAC address of interface `name`; six zeros if it is not there."""
+    """Return the MAC address of the interface `name`; six zeros if it does not exist."""
     return _get(_GET_MAC, "2x6s", name, ask) or bytes(6)
 
 
 def carrier_of(name: str, ask: socket.socket) -> tuple[bool, bool] | None:
-    """Whether interface `name` is switched on, and whether it has a carrier; None if it is not there."""
+    """Return whether the interface `name` is up, and whether it has a carrier; None if it does not exist."""
     flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else (bool(flags & _UP), bool(flags & _RUNNING))
 
 
 def uses_arp(name: str, ask: socket.socket) -> bool | None:
-    """Whether interface `name` asks for its neighbours' MAC addresses, in both IP versions; None if it is not there."""
+    """Return whether the interface `name` resolves its neighbours by ARP and NDP; None if it does not exist."""
     flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else not flags & NO_ARP
 
 
 def _get(request: int, form: str, name: str, ask: socket.socket) -> Any:
-    """Return the value behind the name in a `struct ifreq`; None if the interface is not there."""
+    """Do the ioctl `request` for the interface `name`, and unpack its value by `form`; None if it does not exist."""
     try:
         return struct.unpack_from(form, fcntl.ioctl(ask, request, struct.pack("15s25x", name.encode())), 16)[0]
     except OSError:

@@ -29,7 +29,7 @@ class LinkState:
 
 
 def states() -> dict[str, LinkState]:
-    """Every link of this namespace by name. Raises KernelError."""
+    """Return the state of each link of this network namespace, by name. Raises KernelError."""
     filters: dict[int, set[bytes]] = {}
     for entry in talk("network interfaces", lambda route: list(route.fdb("dump"))):
         mac = entry.get("lladdr")
@@ -42,7 +42,9 @@ def states() -> dict[str, LinkState]:
 
 
 def is_behind(names: Collection[str]) -> Callable[[Address], bool]:
-    """A function that tells whether packets to an address leave by one of these interfaces, as routes are now.
+    """Return a function that tells whether packets to an address leave by one of the interfaces `names`.
+
+    The function goes by the routes as they are now.
 
     For thousands of addresses: the kernel is asked once. Raises KernelError.
     """
@@ -51,22 +53,29 @@ def is_behind(names: Collection[str]) -> Callable[[Address], bool]:
 
 
 def _ways(route: Any) -> list[tuple[IPv4Network | IPv6Network, str]]:
-    """Every route with one interface, the narrowest first. This server's own addresses are behind `lo`."""
+    """Return the network and interface of each route that has one interface, the narrowest first.
+
+    This server's own addresses are behind `lo`. `route` is a pyroute2 `IPRoute`.
+    """
     links = dict(if_nameindex())
-    found = []
+    ways = []
     for family, anywhere in ((AF_INET, "0.0.0.0"), (AF_INET6, "::")):
-        for one in route.get_routes(family=family):
-            if (oif := one.get("oif")) in links:
-                name = "lo" if one["type"] == _RTN_LOCAL else links[oif]
-                found.append((ip_network(f"{one.get('dst') or anywhere}/{one['dst_len']}"), name))
-    return sorted(found, key=lambda way: -way[0].prefixlen)
+        for entry in route.get_routes(family=family):
+            if (oif := entry.get("oif")) in links:
+                name = "lo" if entry["type"] == _RTN_LOCAL else links[oif]
+                ways.append((ip_network(f"{entry.get('dst') or anywhere}/{entry['dst_len']}"), name))
+    return sorted(ways, key=lambda way: -way[0].prefixlen)
 
 
 def next_hop(address: Address) -> tuple[str, bool]:
-    """The interface that packets to `address` leave by, and whether it is on that link itself. Raises KernelError."""
+    """Return the interface that packets to `address` leave by, and whether the address is on that link itself.
+
+    Raises KernelError.
+    """
     return talk(f"route to {address}", lambda route: _next_hop(route, address))
 
 
 def _next_hop(route: Any, address: Address) -> tuple[str, bool]:
+    """Look `address` up by the pyroute2 `route`, and return its interface and whether it needs no gateway."""
     answer = route.route("get", dst=str(address))[0]
     return if_indextoname(int(answer.get("oif"))), answer.get("gateway") is None and answer.get("via") is None

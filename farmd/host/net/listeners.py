@@ -45,7 +45,7 @@ class Listener:
     """Its queue of new connections is more than half full, so the kernel may drop SYNs at any moment."""
 
     def takes(self, protocol: Protocol, address: Address, ports: range) -> bool:
-        """Whether packets to that address, and to one of the ports, are this socket's."""
+        """Return whether this socket gets the packets of `protocol` to `address` and one of `ports`."""
         if protocol is not self.protocol or self.port not in ports:
             return False
         if self.address == address:
@@ -54,19 +54,20 @@ class Listener:
 
 
 def listeners(*protocols: Protocol) -> list[Listener]:
-    """Every port that is served by one of `protocols`. Raises KernelError."""
-    return [one for protocol in protocols for one in _each(protocol, range(1, 1 << 16))]
+    """Return all listening sockets of the `protocols`. Raises KernelError."""
+    return [listener for protocol in protocols for listener in _each(protocol, range(1, 1 << 16))]
 
 
 def is_served(protocol: Protocol, address: Address, ports: range) -> bool:
-    """Whether a socket takes packets to `address` and one of `ports`. Raises KernelError.
+    """Return whether a socket takes packets of `protocol` to `address` and one of `ports`. Raises KernelError.
 
     The engine asks this between two heartbeats, so it must be fast: the kernel leaves out the sockets of other ports.
     """
-    return any(one.takes(protocol, address, ports) for one in _each(protocol, ports))
+    return any(listener.takes(protocol, address, ports) for listener in _each(protocol, ports))
 
 
 def _each(protocol: Protocol, ports: range) -> Iterator[Listener]:
+    """Yield the IPv4 and IPv6 sockets of `protocol` that listen on one of `ports`."""
     for family in (socket.AF_INET, socket.AF_INET6):
         for data, start, end in dump(family, *_PLACES[protocol], ports):
             port, packed = _ANSWER.unpack_from(data, start)

@@ -38,6 +38,7 @@ def talk(subject: str, work: Callable[[Any], _T]) -> _T:
 
 
 def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
+    """Call `work` with a new pyroute2 `IPRoute` in this thread. Raises KernelError about `subject`."""
     if "pyroute2" not in sys.modules:
         # Skip pyroute2's `__init__`: it imports the whole library, which takes longer than farmd's own start.
         sys.modules["pyroute2"] = module_from_spec(cast(ModuleSpec, find_spec("pyroute2")))
@@ -53,7 +54,7 @@ def _talk(subject: str, work: Callable[[Any], _T]) -> _T:
 
 @contextmanager
 def refusals(subject: str) -> Iterator[None]:
-    """Turn an OSError into a KernelError about `subject`."""
+    """Turn an OSError in the block into a KernelError about `subject`."""
     try:
         yield
     except OSError as error:
@@ -61,7 +62,7 @@ def refusals(subject: str) -> Iterator[None]:
 
 
 def refused(subject: str, code: int) -> FarmError:
-    """The kernel's errno as a KernelError about `subject`."""
+    """Return the KernelError about `subject` for the kernel's errno `code`."""
     if code in (errno.EPERM, errno.EACCES):
         return NETLINK_FORBIDDEN.error(subject=subject)
     if code == errno.ENODEV:

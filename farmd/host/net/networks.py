@@ -29,22 +29,27 @@ Networks = Mapping[InterfaceFacts, Sequence[IPv4Interface | IPv6Interface]]
 
 
 def own_networks(links: Collection[InterfaceFacts]) -> Networks:
-    """Return the addresses of `links`, except link-local ones. Raises OSError."""
-    own = with_networks({link.ifindex for link in links})
-    return {link: [one for one, index in own if index == link.ifindex and not one.is_link_local] for link in links}
+    """Return this host's addresses on each of `links`, except link-local ones. Raises OSError."""
+    local_addresses = with_networks({link.ifindex for link in links})
+    return {
+        link: [address for address, index in local_addresses if index == link.ifindex and not address.is_link_local]
+        for link in links
+    }
 
 
 def links_of(vip: Address, networks: Networks) -> list[InterfaceFacts]:
-    """Return the interfaces that are in the VIP's network. If none is, its clients may come by any."""
-    return [link for link, own in networks.items() if any(vip in one.network for one in own)] or list(networks)
+    """Return the interfaces in `networks` that are in the network of `vip`; all of them if none is."""
+    return [
+        link for link, link_addresses in networks.items() if any(vip in address.network for address in link_addresses)
+    ] or list(networks)
 
 
 def neighbours() -> dict[Address, bytes]:
     """Return hosts and their MACs from the kernel's table, those that have answered lately first. Raises OSError."""
-    found = []
+    entries = []
     for data, start, end in islice(dump(socket.NETLINK_ROUTE, _GET_NEIGHBOURS, bytes(_NEIGHBOUR.size)), _MOST_ENTRIES):
         (state,) = _NEIGHBOUR.unpack_from(data, start)
         if state & _HAS_ANSWERED:
-            said = fields(data, start + _NEIGHBOUR.size, end)
-            found.append((state != _REACHABLE, said[_DESTINATION], said.get(_MAC, b"")))
-    return {ip_address(packed): mac for _, packed, mac in sorted(found)}
+            attributes = fields(data, start + _NEIGHBOUR.size, end)
+            entries.append((state != _REACHABLE, attributes[_DESTINATION], attributes.get(_MAC, b"")))
+    return {ip_address(packed): mac for _, packed, mac in sorted(entries)}

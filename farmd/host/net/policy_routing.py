@@ -60,14 +60,19 @@ class PolicyRule(NamedTuple):
 
 
 def policy_rules(version: int) -> list[PolicyRule]:
-    """Return all rules of an IP version, in order."""
+    """Return all routing policy rules of the IP `version`, in order."""
     family = _FAMILIES[version]
-    found = dump(socket.NETLINK_ROUTE, _GET_RULE, bytes(_HEAD.size))  # Of all families: the kernel may lack this one.
-    return [_rule(fields(data, start + _HEAD.size, end)) for data, start, end in found if data[start] == family]
+    messages = dump(
+        socket.NETLINK_ROUTE, _GET_RULE, bytes(_HEAD.size)
+    )  # Of all families: the kernel may lack this one.
+    return [_rule(fields(data, start + _HEAD.size, end)) for data, start, end in messages if data[start] == family]
 
 
 def _rule(values: dict[int, bytes]) -> PolicyRule:
+    """Build a `PolicyRule` from the netlink attributes `values`."""
+
     def number(kind: int) -> int:
+        """Return the attribute `kind` as an integer; 0 if it is missing."""
         return int.from_bytes(values.get(kind, b""), sys.byteorder)
 
     return PolicyRule(
@@ -84,16 +89,17 @@ def _rule(values: dict[int, bytes]) -> PolicyRule:
 
 
 def add_rule(version: int, rule: PolicyRule) -> None:
-    """Add a rule behind all others of its priority."""
+    """Add the routing `rule` for the IP `version`, behind all others of its priority."""
     change(socket.NETLINK_ROUTE, _NEW_RULE, _rule_message(version, rule), _CREATE)
 
 
 def delete_rule(version: int, rule: PolicyRule) -> None:
-    """Delete the first such rule."""
+    """Delete the first routing rule of the IP `version` that matches `rule`."""
     change(socket.NETLINK_ROUTE, _DELETE_RULE, _rule_message(version, rule))
 
 
 def _rule_message(version: int, rule: PolicyRule) -> bytes:
+    """Return the netlink message body that describes `rule` for the IP `version`."""
     message = _HEAD.pack(_FAMILIES[version], 8 * len(rule.destination), 0, 0, _GO_TO if rule.goto else _TO_TABLE, 0)
     message += _number(_FRA_PRIORITY, rule.priority) + attribute(_FRA_PROTOCOL, bytes([rule.protocol]))
     message += _number(_FRA_GOTO, rule.goto) if rule.goto else _number(_TABLE, rule.table)
@@ -109,7 +115,10 @@ def _rule_message(version: int, rule: PolicyRule) -> bytes:
 
 
 def set_host_route(table: int, host: Address, hop: FirstHop, source: Address) -> None:
-    """Add or replace the route to one address. A rented server's router is in none of its networks, hence `onlink`."""
+    """Add or replace the route to `host` in `table`, by way of `hop` and from the address `source`.
+
+    The route is `onlink`, because a rented server's router is in none of its networks.
+    """
     message = _HEAD.pack(_FAMILIES[host.version], host.max_prefixlen, STATIC, 0, _UNICAST, _ONLINK if hop.router else 0)
     message += _number(_TABLE, table) + attribute(_DESTINATION, host.packed)
     message += _number(_RTA_OIF, hop.index) + attribute(_RTA_PREFSRC, source.packed)
@@ -119,7 +128,7 @@ def set_host_route(table: int, host: Address, hop: FirstHop, source: Address) ->
 
 
 def delete_host_route(table: int, host: Address) -> None:
-    """Delete the route to one address, if there is one."""
+    """Delete the route to `host` from `table`, if there is one."""
     message = _HEAD.pack(_FAMILIES[host.version], host.max_prefixlen, 0, _ANY_SCOPE, 0, 0)
     message += _number(_TABLE, table) + attribute(_DESTINATION, host.packed)
     with suppress(ProcessLookupError, FileNotFoundError):
@@ -127,14 +136,14 @@ def delete_host_route(table: int, host: Address) -> None:
 
 
 def set_neighbour(index: int, host: Address, mac: bytes) -> None:
-    """Fix a neighbour's MAC address on an interface."""
+    """Set a permanent neighbour entry for `host` with the address `mac` on the interface `index`."""
     message = _NEIGHBOUR.pack(_FAMILIES[host.version], index, _PERMANENT)
     message += attribute(_DESTINATION, host.packed) + attribute(_NDA_LLADDR, mac)
     change(socket.NETLINK_ROUTE, _NEW_NEIGHBOUR, message, _CREATE | _REPLACE)
 
 
 def delete_neighbours(hosts: set[bytes]) -> None:
-    """Forget the MAC addresses of these hosts, on all interfaces."""
+    """Delete the neighbour entries of the packed addresses `hosts`, on all interfaces."""
     for data, start, end in list(dump(socket.NETLINK_ROUTE, _GET_NEIGHBOUR, bytes(_NEIGHBOUR.size))):
         if (host := fields(data, start + _NEIGHBOUR.size, end).get(_DESTINATION, b"")) in hosts:
             message = data[start : start + _NEIGHBOUR.size] + attribute(_DESTINATION, host)
@@ -143,4 +152,5 @@ def delete_neighbours(hosts: set[bytes]) -> None:
 
 
 def _number(kind: int, value: int) -> bytes:
+    """Return the netlink attribute of type `kind` with the 32-bit `value`."""
     return attribute(kind, struct.pack("=I", value))

@@ -52,7 +52,10 @@ class KernelWay(Enum):
 
 
 def way(destination: Address, source: Address | None = None) -> KernelWay:
-    """What `ip route get` says. `source` must be an address of this host. Raises OSError if it cannot ask."""
+    """Return where the kernel would send a packet to `destination`, as `ip route get` says.
+
+    `source` must be an address of this host. Raises OSError if the kernel cannot be asked.
+    """
     try:
         return _way_of(*_ask(destination, source))
     except OSError as error:
@@ -73,32 +76,37 @@ class FirstHop:
 
 
 def first_hop(destination: Address, index: int = 0) -> FirstHop | None:
-    """Return how a packet leaves, by the interface `index` or by any. None if it does not. OSError for a lack."""
+    """Return the interface and router by which a packet to `destination` leaves; None if it does not leave.
+
+    A non-zero `index` chooses the interface. Raises OSError if farmd lacks descriptors or memory.
+    """
     with may_be_gone():
         data, start, end = _ask(destination, None, _AS_IN_TABLE, index)
         if _way_of(data, start, end) in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
             prefix_length = _MESSAGE.unpack_from(data, start)[1]
             data, start, end = _ask(destination, None, 0, index)  # This chooses one of several next hops.
-            found = fields(data, start + _MESSAGE.size, end)
-            router = ip_address(found[_GATEWAY]) if _GATEWAY in found else None
-            return FirstHop(struct.unpack("=i", found[_INTERFACE])[0], router, prefix_length)
+            attributes = fields(data, start + _MESSAGE.size, end)
+            router = ip_address(attributes[_GATEWAY]) if _GATEWAY in attributes else None
+            return FirstHop(struct.unpack("=i", attributes[_INTERFACE])[0], router, prefix_length)
     return None
 
 
 def local_interface(own: Address) -> str:
-    """The interface that has the address `own`. Raises OSError, also if none has it.
+    """Return the interface that has this host's address `own`. Raises OSError, also if none has it.
 
     A list of addresses or interfaces may wait for the kernel's lock on all interfaces, for seconds. This never does.
     """
     data, start, end = _ask(own, None, _AS_IN_TABLE)
-    found = fields(data, start + _MESSAGE.size, end)
-    if _way_of(data, start, end) is not KernelWay.LOCAL or _INTERFACE not in found:
+    attributes = fields(data, start + _MESSAGE.size, end)
+    if _way_of(data, start, end) is not KernelWay.LOCAL or _INTERFACE not in attributes:
         raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
-    return socket.if_indextoname(struct.unpack("=i", found[_INTERFACE])[0])
+    return socket.if_indextoname(struct.unpack("=i", attributes[_INTERFACE])[0])
 
 
 def advertised_s(destination: Address, source: Address) -> float | None:
-    """For how much longer a router advertisement has promised this route; None if the route has another origin.
+    """Return for how many more seconds a router advertisement has promised the route to `destination`.
+
+    The result is None if the route has another origin.
 
     0 if the kernel knows no end, or the route has just gone. Raises OSError if it cannot ask.
     """
@@ -116,6 +124,7 @@ def advertised_s(destination: Address, source: Address) -> float | None:
 
 
 def _ask(destination: Address, source: Address | None, flags: int = 0, index: int = 0) -> tuple[bytes, int, int]:
+    """Ask the kernel for the route to `destination` from `source`, and return its message as (buffer, start, end)."""
     bits = destination.max_prefixlen
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
     for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
@@ -128,13 +137,15 @@ def _ask(destination: Address, source: Address | None, flags: int = 0, index: in
 
 
 def knows_a_router(version: int) -> bool:
-    """Whether any route of this IP version, in any table, leads to a router. Raises OSError."""
-    found = dump(socket.NETLINK_ROUTE, _GET_ROUTE, _MESSAGE.pack(_FAMILIES[version], 0, 0, 0, 0, 0))
-    return any(_way_of(*route) is KernelWay.ROUTER for route in found)
+    """Return whether any route of this IP `version`, in any table, leads to a router. Raises OSError."""
+    messages = dump(socket.NETLINK_ROUTE, _GET_ROUTE, _MESSAGE.pack(_FAMILIES[version], 0, 0, 0, 0, 0))
+    return any(_way_of(*route) is KernelWay.ROUTER for route in messages)
 
 
 def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, int]]:
-    """The routers that the kernel chooses for these pairs of destination and source, each with its interface's index.
+    """Return the routers that the kernel chooses for `ends`, each with its interface's index.
+
+    `ends` are pairs of destination and source.
 
     Raises OSError if it cannot ask.
     """
@@ -147,14 +158,14 @@ def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, in
         for step in range(_SAMPLES):
             with may_be_gone():
                 data, start, end = _ask(destination + step, source)
-                found = fields(data, start + _MESSAGE.size, end)
-                if router := found.get(_GATEWAY) or found.get(_VIA, b"")[2:]:
-                    hops.add((router, struct.unpack("=i", found[_INTERFACE])[0]))
+                attributes = fields(data, start + _MESSAGE.size, end)
+                if router := attributes.get(_GATEWAY) or attributes.get(_VIA, b"")[2:]:
+                    hops.add((router, struct.unpack("=i", attributes[_INTERFACE])[0]))
     return [(ip_address(router), index) for router, index in sorted(hops)]
 
 
 def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
-    """The routers, each with its interface, whose MAC address the kernel has asked for and has not got.
+    """Return the routers for `ends` whose MAC address the kernel has failed to resolve, each with its interface.
 
     Only `next_hops` count: IPv6 avoids a FAILED one, and would use it again while it is asked.
     """
@@ -167,7 +178,10 @@ def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Addres
 
 
 def _is_silent(router: Address, index: int) -> bool:
-    """Has the kernel ask a FAILED router again: without traffic that state would outlast the router's return."""
+    """Return whether the kernel has failed to resolve `router` on the interface `index`, or is still trying.
+
+    A FAILED router is resolved again: without traffic that state would outlast the router's return.
+    """
     family = _FAMILIES[router.version]
     whom = attribute(_DESTINATION, router.packed)
     question = _NEIGHBOUR.pack(family, index, 0, 0) + whom
@@ -180,6 +194,7 @@ def _is_silent(router: Address, index: int) -> bool:
 
 
 def _way_of(data: bytes, start: int, end: int) -> KernelWay:
+    """Classify the route message in `data`: local, to a neighbour, by a router, or other."""
     *_, kind, _flags = _MESSAGE.unpack_from(data, start)
     if kind != _UNICAST:
         return KernelWay.LOCAL if kind == _LOCAL else KernelWay.OTHER

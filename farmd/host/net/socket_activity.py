@@ -24,11 +24,13 @@ and the bytes acknowledged."""
 
 
 def activities(addresses: Collection[Address], *, only_unread: bool = False) -> dict[Connection, SocketActivity]:
-    """Return the connections at `addresses` that the application has, or has yet to accept. Raises KernelError.
+    """Return the activity of each TCP connection at `addresses` that the application has, or has yet to accept.
+
+    Raises KernelError.
 
     `only_unread` leaves out those in which nothing waits for the application, and is much quicker.
     """
-    found = {}
+    by_connection = {}
     reader = sockets.ConnectionReader(addresses)
     for data, start, end in sockets.dump_both_families(_QUERY):
         retransmissions, unread_bytes, unacknowledged_bytes, inode = _SOCKET.unpack_from(data, start)
@@ -41,8 +43,8 @@ def activities(addresses: Collection[Address], *, only_unread: bool = False) -> 
             if connection.state is sockets.SocketState.CLOSE_WAIT:
                 unread_bytes = 0  # The FIN counts as a byte, and the client wants nothing read any more.
             queues = (unread_bytes, unacknowledged_bytes)
-            found[connection] = SocketActivity(sent_ms, received_ms, *queues, bool(inode), sent_bytes)
+            by_connection[connection] = SocketActivity(sent_ms, received_ms, *queues, bool(inode), sent_bytes)
         elif not only_unread:  # It is half-open. The SYN-ACK is repeated after 1 s, 3 s, 7 s and so on.
             silence_ms = 1000 * (2**retransmissions - 1)
-            found[connection] = SocketActivity(silence_ms, silence_ms + 1)
-    return found
+            by_connection[connection] = SocketActivity(silence_ms, silence_ms + 1)
+    return by_connection

@@ -92,27 +92,27 @@ class Connection:
 
     @property
     def lingering(self) -> bool:
-        """Whether it is in TIME_WAIT: the connection is over, but late segments may still come."""
+        """Whether the socket is in TIME_WAIT: the connection is over, but late segments may still come."""
         return self.state is SocketState.TIME_WAIT
 
 
 def connections(vips: Collection[Address], ports: range = ALL_PORTS) -> list[Connection]:
-    """Every TCP socket of this network namespace that has a peer and whose own end is in `vips` and `ports`.
+    """Return each TCP socket of this network namespace that has a peer, and whose own end is in `vips` and `ports`.
 
     Half-open and TIME_WAIT sockets are in, listening ones are not. A dump is not a snapshot: a connection that opens or
     closes meanwhile may or may not be in. Rarely, one that stays open is skipped because another has closed.
     Raises KernelError.
     """
     reader = ConnectionReader(vips)
-    found = []
+    matching = []
     for data, start, _ in dump_both_families(_OLD_QUERY.pack(_ALL_STATES) + _only(ports)):
         if connection := reader.read(data, start):
-            found.append(connection)
-    return found
+            matching.append(connection)
+    return matching
 
 
 def half_open(vips: Collection[Address], most: int) -> list[Connection]:
-    """Those of the first `most` half-open sockets whose own end is in `vips`. Raises KernelError."""
+    """Return those of the kernel's first `most` half-open sockets whose own end is in `vips`. Raises KernelError."""
     reader = ConnectionReader(vips)
     messages = islice(dump_both_families(_OLD_QUERY.pack(_HALF_OPEN_STATES)), most)
     return [connection for data, start, _ in messages if (connection := reader.read(data, start))]
@@ -143,21 +143,28 @@ class ConnectionReader:
 
 
 def _client(vip: Address, remote: bytes) -> Address:
+    """Return the client's address from sock_diag's 16 bytes `remote`, in the IP version of `vip`."""
     if vip.version == 6:
         return IPv6Address(remote)
     return IPv4Address(remote[12:] if remote.startswith(_MAPPED) else remote[:4])
 
 
 def end(found: Iterable[Connection]) -> int:
-    """Have the kernel reset these connections, and return how many still existed. Raises KernelError.
+    """Have the kernel reset the connections `to_reset`, and return how many still existed. Raises KernelError.
 
     The request names the cookie. Without it, if a connection had just ended, the kernel would close the listener.
     """
     ended = 0
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as link:
-        for one in found:
-            family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
-            ends = one.vport, one.cport, one.vip.packed, one.client.packed, one.cookie
+        for connection in found:
+            family = socket.AF_INET if connection.vip.version == 4 else socket.AF_INET6
+            ends = (
+                connection.vport,
+                connection.cport,
+                connection.vip.packed,
+                connection.client.packed,
+                connection.cookie,
+            )
             body = _QUERY.pack(family, socket.IPPROTO_TCP, 0, _ALL_STATES)[:8] + _ONE.pack(*ends)
             link.send(dumps.HEADER.pack(dumps.HEADER.size + len(body), _SOCK_DESTROY, _REQUEST_ACK, 1, 0) + body)
             code = -dumps.ERROR.unpack_from(link.recv(4096), dumps.HEADER.size)[0]
@@ -168,7 +175,7 @@ def end(found: Iterable[Connection]) -> int:
 
 
 def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tuple[bytes, int, int]]:
-    """(buffer, begin, end) of an inet_diag_msg for every socket of `family` and `protocol` in one of `states`.
+    """Yield (buffer, start, end) of an inet_diag_msg for each socket of `family` and `protocol` in one of `states`.
 
     `states` has a bit for each of the kernel's TCP states. The kernel leaves out other local ports than `ports`. Raises
     KernelError.
@@ -177,13 +184,13 @@ def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tupl
 
 
 def dump_both_families(question: bytes) -> Iterator[tuple[bytes, int, int]]:
-    """As `dump`, for the TCP sockets that a `struct inet_diag_req` asks for."""
+    """Yield (buffer, start, end) for each IPv4 and IPv6 TCP socket that the `inet_diag_req` `question` asks for."""
     return _dump(_BOTH_FAMILIES, question)
 
 
 @contextmanager
 def open_dump() -> Iterator[int]:
-    """A descriptor on which the kernel lists all TCP sockets with a peer, except in TIME_WAIT.
+    """Yield a netlink descriptor on which the kernel lists all TCP sockets with a peer, except in TIME_WAIT.
 
     Raises KernelError, also for an OSError in the block.
     """
@@ -195,10 +202,12 @@ def open_dump() -> Iterator[int]:
 
 
 def _only(ports: range) -> bytes:
+    """Return the sock_diag filter attribute that selects the sockets whose local port is in `ports`."""
     return _PORTS.pack(20, 1, _AT_LEAST, 8, 20, ports[0], _AT_MOST, 8, 12, ports[-1])
 
 
 def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
+    """Send the sock_diag request `kind`, and yield (buffer, start, end) of each answer. Raises KernelError."""
     try:
         yield from dumps.dump(_NETLINK_SOCK_DIAG, kind, question)
     except OSError as error:
@@ -206,6 +215,7 @@ def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
 
 
 def _refused(error: OSError) -> FarmError:
+    """Return the KernelError for a failed sock_diag request, such as on a kernel without that module."""
     if error.errno in (errno.ENOENT, errno.EPROTONOSUPPORT):
         return NO_TCP_DIAG.error()
     return SOCKETS_NOT_LISTED.error(cause=reason(error))
