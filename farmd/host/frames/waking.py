@@ -89,7 +89,7 @@ def _reset_if_nat_bypassed(clients: Collection[ClientConnection]) -> None:
         )
 
 
-def wake(one: ClientConnection) -> None:
+def wake(connection: ClientConnection) -> None:
     """Send the client of `connection` an out-of-window ACK from the VIP, in four forms, to provoke a reset.
 
     Needs CAP_NET_RAW. Errors are ignored.
@@ -98,14 +98,16 @@ def wake(one: ClientConnection) -> None:
     These numbers wrap around, so of two that are 2^31 apart, one always lies behind.
     """
     number = secrets.randbelow(_HALF_OF_ALL_NUMBERS)
-    family = socket.AF_INET if one.vip.version == 4 else socket.AF_INET6
+    family = socket.AF_INET if connection.vip.version == 4 else socket.AF_INET6
     with suppress(OSError), socket.socket(family, socket.SOCK_RAW, socket.IPPROTO_RAW) as sender:
         for sequence, acknowledged in product((number, number + _HALF_OF_ALL_NUMBERS), repeat=2):
             with suppress(PermissionError):  # This server's firewall has dropped it.
-                sender.sendto(_packet(one, sequence, acknowledged), (str(one.client), 0))
+                sender.sendto(_packet(connection, sequence, acknowledged), (str(connection.client), 0))
 
 
-def _packet(one: ClientConnection, sequence: int, acknowledged: int) -> bytes:
+def _packet(connection: ClientConnection, sequence: int, acknowledged: int) -> bytes:
     """Return an IP packet with a bare ACK from the VIP to the client of `connection`, with these numbers."""
-    header = struct.pack("!HHIIBBHHH", one.vip_port, one.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0)
-    return ip_packet(one.vip, one.client, socket.IPPROTO_TCP, header)
+    header = struct.pack(
+        "!HHIIBBHHH", connection.vip_port, connection.client_port, sequence, acknowledged, _OFFSET, _ACK, 1, 0, 0
+    )
+    return ip_packet(connection.vip, connection.client, socket.IPPROTO_TCP, header)

@@ -77,10 +77,10 @@ def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[
         raise NAT_CONNECTIONS_NOT_LISTED.error(cause=reason(error)) from error
 
 
-def forget(one: ClientConnection) -> None:
+def forget(connection: ClientConnection) -> None:
     """Delete the kernel's tracking entry of `connection`, if it has one."""
     with may_be_gone():
-        change(_NETLINK_NETFILTER, _DELETE, _about(one))
+        change(_NETLINK_NETFILTER, _DELETE, _about(connection))
 
 
 def forget_all() -> None:
@@ -89,26 +89,29 @@ def forget_all() -> None:
         change(_NETLINK_NETFILTER, _DELETE, bytes(_NFGENMSG_BYTES))
 
 
-def forget_if_begun_here(one: ClientConnection) -> bool:
+def forget_if_begun_here(connection: ClientConnection) -> bool:
     """Delete the tracking entry of `connection` if it has the VIP as the side that began the connection.
 
     Returns whether that was so. Raises OSError.
     """
-    outward = ClientConnection(one.vip, one.vip_port, one.client, one.client_port)
+    outward = ClientConnection(connection.vip, connection.vip_port, connection.client, connection.client_port)
     with may_be_gone():  # The kernel finds an entry by either direction.
         for data, start, end in dump(_NETLINK_NETFILTER, _GET, _about(outward), REQUEST):
             addresses, ports = _tuple(fields(data, start + _NFGENMSG_BYTES, end)[_ORIGINAL])
-            if (_first(addresses, _FROM), ports[_FROM_PORT]) == (one.vip.packed, one.vip_port.to_bytes(2, "big")):
+            if (_first(addresses, _FROM), ports[_FROM_PORT]) == (
+                connection.vip.packed,
+                connection.vip_port.to_bytes(2, "big"),
+            ):
                 forget(outward)
                 return True
     return False
 
 
-def _about(one: ClientConnection) -> bytes:
+def _about(connection: ClientConnection) -> bytes:
     """Return the body of a ctnetlink request that names `connection`."""
-    version6 = one.vip.version == 6
-    addresses = attribute(_FROM[version6], one.client.packed) + attribute(_TO[version6], one.vip.packed)
-    ports = ((_FROM_PORT, one.client_port), (_TO_PORT, one.vip_port))
+    version6 = connection.vip.version == 6
+    addresses = attribute(_FROM[version6], connection.client.packed) + attribute(_TO[version6], connection.vip.packed)
+    ports = ((_FROM_PORT, connection.client_port), (_TO_PORT, connection.vip_port))
     transport = attribute(_NUMBER, _TCP) + b"".join(attribute(kind, port.to_bytes(2, "big")) for kind, port in ports)
     ends = attribute(_NESTED | _ADDRESSES, addresses) + attribute(_NESTED | _TRANSPORT, transport)
     family = bytes([socket.AF_INET6 if version6 else socket.AF_INET]).ljust(_NFGENMSG_BYTES, b"\0")

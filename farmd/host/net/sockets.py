@@ -149,14 +149,14 @@ def _client(vip: Address, remote: bytes) -> Address:
     return IPv4Address(remote[12:] if remote.startswith(_MAPPED) else remote[:4])
 
 
-def end(found: Iterable[Connection]) -> int:
+def end(to_reset: Iterable[Connection]) -> int:
     """Have the kernel reset the connections `to_reset`, and return how many still existed. Raises KernelError.
 
     The request names the cookie. Without it, if a connection had just ended, the kernel would close the listener.
     """
     ended = 0
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, _NETLINK_SOCK_DIAG) as link:
-        for connection in found:
+        for connection in to_reset:
             family = socket.AF_INET if connection.vip.version == 4 else socket.AF_INET6
             ends = (
                 connection.vport,
