@@ -11,7 +11,7 @@ Path = tuple[str | int, ...]
 
 
 class EntryPart(StrEnum):
-    """What of an entry is meant."""
+    """Which part of a TOML entry is meant: its key or its value."""
 
     KEY = "key"
     VALUE = "value"
@@ -19,7 +19,7 @@ class EntryPart(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class ValidationError:
-    """One thing wrong, and where: `path` in the file's tree, its key or its value."""
+    """An error in a configuration file, at the key or the value that `path` leads to in the file's tree."""
 
     path: Path
     cause: str
@@ -36,5 +36,5 @@ class Place:
 
     @classmethod
     def at(cls, text: str, offset: int) -> Place:
-        """The place of the character `offset` of `text`."""
+        """Return the line and column of the character at `offset` in `text`."""
         return cls(text.count("\n", 0, offset) + 1, offset - text.rfind("\n", 0, offset))

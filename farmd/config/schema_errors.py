@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads a TOML file by its shape. What pydantic finds wrong with it is said in the words of the file."""
+"""Validates a TOML file against its pydantic schema, and rewords pydantic's errors in the terms of the file."""
 
 from __future__ import annotations
 
@@ -51,14 +51,14 @@ _BOUNDS = {
 
 
 def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
-    """`text`, the contents of `path`, as tables of this shape. Raises ConfigError with the place of each error."""
+    """Parse `text`, the content of `path`, into the schema `shape`. Raises ConfigError with the place of each error."""
     with suppress(ConfigError):
         return cast(_T, _read_once(shape, text)[0])
     return _read(shape, text, path)[0]  # For an error that names the file.
 
 
 def plainly(shape: type[Table], text: str) -> str:
-    """`text` with each value in its plain spelling: `"tcp"` for `"TCP"`, `80` for `"80"`.
+    """Return the TOML `text` with each value in its canonical spelling: `"tcp"` for `"TCP"`, `80` for `"80"`.
 
     A text that has only plain spellings, or has an error, comes back as it is.
     """
@@ -70,33 +70,40 @@ def plainly(shape: type[Table], text: str) -> str:
 
 @lru_cache(64)
 def _read_once(shape: type[Table], text: str) -> tuple[Table, dict[Path, object]]:
-    """One change reads the same texts dozens of times, from several folders."""
+    """Parse and validate `text` against `shape`, and return the model and the values that were respelt.
+
+    The result is cached, since one change reads the same texts dozens of times, from several folders.
+    """
     return _read(shape, text, FilePath())
 
 
 def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, object]]:
-    """The tables, and the plain spellings that were put in the place of other ones."""
+    """Parse and validate `text` against `shape`, retrying refused values in their canonical spellings.
+
+    Returns the model, and the respelt values by path. Raises ConfigError.
+    """
     data = tables(text, path)
     tried: set[Path] = set()
     while True:
         try:
-            return shape.model_validate(data), {at: _value_at(data, at) for at in tried}
+            return shape.model_validate(data), {value_path: _value_at(data, value_path) for value_path in tried}
         except PydanticError as error:
             details = error.errors(include_url=False)
-        meant = {tuple(one["loc"]): value for one in details if (value := _meant(one)) is not None}
-        if not (fresh := meant.keys() - tried):  # Each value gets one try, so this ends.
+        respellings = {tuple(detail["loc"]): value for detail in details if (value := _meant(detail)) is not None}
+        if not (fresh := respellings.keys() - tried):  # Each value gets one try, so this ends.
             raise config_error(_shape_errors(details[:MAX_PROBLEMS], data, shape), text, path)
-        for at in fresh:
-            _value_at(data, at[:-1])[at[-1]] = meant[at]
+        for value_path in fresh:
+            _value_at(data, value_path[:-1])[value_path[-1]] = respellings[value_path]
         tried |= fresh
 
 
 def _value_at(data: Any, path: Path) -> Any:
+    """Return the value at `path` in the nested tables and arrays `data`."""
     return reduce(getitem, path, data)
 
 
 def _meant(detail: ErrorDetails) -> object:
-    """The plain spelling of a value that was refused; None if it has none."""
+    """Return the canonical spelling of the value that pydantic's error `detail` refuses; None if it has none."""
     given, key = detail["input"], detail["loc"][-1]
     match detail["type"]:
         case "farm":
@@ -116,19 +123,21 @@ def _meant(detail: ErrorDetails) -> object:
 
 
 def _shape_errors(details: list[ErrorDetails], data: dict[str, Any], shape: type[Table]) -> list[ValidationError]:
-    """The errors that came of `data`. A key that is missing because it is misspelt is one, not two."""
+    """Convert pydantic's error `details` about `data` into farmd's. A misspelt key is not also reported as missing."""
     unknown = [tuple(detail["loc"]) for detail in details if detail["type"] == "extra_forbidden"]
-    misspelt = {(*at[:-1], closest(str(at[-1])[:60], _keys_beside(at, shape))) for at in unknown}
-    found = []
+    misspelt = {
+        (*key_path[:-1], closest(str(key_path[-1])[:60], _keys_beside(key_path, shape))) for key_path in unknown
+    }
+    errors = []
     for detail in details:
         path: Path = tuple(detail["loc"])
         if detail["type"] != "missing" or path not in misspelt:
-            found.append(_shape_finding(detail, data, shape))
-    return found
+            errors.append(_shape_finding(detail, data, shape))
+    return errors
 
 
 def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> ValidationError:
-    """pydantic's error in our words."""
+    """Reword pydantic's error `detail` about `data` as a cause and a next step in the terms of the TOML file."""
     path: Path = tuple(detail["loc"])
     key, context = path[-1], detail.get("ctx", {})
     named = next(step for step in reversed(path) if isinstance(step, str))
@@ -162,6 +171,7 @@ def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table
 
 
 def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
+    """Return the error for a `value` at `path` that should be the table, or the array of tables, named `table`."""
     if table in ("farm", "node", "metrics", "health", "notify", "client_limits"):
         return ValidationError(path, f'"{table}" is {shown(value)}, not a table', f"Write [{table}] on a line, once.")
     if isinstance(value, dict):
@@ -172,16 +182,19 @@ def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
 
 
 def _required(table: str, shape: type[Table]) -> str:
+    """List the required keys of `table` in the schema `shape`, as part of a sentence."""
     return listed([name for name, field in tables_of(shape)[table].model_fields.items() if field.is_required()])
 
 
 def _keys_beside(path: Path, shape: type[Table]) -> tuple[str, ...]:
+    """Return the keys that the schema `shape` allows in the table which holds the last key of `path`."""
     for step in path[:-1]:
         shape = tables_of(shape).get(str(step), shape)
     return known_keys(None, shape)
 
 
 def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
+    """Return the error for the unknown key at `path` in the table labelled `where`, with a suggestion."""
     key = str(path[-1])[:60]
     known = _keys_beside(path, shape)
     if len(path) == 1:
@@ -192,7 +205,7 @@ def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
 
 
 def _label(path: Path, data: dict[str, Any]) -> str:
-    """How a person calls the table that `path` leads into: `[farm]`, or `[[rule]] "web"`."""
+    """Return the name by which a message calls the table that `path` leads into: `[farm]`, or `[[rule]] "web"`."""
     table = str(path[0])
     if len(path) < 2 or not isinstance(path[1], int):
         return f"[{table}]"

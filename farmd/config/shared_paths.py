@@ -48,28 +48,30 @@ class SharedPath:
     nodes: tuple[str, ...] = ()
     """The two nodes of its module, in mode `mirror`. Empty: all nodes."""
     releases: tuple[ReleaseCommands, ...] = ()
-    """Those of its module that lie in it."""
+    """The `[[release]]` tables of its module whose folders lie in this path."""
 
 
 def shared_errors(
     shared: Sequence[SharedPath], folder: Path | None, taken: Sequence[tuple[Path, str]] = ()
 ) -> Iterator[ValidationError]:
-    """What is wrong with one file's tables. `folder` is where relative paths start; None: there may be none.
+    """Yield the errors in one file's `[[shared]]` tables: bad exclusions, unfit paths and overlaps.
+
+    Relative paths start at `folder`; with None they are errors.
 
     `taken` are directories that no shared path may overlap, each with what it is.
     """
     known = list(taken)
-    for i, one in enumerate(shared):
-        for j, pattern in enumerate(one.exclude):
+    for i, table in enumerate(shared):
+        for j, pattern in enumerate(table.exclude):
             if (fault := exclusions.fault(pattern)) is not None:
                 yield ValidationError(("shared", i, "exclude", j), fault, 'Write one such as "*.tmp" or "/cache".')
-        place, at = (folder or Path()) / one.path, ("shared", i, "path")
+        place, key_path = (folder or Path()) / table.path, ("shared", i, "path")
         if not place.is_absolute() or ".." in place.parts or len(place.parts) < 2 or _is_system(place):
             yield ValidationError(
-                at, f'"{one.path[:60]}" cannot be shared', 'Write a directory such as "/var/www/shop".'
+                key_path, f'"{table.path[:60]}" cannot be shared', 'Write a directory such as "/var/www/shop".'
             )
         elif other := next((pair for pair in known if overlap(place, pair[0])), None):
-            yield ValidationError(at, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
+            yield ValidationError(key_path, f"{place} overlaps {other[0]}, {other[1]}", "Share a directory beside it.")
         else:
             known.append((place, "which is shared already"))
 
@@ -80,28 +82,32 @@ def with_releases(shared: SharedPath, releases: Sequence[ReleaseCommands]) -> Sh
 
 
 def release_errors(releases: Sequence[ReleaseCommands], shared: Sequence[SharedPath]) -> Iterator[ValidationError]:
-    """What is wrong with a module's `[[release]]` tables. A wrong path would skip a migration in silence."""
+    """Yield the errors in a module's `[[release]]` tables: a path outside of `shared`, a repeated path, a timeout of 0.
+
+    A wrong path would silently skip a migration.
+    """
     for i, release in enumerate(releases):
-        at = ("release", i, "path")
+        key_path = ("release", i, "path")
         if not any(_lies_in(release, path) for path in shared):
             paths = ", ".join(path.path for path in shared) or "none"
             step = f"Name the folder that you deploy to. The module shares: {paths}."
-            yield ValidationError(at, f'"{release.path[:60]}" is in no shared path of this module', step)
+            yield ValidationError(key_path, f'"{release.path[:60]}" is in no shared path of this module', step)
         elif release.path in (earlier.path for earlier in releases[:i]):
-            yield ValidationError(at, f"{release.path} has a table already", "Join the commands with `&&`.")
+            yield ValidationError(key_path, f"{release.path} has a table already", "Join the commands with `&&`.")
         if not release.timeout_s:
             yield ValidationError(("release", i, "timeout"), "is 0", 'Write a duration such as "10m".')
 
 
 def _lies_in(release: ReleaseCommands, shared: SharedPath) -> bool:
+    """Return whether the folder of `release` is, or lies below, the shared path `shared`."""
     return Path(release.path).is_relative_to(shared.path) and ".." not in Path(release.path).parts
 
 
 def _is_system(place: Path) -> bool:
-    """Whether the kernel makes what is there."""
+    """Return whether `place` is in /proc, /sys or /dev, which the kernel fills."""
     return any(map(place.is_relative_to, _SYSTEM))
 
 
 def overlap(one: Path, other: Path) -> bool:
-    """Whether they are the same, or one lies in the other."""
+    """Return whether two paths are the same, or one lies inside the other."""
     return one.is_relative_to(other) or other.is_relative_to(one)

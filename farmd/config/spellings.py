@@ -25,40 +25,43 @@ _LONGEST = 100
 
 
 def whole_number(value: object) -> int | None:
-    """80 for `"80"` and `80.0`."""
+    """Return the integer that a string or float such as `"80"` or `80.0` stands for, or None."""
     if isinstance(value, float):
         return int(value) if value.is_integer() and abs(value) < 1e18 else None
     return int(value) if isinstance(value, str) and re.fullmatch(r"\s*[+-]?[0-9]{1,18}\s*", value) else None
 
 
 def number(value: object) -> float | None:
-    """1.5 for `"1.5"`."""
+    """Return the number that a `value` such as `"1.5"` or `"80"` stands for, or None."""
     is_fraction = isinstance(value, str) and re.fullmatch(r"\s*[+-]?[0-9]{1,18}\.[0-9]{1,18}\s*", value)
     return float(str(value)) if is_fraction else whole_number(value)
 
 
 def truth(value: object) -> bool | None:
-    """True for `"true"`, `"Yes"` and `"on"`."""
+    """Return the boolean that a string such as `"true"`, `"Yes"` or `"off"` stands for, or None."""
     return _TRUTHS.get(value.strip().lower()) if isinstance(value, str) else None
 
 
 def word(text: str) -> str:
-    """`client-ip` for `Client_IP `."""
+    """Normalize a keyword to lower case with hyphens and no outer spaces: `client-ip` for `Client_IP `."""
     return text.strip().lower().replace("_", "-")
 
 
 def address(text: str) -> str | None:
-    """`192.0.2.7` for `192.0.2.7/24`. A network such as `192.0.2.0/24` is no address."""
+    """Return the bare IP address in `text`, such as `192.0.2.7` for `192.0.2.7/24`.
+
+    Returns None if there is none. A network such as `192.0.2.0/24` is no address.
+    """
     try:
-        found = ip_interface(text.strip().strip("[]"))
+        interface = ip_interface(text.strip().strip("[]"))
     except ValueError:
         return None
-    is_network = found.ip == found.network.network_address and found.network.num_addresses > 2
-    return None if is_network or "%" in text else str(found.ip)
+    is_network = interface.ip == interface.network.network_address and interface.network.num_addresses > 2
+    return None if is_network or "%" in text else str(interface.ip)
 
 
 def duration(text: str) -> str | None:
-    """`1m30s` for `1 min 30 s`."""
+    """Return the canonical spelling of a duration, such as `1m30s` for `1 min 30 s`; None if unknown or ambiguous."""
     given = text.strip().lower()
     if len(given) > _LONGEST or _PART.sub("", given):
         return None

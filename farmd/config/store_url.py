@@ -14,9 +14,10 @@ FORMS = "file:/FOLDER, https://HOST/BUCKET or etcd://HOST:2379"
 
 
 def part_of(place: str, now: str) -> str:
-    """A cluster's own part of the store `place`: other clusters may use that, too, and have the same name.
+    """Return a URL for this cluster's own part of the store `place`, with a random suffix.
 
-    `now`: the store that it has. That stays if it is the same, or a part of it.
+    Other clusters of the same name may use that store, too. The cluster's current URL `now` is kept if it is `place` or
+    a part of it. Raises BadRequest if `place` names no store.
     """
     check_place(place)
     place = place.rstrip("/")
@@ -25,7 +26,7 @@ def part_of(place: str, now: str) -> str:
 
 
 def check_place(place: str) -> None:
-    """Raises BadRequest if this names no store."""
+    """Raise BadRequest unless `place` is the URL of a supported store, without a login in it."""
     try:
         url = urlsplit(place)
         secret = url.username or url.password

@@ -30,7 +30,10 @@ _DASHES = "\u2010\u2011\u2012\u2013\u2014\u2212"
 
 
 def read_bytes(path: Path, missing: str = "Write one, or name another file.", most: int = MAX_BYTES) -> bytes:
-    """The content of a file. Raises ConfigError if it cannot be read, or has more than `most` bytes."""
+    """Return the content of the file `path`. Raises ConfigError if it cannot be read, or has more than `most` bytes.
+
+    `missing` is the error's next step if the file does not exist.
+    """
     try:
         with open_file(path) as file:
             data = file.read(most + 1)
@@ -45,7 +48,9 @@ def read_bytes(path: Path, missing: str = "Write one, or name another file.", mo
 
 
 def decode(data: bytes, path: Path) -> str:
-    """`data` as text: UTF-8, UTF-16, UTF-32, or what an XML declaration names. Raises ConfigError: it never guesses.
+    """Decode `data`, the content of `path`, as UTF-8, UTF-16, UTF-32 or what its XML declaration names.
+
+    Raises ConfigError instead of guessing.
 
     Lines end in LF or CRLF. CRLF stays, because revisions have stored it and are compared with what is read here.
     """
@@ -62,7 +67,7 @@ def decode(data: bytes, path: Path) -> str:
 
 
 def decode_anyhow(data: bytes) -> str:
-    """As `decode`, but what names no encoding counts as windows-1252. For files that must load whatever they hold."""
+    """Decode `data` like `decode`, but fall back to windows-1252. For files that must load whatever they hold."""
     try:
         return decode(data, Path())
     except ConfigError:
@@ -70,7 +75,10 @@ def decode_anyhow(data: bytes) -> str:
 
 
 def encoding_of(data: bytes) -> str:
-    """The form of Unicode that the first bytes show. No plain text has a zero byte, but ASCII in UTF-16 does."""
+    """Detect the Unicode encoding of `data` from its first bytes; "utf-8" if they show no other.
+
+    Without a byte order mark, UTF-16 shows by its zero bytes, which no other plain text has.
+    """
     if marked := next((name for mark, name in _MARKS if data.startswith(mark)), ""):
         return marked
     if len(data) < 2 or data[:2].count(0) != 1:
@@ -79,9 +87,9 @@ def encoding_of(data: bytes) -> str:
 
 
 def odd_character(text: str, *, typographic: bool = True) -> str:
-    """The first character of `text` that is invisible or only looks like ASCII, named; "" if there is none."""
-    for found in _NOT_PLAIN.finditer(text):
-        char = found[0]
+    """Describe the first character of `text` that is invisible, or a typographic quote or dash; "" if there is none."""
+    for match in _NOT_PLAIN.finditer(text):
+        char = match[0]
         name = f"U+{ord(char):04X} ({unicodedata.name(char, 'control character').lower()})"
         if not char.isprintable():
             return f"the invisible character {name}"
@@ -91,7 +99,10 @@ def odd_character(text: str, *, typographic: bool = True) -> str:
 
 
 def naming_characters(problem: Problem, text: str) -> Problem:
-    """`problem`, with the odd character in its line of `text`, which is mostly what caused it."""
+    """Return `problem` with a hint added if its line in `text` has an invisible or typographic character.
+
+    Such a character is mostly the real cause.
+    """
     lines = text.split("\n", problem.line)
     line = lines[problem.line - 1] if 0 < problem.line <= len(lines) else ""
     end = line.find(" #", problem.column)  # A comment after the place causes nothing.
@@ -102,18 +113,20 @@ def naming_characters(problem: Problem, text: str) -> Problem:
 
 
 def _text(text: str) -> str:
-    """Without a byte order mark. A lone CR, or CRLF that was converted twice, is a line end like any other."""
+    """Return `text` without a byte order mark, with each lone CR as LF and a doubly converted CRLF as one CRLF."""
     return _LINE_END.sub(_line_end, text.lstrip("\ufeff"))
 
 
 def _line_end(found: re.Match[str]) -> str:
+    """Return the line ends that replace the matched run of CRs: one CRLF if an LF follows, else one LF for each."""
     return "\r\n" if found[0].endswith("\n") else "\n" * len(found[0])
 
 
 def _as_declared(data: bytes) -> str | None:
-    if found := _DECLARED.match(data):
+    """Decode `data` in the encoding that its XML declaration names; None if it has none, or that fails."""
+    if declaration := _DECLARED.match(data):
         with suppress(LookupError, ValueError):
-            name = codecs.lookup(found[1].decode()).name
+            name = codecs.lookup(declaration[1].decode()).name
             # Editors on Windows call their own code page ISO-8859-1, and browsers read it so, too.
             text = _as_windows(data) if name in ("iso8859-1", "cp1252") else data.decode(name)
             return text if text.encode().startswith(b"<?xml") else None
@@ -121,4 +134,5 @@ def _as_declared(data: bytes) -> str | None:
 
 
 def _as_windows(data: bytes) -> str:
+    """Decode `data` as windows-1252. Bytes that it leaves undefined are read as Latin-1, so this never fails."""
     return data.decode("latin-1").translate(_WINDOWS)

@@ -44,12 +44,12 @@ _TOKEN = re.compile(
 
 
 def read_text(path: FilePath, missing: str = "Write one, or name another file.") -> str:
-    """The text of a configuration file. Raises ConfigError for one that cannot be read, is too long or is no text."""
+    """Read and decode the configuration file `path`. Raises ConfigError if it is unreadable, too long or no text."""
     return decode(read_bytes(path, missing), path)
 
 
 def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
-    """`text` as TOML. Raises ConfigError with the place of the first error."""
+    """Parse the TOML `text` into a dict. Raises ConfigError with the place of the first error in the file `path`."""
     _check_limits(text, path)
     try:
         return tomllib.loads(text)
@@ -58,7 +58,7 @@ def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
 
 
 def config_error(found: Iterable[ValidationError], text: str, path: FilePath) -> ConfigError:
-    """The errors of a file with their places, by line."""
+    """Build a ConfigError from validation `errors`, each with its line and column in `text`, sorted by place."""
     try:
         tables(text)
     except ConfigError:  # The file was edited meanwhile: better no place than no report.
@@ -71,7 +71,11 @@ def config_error(found: Iterable[ValidationError], text: str, path: FilePath) ->
         above = (
             (validation_error.path[:depth], EntryPart.VALUE) for depth in range(len(validation_error.path), -1, -1)
         )
-        known = [offsets[one] for one in ((validation_error.path, validation_error.part), *above) if one in offsets]
+        known = [
+            offsets[candidate]
+            for candidate in ((validation_error.path, validation_error.part), *above)
+            if candidate in offsets
+        ]
         place = Place.at(text, known[0]) if known else Place(0, 0)
         problem = Problem(str(path), place.line, place.column, validation_error.cause, validation_error.next_step)
         problems.append(naming_characters(problem, text))
@@ -80,24 +84,24 @@ def config_error(found: Iterable[ValidationError], text: str, path: FilePath) ->
 
 def _offsets(text: str) -> dict[tuple[Path, EntryPart], int]:
     """Return where each key and value begins. A table without braces is where its name first stands."""
-    found: dict[tuple[Path, EntryPart], int] = {((), EntryPart.VALUE): 0}
+    offsets: dict[tuple[Path, EntryPart], int] = {((), EntryPart.VALUE): 0}
     for entry in scan(text):
         path = entry.path
         if entry.kind is not EntryKind.SECTION:
-            found[path, EntryPart.VALUE] = entry.value_start
+            offsets[path, EntryPart.VALUE] = entry.value_start
         keys = list(entry.keys)
         while keys:
             key = keys.pop() if isinstance(path[-1], str) else keys[-1]
             for part in EntryPart:
-                found.setdefault((path, part), key.start)
+                offsets.setdefault((path, part), key.start)
             path = path[:-1]
-    return found
+    return offsets
 
 
 def inline(value: object) -> str:
     """Return a value as TOML on one line."""
     if isinstance(value, dict):
-        pairs = ", ".join(f"{key_text(key)} = {inline(one)}" for key, one in value.items())
+        pairs = ", ".join(f"{key_text(key)} = {inline(inner)}" for key, inner in value.items())
         return f"{{ {pairs} }}" if value else "{}"
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(inline, value))}]"
@@ -112,7 +116,9 @@ def key_text(key: str) -> str:
 
 
 def _check_limits(text: str, path: FilePath) -> None:
-    """One pass that refuses what would cost tomllib too much."""
+    """Raise ConfigError if `text` is nested too deeply or has too many or too long words, which
+    would overload tomllib.
+    """
     depth = dots = words = 0
     for token in _TOKEN.finditer(text):
         kind, first = token.lastgroup, text[token.start()]
@@ -134,7 +140,9 @@ def _check_limits(text: str, path: FilePath) -> None:
 
 
 def _syntax_problem(message: str, text: str, path: FilePath) -> Problem:
-    """tomllib's sentence, its place moved to the front: "Expected '=' after a key ... (at line 3, column 1)"."""
+    """Convert tomllib's error `message`, which ends in "(at line 3, column 1)", to a problem with a place and a next
+    step.
+    """
     what, _, where = message.rpartition(" (at ")
     if match := re.fullmatch(r"line (\d+), column (\d+)\)", where):
         line, column = int(match[1]), int(match[2])
@@ -162,7 +170,7 @@ class EntryKind(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class TomlEntry:
-    """One piece of the text, by offsets."""
+    """A section, a key with its value, or an item in a TOML text, located by offsets."""
 
     kind: EntryKind
     path: Path
@@ -183,6 +191,8 @@ def scan(text: str) -> list[TomlEntry]:
 
 
 class _Scanner:
+    """Finds the offsets of all entries in a valid TOML text."""
+
     def __init__(self, text: str) -> None:
         self._tokens = [token for token in _TOKEN.finditer(f"{text}\n") if token.lastgroup != "comment"]
         self._at = 0
@@ -190,6 +200,7 @@ class _Scanner:
         self._last_index: dict[Path, int] = {}
 
     def document(self) -> list[TomlEntry]:
+        """Scan the whole text, and return all its sections, lines and items, inner ones before those that hold them."""
         self._lines(())
         while self._peek():
             start = self._start()
@@ -200,6 +211,9 @@ class _Scanner:
         return self._found
 
     def _header(self) -> tuple[Path, tuple[slice, ...]]:
+        """Consume a `[table]` or `[[table]]` header, and return its path with array indexes, and
+        the spans of its keys.
+        """
         self._take("[")
         is_array = self._take("[")
         path: Path = ()
@@ -214,7 +228,10 @@ class _Scanner:
         return (*path, self._last_index[path]), keys
 
     def _lines(self, holder: Path) -> int:
-        """Read up to the next header, and return the end of the last value; 0 if there is none."""
+        """Scan the `key = value` lines of the table `holder`, up to the next header.
+
+        Returns the offset at which the last value ends; 0 if there is none.
+        """
         end = 0
         while self._skip_line_ends() not in ("[", ""):
             self._found.append(self._entry(EntryKind.LINE, holder))
@@ -222,6 +239,7 @@ class _Scanner:
         return end
 
     def _entry(self, kind: EntryKind, holder: Path, index: int | None = None) -> TomlEntry:
+        """Consume one `key = value` in `holder`, or its array item number `index`, and return the entry."""
         start = self._start()
         steps, keys = self._key() if index is None else ((index,), ())
         self._take("=")
@@ -237,6 +255,7 @@ class _Scanner:
         return TomlEntry(kind, path, holder, start, value_start, self._end(), keys)
 
     def _items(self, holder: Path, bracket: str) -> None:
+        """Scan the items of the array or inline table `holder`, up to and including its closing `bracket`."""
         index = 0
         while self._skip_line_ends() != bracket:
             item = self._entry(EntryKind.ITEM, holder, index if bracket == "]" else None)
@@ -246,6 +265,7 @@ class _Scanner:
         self._take(bracket)
 
     def _key(self) -> tuple[Path, tuple[slice, ...]]:
+        """Consume a possibly dotted key, and return its unquoted parts and their spans in the text."""
         names: list[str] = []
         spans = []
         while not names or self._take("."):
@@ -262,15 +282,19 @@ class _Scanner:
         return self._peek()
 
     def _take(self, token: str) -> bool:
+        """Consume the next token if it is `token`, and return whether it was."""
         is_next = self._peek() == token
         self._at += is_next
         return is_next
 
     def _peek(self) -> str:
+        """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._at][0] if self._at < len(self._tokens) else ""
 
     def _start(self) -> int:
+        """Return the offset at which the next token begins."""
         return self._tokens[self._at].start()
 
     def _end(self) -> int:
+        """Return the offset at which the last consumed token ends."""
         return self._tokens[self._at - 1].end()

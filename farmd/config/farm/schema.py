@@ -203,6 +203,7 @@ def ports_value(value: object) -> range:
 
 
 def _ports_meant(value: object) -> object:
+    """Return the canonical spelling of a port `value` such as `"80"`, `"ANY"` or `"1 - 9"`; None if it has none."""
     if isinstance(value, str):
         plain = "-".join(part.strip() for part in value.lower().split("-", 1))
         if plain == "any" or _RANGE.fullmatch(plain):
@@ -211,6 +212,7 @@ def _ports_meant(value: object) -> object:
 
 
 def _store(value: object) -> str:
+    """Return `value` if it is the URL of a tiebreaker's store, and otherwise raise a validation error."""
     text = _text(value)
     try:
         check_place(text)

@@ -64,15 +64,18 @@ def host_port(text: str, default: int | None = None) -> tuple[str, int]:
 
 
 def _url_endpoint(url: str) -> tuple[str, int]:
+    """Return the host and the port of `url`. The default port is 443 for HTTPS, and else 80."""
     parts = urlsplit(url)
     return parts.hostname or "", parts.port or (443 if parts.scheme == "https" else 80)
 
 
 def _dns_endpoint(question: str) -> tuple[str, int]:
+    """Return the host and the port, by default 53, of the server in a DNS check's target `NAME@SERVER`."""
     return host_port(question.partition("@")[2], 53)
 
 
 def _check_url(target: str) -> None:
+    """Raise ValueError unless `target` is an HTTP or HTTPS URL with a host and a valid port."""
     with suppress(ValueError):
         parts = urlsplit(target)
         if parts.scheme in ("http", "https") and parts.hostname and (parts.port or 1) > 0:
@@ -81,6 +84,7 @@ def _check_url(target: str) -> None:
 
 
 def _check_question(target: str) -> None:
+    """Raise ValueError unless `target` has the form `NAME@SERVER` of a DNS check."""
     name, at, _ = target.partition("@")
     if not (name and at):
         raise ValueError(f'is "{target[:60]}", not a name and a server')
@@ -88,6 +92,7 @@ def _check_question(target: str) -> None:
 
 
 def _check_pattern(target: str) -> None:
+    """Raise ValueError unless `target` is a valid regular expression."""
     try:
         re.compile(target)
     except (re.error, RecursionError, OverflowError) as error:
@@ -97,6 +102,7 @@ def _check_pattern(target: str) -> None:
 
 
 def _check_address(target: str) -> None:
+    """Raise ValueError unless `target` is an IP address."""
     try:
         ip_address(target)
     except ValueError:
@@ -104,6 +110,7 @@ def _check_address(target: str) -> None:
 
 
 def _check_script(target: str) -> None:
+    """Raise ValueError if the script path `target` is absolute or has `..`, and so may lie outside of the module."""
     if target.startswith("/") or ".." in target.split("/"):
         raise ValueError(f'is "{target[:60]}", outside of the module')
 

@@ -24,10 +24,10 @@ from farmd.findings.catalogue import ocf as found
 from farmd.findings.finding import Finding
 
 SHIPPED = Path(__file__).parents[2] / "modules/ocf/shipped"
-"""The provider `farmd`."""
+"""The folder of the agents of the provider `farmd`."""
 META_DATA_S = 15.0
 _USUAL_TIMEOUT_S, _USUAL_INTERVAL_S = 20.0, 10.0
-"""For an agent that advises none."""
+"""The defaults for an agent whose meta-data advise none."""
 _FOR_ALL = ("OCF_CHECK_LEVEL", "trace_ra", "trace_dir")
 """Parameters that the shell library of resource-agents reads for every agent."""
 _SECRET = re.compile(r"(password|passwd|passphrase|secret|token|secret_key|[_-]pass)$", re.IGNORECASE)
@@ -36,28 +36,33 @@ _PACEMAKER = re.compile(rb"\b(attrd_updater|crm_attribute|crm_node|crm_resource)
 
 @dataclass(frozen=True, slots=True)
 class AgentMetaData:
-    """What an agent says about itself. Empty if it has not said anything."""
+    """The parameters, timeouts and monitor interval from an OCF agent's `meta-data`. Empty if it gave none."""
 
     parameters: tuple[str, ...] = ()
     required: tuple[str, ...] = ()
     timeouts_s: Mapping[str, float] = field(default_factory=dict)
-    """By action; 0 for one without advice."""
+    """The advised timeout by action; 0 for an action without advice."""
     interval_s: float = 0.0
     defaults: Mapping[str, str] = field(default_factory=dict, compare=False)
-    """By parameter."""
+    """The default value by parameter."""
 
     def timeout_s(self, agent: OcfAgent, action: str) -> float:
-        """What the module sets, else what the agent advises."""
-        own = {"start": agent.start_timeout_s, "stop": agent.stop_timeout_s, "monitor": agent.monitor_timeout_s}
-        return own[action] or self.timeouts_s.get(action) or _USUAL_TIMEOUT_S
+        """Return the timeout of `action` for `agent`: the module's setting, else the meta-data's advice, else 20 s."""
+        configured = {"start": agent.start_timeout_s, "stop": agent.stop_timeout_s, "monitor": agent.monitor_timeout_s}
+        return configured[action] or self.timeouts_s.get(action) or _USUAL_TIMEOUT_S
 
     def monitor_every_s(self, agent: OcfAgent) -> float:
-        """The same for the time between two monitors."""
+        """Return the time between two monitors of `agent`: the module's setting, else the meta-data's advice, else 10
+        s.
+        """
         return agent.interval_s or self.interval_s or _USUAL_INTERVAL_S
 
 
 def parse_meta_data(output: bytes) -> AgentMetaData:
-    """Raises ValueError. Some agents print warnings around their XML."""
+    """Parse the `output` of an OCF agent's `meta-data` action. Raises ValueError.
+
+    Text around the XML is skipped, since some agents print warnings there.
+    """
     document = re.search(rb"<resource-agent\b.*</resource-agent>", output, re.DOTALL)
     if document is None:
         raise ValueError("it prints no <resource-agent>")
@@ -65,48 +70,52 @@ def parse_meta_data(output: bytes) -> AgentMetaData:
         root = ElementTree.fromstring(document[0].decode(errors="replace"))
     except ElementTree.ParseError as error:
         raise ValueError(f"it is not XML: {error}") from None
-    parameters = {one.get("name", ""): one for one in root.iterfind("parameters/parameter")}
+    parameters = {parameter.get("name", ""): parameter for parameter in root.iterfind("parameters/parameter")}
     # Of several monitors, the one that counts is the lightest, for no special role.
     actions = sorted(
-        root.iterfind("actions/action"), key=lambda one: (one.get("depth", "0") != "0", "role" in one.attrib)
+        root.iterfind("actions/action"), key=lambda action: (action.get("depth", "0") != "0", "role" in action.attrib)
     )
-    first = {one.get("name", ""): one for one in reversed(actions)}
+    first = {action.get("name", ""): action for action in reversed(actions)}
     return AgentMetaData(
         parameters=tuple(parameters),
-        required=tuple(name for name, one in parameters.items() if _is_required(one)),
-        timeouts_s={name: _seconds(one.get("timeout", "")) for name, one in first.items()},
+        required=tuple(name for name, parameter in parameters.items() if _is_required(parameter)),
+        timeouts_s={name: _seconds(action.get("timeout", "")) for name, action in first.items()},
         interval_s=_seconds(first["monitor"].get("interval", "")) if "monitor" in first else 0.0,
-        defaults={name: _default(one) for name, one in parameters.items()},
+        defaults={name: _default(parameter) for name, parameter in parameters.items()},
     )
 
 
 def _default(parameter: ElementTree.Element) -> str:
+    """Return the default value of a `<parameter>` in an agent's meta-data, or "" if it has none."""
     return next((content.get("default", "") for content in parameter.iterfind("content")), "")
 
 
 def _is_required(parameter: ElementTree.Element) -> bool:
+    """Return whether a module must set this `<parameter>`: it is required, has no default, and is not deprecated."""
     has_default = bool(_default(parameter))
     return parameter.get("required") in ("1", "true") and not has_default and parameter.find("deprecated") is None
 
 
 def _seconds(text: str) -> float:
+    """Parse a duration from an agent's meta-data, such as `20s` or `2min`, into seconds; 0 if it is malformed."""
     with suppress(ValueError):
         return seconds(text.replace("min", "m").replace("sec", "s"))
     return 0.0
 
 
 def _root(module: ModuleConfig) -> Path:
+    """Return the `OCF_ROOT` of `module`'s environment, by default /usr/lib/ocf."""
     return Path(module.environment.get("OCF_ROOT", "/usr/lib/ocf"))
 
 
 def _provider(agent: OcfAgent) -> tuple[str, str]:
-    """The provider and the type. A file of the module itself has the provider `bin`."""
+    """Split the name of `agent` into its provider and its type. A file of the module itself has the provider `bin`."""
     provider, kind = re.split("[:/]", agent.agent, maxsplit=1)
     return provider, kind
 
 
 def agent_path(module: ModuleConfig, agent: OcfAgent) -> Path:
-    """Where the agent's file is, if it is installed."""
+    """Return the path at which the executable of `module`'s OCF `agent` is expected."""
     provider, kind = _provider(agent)
     if agent.agent.startswith("bin/"):
         return module.scripts / kind
@@ -114,7 +123,10 @@ def agent_path(module: ModuleConfig, agent: OcfAgent) -> Path:
 
 
 def agent_environment(module: ModuleConfig, agent: OcfAgent) -> dict[str, str]:
-    """What every action gets. Without `HA_LOGFACILITY` and `HA_LOGFILE`, agents log to standard error."""
+    """Return the OCF environment variables that every action of `agent` gets.
+
+    `HA_LOGFACILITY` and `HA_LOGFILE` are left out, so that agents log to standard error.
+    """
     provider, kind = _provider(agent)
     return {
         "OCF_ROOT": str(_root(module)),
@@ -128,7 +140,10 @@ def agent_environment(module: ModuleConfig, agent: OcfAgent) -> dict[str, str]:
 
 
 def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Iterator[ValidationError]:
-    """What keeps the module's agents from running on this server. Runs their `meta-data`, and no other action."""
+    """Yield the errors that keep the OCF agents of `module` from running on this node, and pass warnings to `warn`.
+
+    Runs each agent's `meta-data`, and no other action.
+    """
     for i, agent in enumerate(module.agents):
         for name in filter(_SECRET.search, agent.parameters):
             cause = f'"{name}" looks like a secret, and revisions, backups and local users would see it'
@@ -136,7 +151,7 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
             yield ValidationError(("ocf", i, "parameters", name), cause, step, EntryPart.KEY)
         path = agent_path(module, agent)
         if not os.path.isfile(path):
-            known = [one.name for one in path.parent.glob("[!.]*")]
+            known = [installed.name for installed in path.parent.glob("[!.]*")]
             step = "Install it on every node of the module"
             if agent.agent.startswith("heartbeat:"):  # Some distributions split them, so others may be there.
                 is_for_cloud = path.name.startswith(("aws", "azure-", "gcp-"))
@@ -159,6 +174,7 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
 
 
 def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[ValidationError]:
+    """Yield errors for the parameters of `agent`, the `[[ocf]]` table with index `i`, that are unknown or missing."""
     known = f"Its parameters are {listed(meta.parameters)}." if meta.parameters else "It has none."
     steps = set()
     for key, given in (("parameters", agent.parameters), ("secret_files", agent.secret_files)):
@@ -177,11 +193,11 @@ def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[
 
 
 def _ask(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:
-    """Raises OSError and ValueError."""
+    """Run the `meta-data` action of the agent at `path`, and parse its output. Raises OSError and ValueError."""
     usual = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "FARMD_PYTHON": sys.executable}
-    names = {**usual, **module.environment, **agent_environment(module, agent)}
+    environment = {**usual, **module.environment, **agent_environment(module, agent)}
     try:
-        done = programs.run([path, "meta-data"], META_DATA_S, environment=names, folder=Path("/"))
+        done = programs.run([path, "meta-data"], META_DATA_S, environment=environment, folder=Path("/"))
     except TimeoutError:
         raise ValueError(f"it takes longer than {META_DATA_S:g} s") from None
     if done.status:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What follows for a module of mode `mirror` from the farm that it is in: its mirror, and who keeps the register.
+"""Derives the mirror of a module of mode `mirror` from its cluster, and decides who keeps its register.
 
 The register decides whose data count when the two nodes have lost each other. It is on the disks of a majority of the
 farm's voters: the same majority that lets one of the two have the module's clients. Two servers without a third ask the
@@ -34,17 +34,23 @@ if TYPE_CHECKING:
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]*")
 REGISTER_PORT = 4808
-"""TCP port on which each server answers what registers hold."""
+"""The TCP port on which each node serves its registers."""
 
 
 def register_places(config: FarmConfig) -> dict[NodeId, str]:
-    """Where the farm's voters answer for registers. Empty: two servers are not a majority without each other."""
+    """Return the `HOST:PORT` at which each voter serves registers, by node id.
+
+    Empty for a cluster of up to two nodes, where neither is a majority without the other.
+    """
     voters = [member for member in config.members if member.id in config.voters and len(config.members) > 2]
     return {member.id: place_of(member, REGISTER_PORT) for member in voters}
 
 
 def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorConfig | None:
-    """This node's part of the module's mirror; None if the module is on two other nodes."""
+    """Return this node's settings for the mirror of `module`; None if it has no mirror, or is on two other nodes.
+
+    `keys` is the folder that holds the key folders of both nodes.
+    """
     pair = module.pair
     if pair is None or config.me.name not in pair.nodes:
         return None
@@ -77,7 +83,9 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
 
 
 def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
-    """Refused if `new` changes what a mirror keeps for life."""
+    """Raise Refused if `new` changes what a mirror cannot: its first directory, port or image mode, or shrinks its
+    image.
+    """
     if not (old and new):
         return
     # An only directory has no name. If it could be replaced, the two nodes could not tell that theirs differ.
@@ -100,7 +108,10 @@ class StandbyMove(NamedTuple):
 
 
 def standby_move(module: str, old: PairConfig | None, new: PairConfig | None) -> StandbyMove | None:
-    """None if the nodes stay. Refused unless one of them keeps its place, which is its number in the mirror."""
+    """Return which node of a mirror `new` replaces, compared with `old`; None if the nodes stay.
+
+    Raises Refused unless one node keeps its position, which is its number in the mirror.
+    """
     if not (old and new and old.nodes and new.nodes) or old.nodes == new.nodes:  # A package may name no nodes.
         return None
     stays = [name for name in old.nodes if name in new.nodes]
@@ -113,7 +124,10 @@ def standby_move(module: str, old: PairConfig | None, new: PairConfig | None) ->
 
 
 def renamed_pairs(before: FarmConfig, after: FarmConfig) -> dict[str, PairConfig]:
-    """The mirrors of `before`, by module, with the names that their nodes have in `after`. A node is its number."""
+    """Return the mirror settings in `before` by module, with the names that their nodes have in `after`.
+
+    A node whose name is gone is identified by its number.
+    """
     names, kept = {member.id: member.name for member in after.members}, {member.name for member in after.members}
     renamed = {old.name: names.get(old.id, old.name) for old in before.members if old.name not in kept}
     pairs = {}
@@ -124,20 +138,23 @@ def renamed_pairs(before: FarmConfig, after: FarmConfig) -> dict[str, PairConfig
 
 
 def standby_moves(before: FarmConfig, after: FarmConfig) -> dict[str, StandbyMove]:
-    """`standby_move` for each module that has one."""
+    """Return, by module name, each mirror that has one of its two nodes replaced between `before` and `after`."""
     pairs = renamed_pairs(before, after)
-    found = {one.name: standby_move(one.name, pairs.get(one.name), one.pair) for one in after.modules}
-    return {name: move for name, move in found.items() if move}
+    moves = {module.name: standby_move(module.name, pairs.get(module.name), module.pair) for module in after.modules}
+    return {name: move for name, move in moves.items() if move}
 
 
 def check_directories(module: ModuleConfig) -> None:
-    """Raises BadRequest if the module's mirror would refuse its directories, in whatever farm."""
+    """Raise BadRequest if the directories of `module` are invalid for a mirror, in any cluster."""
     if module.pair is not None:
         check(MirrorConfig("any", "0" * 32, 1, _directories(module.pair), listen="any:1", peer="any:1"))
 
 
 def _directories(pair: PairConfig) -> tuple[Directory, ...]:
-    """Each by its whole path, as two may end alike: `/etc/postgresql` and `/var/lib/postgresql`."""
+    """Convert the paths in `pair` to a mirror's directories. Only the first can be an image.
+
+    Several are named after their whole paths, as two may end alike: `/etc/postgresql` and `/var/lib/postgresql`.
+    """
     several = len(pair.directories) > 1
     first, *others = (
         Directory(path, path.strip("/").replace("/", "-") if several else "", pair.exclude) for path in pair.directories
@@ -146,13 +163,18 @@ def _directories(pair: PairConfig) -> tuple[Directory, ...]:
 
 
 def place_of(member: Member, port: int) -> str:
-    """`HOST:PORT` at a member's first address."""
+    """Return `HOST:PORT` for `port` at the first address of `member`."""
     return at_port(member.addresses[0], port)
 
 
 def with_nodes(file: FarmFile, modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
-    """`modules`, where those of mode `mirror` that name no nodes get the farm's two."""
-    nodes = tuple(member.name for member in sorted(file.member, key=lambda one: one.number) if member.role is Role.NODE)
+    """Return `modules` with the cluster's two nodes filled in for each mirror module that names none.
+
+    Nothing is filled in unless the cluster has exactly two serving nodes.
+    """
+    nodes = tuple(
+        member.name for member in sorted(file.member, key=lambda table: table.number) if member.role is Role.NODE
+    )
     if len(nodes) != 2:
         return list(modules)
     return [
@@ -162,9 +184,11 @@ def with_nodes(file: FarmFile, modules: Sequence[ModuleConfig]) -> list[ModuleCo
 
 
 def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """What is wrong with modules of mode `mirror` in this farm, or between two of them."""
+    """Yield the problems of mirror modules in the cluster `file`: bad names or nodes, and shared
+    ports or directories.
+    """
     nodes = {member.name for member in file.member if member.role is Role.NODE}
-    before: list[tuple[ModuleConfig, PairConfig]] = []
+    earlier_mirrors: list[tuple[ModuleConfig, PairConfig]] = []
     for module in modules:
         if (pair := module.pair) is None:
             continue
@@ -179,16 +203,16 @@ def pair_problems(file: FarmFile, modules: Sequence[ModuleConfig]) -> Iterator[P
         for name in (name for name in (*pair.nodes, pair.default_primary) if name and name not in nodes):
             step = f"Name two of {', '.join(sorted(nodes))}."
             yield Problem(place, 0, 0, f'"{name}" is not a node of this cluster', step)
-        for other, theirs in before:
+        for other, theirs in earlier_mirrors:
             if not {*pair.nodes} & {*theirs.nodes}:
                 continue
             if pair.port == theirs.port:
                 cause = f"the mirror of module {other.name} uses port {pair.port} already"
                 step = f"Write mirror_port = {pair.port + 1}, or for a package --set MIRROR_PORT={pair.port + 1}."
                 yield Problem(place, 0, 0, cause, step)
-            for mine in pair.directories:
+            for own_directory in pair.directories:
                 for path in theirs.directories:
-                    if (how := overlap(path, mine)) is not None:
-                        cause = f"{mine} {how} {path} of module {other.name}"
+                    if (how := overlap(path, own_directory)) is not None:
+                        cause = f"{own_directory} {how} {path} of module {other.name}"
                         yield Problem(place, 0, 0, cause, "A directory belongs to one module.")
-        before.append((module, pair))
+        earlier_mirrors.append((module, pair))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a `[proxy]` table means for its own module, and for the application behind it. Pure."""
+"""Applies a `[proxy]` table to its own module, and to the application behind it. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from farmd.model.rules import Protocol, at_port
 
 UNIT_PREFIX = "farm-proxy@"
 ALIVE_PATH = "/.farmd/alive"
-"""HAProxy answers it itself, and only for its own node."""
+"""The URL path that each HAProxy answers itself, for its own node only."""
 LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _ALIVE_CHECK = "haproxy"
 
@@ -46,12 +46,12 @@ def with_haproxy(module: ModuleConfig) -> ModuleConfig:
 
 
 def without_haproxy(module: ModuleConfig) -> ModuleConfig:
-    """Undo `with_haproxy`."""
+    """Return a proxy's `module` without the HAProxy unit and the two checks that `with_haproxy` added."""
     return replace(module, services=module.services[:-1], checks=module.checks[2:])
 
 
 def proxy_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
-    """Yield the proxies whose application does not exist, or does not run on all nodes."""
+    """Yield a problem for each proxy whose application does not exist, or does not run on all nodes."""
     fit = [module.name for module in modules if not module.has_one_owner and not module.proxy]
     for module in modules:
         if module.proxy and module.proxy.module not in fit:
@@ -62,16 +62,22 @@ def proxy_problems(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
 
 
 def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
-    """Return the modules as they are in force. The files stay as they are, so an application outlives its proxy."""
-    found = {module.name: module for module in modules}
+    """Return `modules` with the rules and checks of each proxied application adapted to its proxy.
+
+    The files stay as they are, so an application outlives its proxy.
+    """
+    by_name = {module.name: module for module in modules}
     for module in modules:
         if module.proxy:
-            found[module.proxy.module] = _behind(found[module.proxy.module], module.proxy.port, module)
-    return list(found.values())
+            by_name[module.proxy.module] = _behind(by_name[module.proxy.module], module.proxy.port, module)
+    return list(by_name.values())
 
 
 def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> ModuleConfig:
-    """Close the application's port at its VIPs, and give the proxy the ports that it serves."""
+    """Return `application` as it runs behind `proxy`, which sends requests to its `port`.
+
+    It loses its TCP rules for that port and for the proxy's ports, and its checks ask it directly.
+    """
     taken = {(rule.vip, rule.ports) for rule in proxy.rules}
     rules = []
     for rule in application.rules:
@@ -95,7 +101,9 @@ def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> Module
 
 
 def _asking(check: ModuleCheck, port: int) -> ModuleCheck:
-    """Return the check for what the proxy would pass on: the same page, in plain HTTP at the application's port."""
+    """Return `check` redirected past the proxy to the application's `port`. An HTTP check asks the same page without
+    TLS.
+    """
     host = check.endpoint()[0]
     place = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
     if check.kind is not CheckKind.HTTP:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether a module will run. `module check`, `module add` and `apply` ask this of new files.
+"""Checks whether a module will run. `module check`, `module add` and `apply` do that for new files.
 
 Loading a module does not: what is stored already must never keep farmd from starting.
 """
@@ -28,12 +28,15 @@ from farmd.findings.catalogue import files as found
 from farmd.findings.finding import Finding, Severity
 
 Warn = Callable[[Finding], None]
-"""Gets what a person should know, though the module can run."""
+"""A callback for warnings, which do not keep the module from running."""
 _PHASES = ("pre", "prim", "both", "second", "sec")
 
 
 def review(folder: Path, warn: Warn) -> ModuleConfig:
-    """The module in `folder`, if it can run in a farm that fits it. Raises ConfigError, or BadRequest for a rule."""
+    """Load the module in `folder`, check that it can run, and return it. Warnings go to `warn`.
+
+    Raises ConfigError, or BadRequest for a failover rule.
+    """
     try:
         if script := windows_script(folder):  # Its other errors would only distract.
             raise _refusal([found.FOR_WINDOWS(file=f"bin/{script}")], folder)
@@ -42,10 +45,10 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
     except OSError as error:
         cause = f"it cannot be read: {reason_and_file(error)}"
         raise ConfigError.of_file(folder, cause, "Check the permissions of its files.") from error
-    for one in findings:
-        if one.kind.severity is Severity.WARNING:
-            warn(one)
-    if refusals := [one for one in findings if one.kind.severity is Severity.REFUSAL]:
+    for finding in findings:
+        if finding.kind.severity is Severity.WARNING:
+            warn(finding)
+    if refusals := [finding for finding in findings if finding.kind.severity is Severity.REFUSAL]:
         raise _refusal(refusals, folder)
     if validation_errors := list(agent_errors(module, warn)):
         raise config_error(validation_errors, read_text(module.file), module.file)
@@ -56,7 +59,9 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
 
 
 def build_fault(check: ModuleCheck) -> Finding | None:
-    """Why no probe can be made of `check`. This uses the values that the probes are made of."""
+    """Return a finding if the arguments, pattern or DNS question of `check` cannot be parsed into a
+    probe; else None.
+    """
     kinds = {
         CheckKind.SCRIPT: (found.CHECK_ARGUMENTS, check.argument_words, check.arguments),
         CheckKind.PROCESS: (found.CHECK_PATTERN, check.argument_pattern, check.arguments),
@@ -87,6 +92,7 @@ def check_rules(module: ModuleConfig) -> None:
 
 
 def _about_values(module: ModuleConfig) -> Iterator[Finding]:
+    """Yield findings about a module that does nothing, is too large, or has odd values, variables or directories."""
     file = module.source
     if not (module.pair or module.vips or module.checks or module.hooks or called_scripts(module)):
         yield found.DOES_NOTHING(file=file)
@@ -108,6 +114,7 @@ def _about_values(module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
+    """Yield a finding for each check of `module` with a bad target, bad arguments or typographic characters."""
     for check in module.checks:
         if fault := build_fault(check):
             yield fault.kind(file=module.source, **fault.values)
@@ -118,6 +125,9 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _about_package(folder: Path) -> Iterator[Finding]:
+    """Yield findings about the SafeKit package in `folder`: a module.toml beside it, unknown phases, nameless
+    processes.
+    """
     if not is_package(folder):
         return
     if (folder / MODULE_FILE).exists():
@@ -135,7 +145,7 @@ def _about_package(folder: Path) -> Iterator[Finding]:
 
 
 def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:
-    """What every farm would refuse of its VIPs and rules."""
+    """Return the problems in the VIPs and rules of `module` that every cluster would refuse."""
     from farmd.config.farm.schema import FarmFile, FarmTable
     from farmd.config.farm.validation import traffic_errors
 
@@ -144,11 +154,13 @@ def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:
 
 
 def _refusal(findings: Sequence[Finding], folder: Path) -> ConfigError:
-    """The error for `findings`. Each stands where its file first has its `value`."""
+    """Build one ConfigError from `findings`. Each is placed where its file in `folder` first has
+    the finding's `value`.
+    """
     problems = []
-    for one in findings:
-        path, worded = folder / one.values["file"], one.as_error()
-        text = decode_anyhow(read_bytes(path)) if (value := one.values.get("value")) else ""
+    for finding in findings:
+        path, worded = folder / finding.values["file"], finding.as_error()
+        text = decode_anyhow(read_bytes(path)) if (value := finding.values.get("value")) else ""
         offset = max(text.find(f'"{value}'), text.find(f"'{value}"))
         place = Place(0, 0) if offset < 0 else Place.at(text, offset)
         problems.append(Problem(str(path), place.line, place.column, worded.cause, f"{worded.next_step}."))

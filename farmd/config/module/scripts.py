@@ -31,11 +31,14 @@ _WINDOWS = (".ps1", ".cmd", ".bat", ".vbs", ".exe")
 _SHELLS = {"sh": (), "dash": (), "bash": ("-O", "extglob")}
 """With options for syntax that a script may switch on as it runs."""
 _HEAD_BYTES = 1 << 20
-"""So much of a file is searched for the names of other files."""
+"""How much of a file is searched for the names of other files."""
 
 
 def convert_scripts(folder: Path) -> Iterator[Finding]:
-    """Make the scripts in the copy `folder` of a module runnable, however they were saved. Raises OSError."""
+    """Make the scripts in a module's copy `folder` executable, and convert them to UTF-8 with LF line ends.
+
+    Yields a finding for each converted script. Raises OSError.
+    """
     for path in _entries(folder / "bin"):
         path.chmod(0o755)  # Editors make files that nobody may run.
         if not path.is_file() or not (flaws := _flaws(head := _head(path))):
@@ -48,7 +51,7 @@ def convert_scripts(folder: Path) -> Iterator[Finding]:
 
 
 def windows_script(folder: Path) -> str:
-    """A script that shows that the module in `folder` was written for Windows; "" if it was not."""
+    """Return the name of a script which shows that the module in `folder` was written for Windows; "" if it was not."""
     scripts = _entries(folder / "bin")
     if any(path.name in _ANY_MODE for path in scripts):
         return ""
@@ -56,15 +59,20 @@ def windows_script(folder: Path) -> str:
 
 
 def called_scripts(module: ModuleConfig) -> list[Path]:
-    """The files that farmd itself runs: by their names, for a check, or as an agent."""
+    """Return the existing scripts of `module` that farmd itself runs: by their names, for a check,
+    or as an OCF agent.
+    """
     names = [*(CALLED[module.mode] if module.runs_scripts else ())]
     names += [check.target for check in module.checks if check.kind is CheckKind.SCRIPT]
-    names += [one.agent.removeprefix("bin/") for one in module.agents if one.agent.startswith("bin/")]
+    names += [agent.agent.removeprefix("bin/") for agent in module.agents if agent.agent.startswith("bin/")]
     return [module.scripts / name for name in dict.fromkeys(names) if os.path.isfile(module.scripts / name)]
 
 
 def script_findings(module: ModuleConfig) -> Iterator[Finding]:
-    """Each script that cannot run, and each file that never will. Raises OSError."""
+    """Yield a finding for each script of `module` that is missing or cannot run, and each file that never will.
+
+    Raises OSError.
+    """
     called, present = called_scripts(module), _entries(module.scripts)
     for check in module.checks:
         if check.kind is CheckKind.SCRIPT and module.scripts / check.target not in called:
@@ -79,6 +87,7 @@ def script_findings(module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _refusals(path: Path, module: ModuleConfig) -> Iterator[Finding]:
+    """Yield why the script `path` cannot run: saved for Windows, not executable, no interpreter, or a shell error."""
     head = _head(path)
     file = str(path.relative_to(module.folder) if path.is_relative_to(module.folder) else path)
     if flaws := _flaws(head):
@@ -92,6 +101,10 @@ def _refusals(path: Path, module: ModuleConfig) -> Iterator[Finding]:
 
 
 def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Iterator[Finding]:
+    """Yield a finding if the shell script `path` has a bad argument in its `#!` line, or a syntax error.
+
+    Scripts for other interpreters yield nothing. `file` is the name to show.
+    """
     shell, argument = (argument, "") if Path(interpreter).name == "env" else (Path(interpreter).name, argument)
     if shell not in _SHELLS:
         return
@@ -102,14 +115,19 @@ def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Ite
 
 
 def _first_line(head: bytes) -> tuple[str, str]:
-    """The interpreter and its argument. Linux passes the whole rest of the line as one. Without `#!`, both are ""."""
+    """Return the interpreter and its argument from the `#!` line that begins `head`; both are "" without such a line.
+
+    Linux passes the whole rest of the line as one argument.
+    """
     line = os.fsdecode(head.partition(b"\n")[0][2:256]) if head.startswith(b"#!") else ""
     interpreter, argument, *_ = (*line.strip().split(maxsplit=1), "", "")
     return interpreter, argument
 
 
 def _syntax_error(shell: str, script: Path) -> str:
-    """What `shell` says when it reads `script` without running it."""
+    """Check `script` with `shell -n`, and return the first line of the error; "" if there is none or the shell fails to
+    run.
+    """
     command = [shell, *_SHELLS[shell], "-n"]
     with suppress(OSError):
         done = programs.run(command, 5, stdin=script.read_bytes(), environment={"PATH": os.defpath})
@@ -119,7 +137,10 @@ def _syntax_error(shell: str, script: Path) -> str:
 
 
 def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
-    """A file without `#!` needs none: it is a program, or `sh` reads it."""
+    """Return the interpreter that the `#!` line in `head` names if it is not installed; else "".
+
+    A file without `#!` needs none: it is a program, or `sh` reads it.
+    """
     interpreter, argument = _first_line(head)
     if not interpreter:
         return ""
@@ -134,7 +155,7 @@ def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
 
 
 def _flaws(head: bytes) -> list[str]:
-    """What an editor on Windows has done to a script."""
+    """List what keeps a script that begins with `head` from running on Linux: encoding, byte order mark, line ends."""
     if head.startswith(b"\x7fELF"):
         return []
     encoding = encoding_of(head)
@@ -147,9 +168,12 @@ def _flaws(head: bytes) -> list[str]:
 
 
 def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> list[Path]:
-    """Those of `present` that neither the module's settings name, nor a script that runs, outside of comments."""
+    """Return the files in `present` that are not `called`, and that no setting or reachable script of `module` names.
+
+    A name in a comment line does not count.
+    """
     settings = [value for unit in module.unit_settings.values() for value in unit.values()]
-    settings += [*module.environment.values(), *(f"{one.target} {one.arguments}" for one in module.checks)]
+    settings += [*module.environment.values(), *(f"{check.target} {check.arguments}" for check in module.checks)]
     settings += [hook.command for hook in module.hooks]
     texts = [" ".join(settings), *map(_code, called)]
     rest = [path for path in present if path not in called]
@@ -166,6 +190,7 @@ def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> l
 
 
 def _why_never(path: Path, module: ModuleConfig) -> Finding:
+    """Return the finding that explains why the file `path` in the `bin` folder of `module` never runs."""
     file, known = f"bin/{path.name}", CALLED[module.mode]
     if path.name in known:
         return found.NO_USER(file=file)
@@ -178,13 +203,16 @@ def _why_never(path: Path, module: ModuleConfig) -> Finding:
 
 
 def _code(path: Path) -> str:
+    """Return the beginning of the script `path` as text, without its comment lines."""
     return re.sub(r"(?m)^[ \t]*#.*", "", _head(path).decode(errors="replace"))
 
 
 def _head(path: Path) -> bytes:
+    """Read the first `_HEAD_BYTES` of the file `path`."""
     with path.open("rb") as file:
         return file.read(_HEAD_BYTES)
 
 
 def _entries(folder: Path) -> list[Path]:
+    """Return the sorted entries of `folder`, or an empty list if it is no directory."""
     return sorted(folder.iterdir()) if folder.is_dir() else []

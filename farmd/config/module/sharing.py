@@ -21,28 +21,35 @@ _SETTINGS = {
     # As its user: root would create its logs, and could read a key that Caddy cannot.
     "caddy": {"/etc/caddy": "runuser -u caddy -- caddy validate --config /etc/caddy/Caddyfile"},
 }
-"""By ready module: where distributions keep its settings, and the command that validates them."""
+"""By template: the folders in which distributions keep the web server's settings, each with its validation command."""
 WEB_SERVERS = tuple(_SETTINGS)
 _RELOADS = {
     "nginx": f"{SCRIPTS}/reload-nginx",
     "apache": "systemctl try-reload-or-restart",
     "caddy": "systemctl try-reload-or-restart",
 }
-"""What reloads a unit. It succeeds on a node where the unit is stopped."""
+"""By template: the command that reloads a unit. It succeeds on a node where the unit is stopped."""
 
 
 def proposed(ready: str, unit: str, site_reloads: Sequence[str], roots: Sequence[str] = ()) -> list[SharedPath]:
-    """What `ready`, one of `WEB_SERVERS`, may share, if these directories exist. `roots` are those of its sites."""
+    """Return candidate shared paths for the web server template `ready`: its settings, /var/www and the sites' `roots`.
+
+    The directories need not exist. A change of settings reloads `unit`, and a change of a site runs `site_reloads`.
+    """
     reload = f"{_RELOADS[ready]} {unit}"
     settings = [SharedPath(path, _LOCAL, validate=check, reload=reload) for path, check in _SETTINGS[ready].items()]
     return settings + [SharedPath(root, _LOCAL, reload=" && ".join(site_reloads)) for root in (WEB_ROOT, *roots)]
 
 
 def certbot_module(timer: str, others: Sequence[SharedPath]) -> str:
-    """The module.toml for certbot. Whatever reads its settings from `others` may use the certificates."""
-    others = [one for one in others if not one.nodes and one.path != WEB_ROOT]
-    validate = " && ".join(dict.fromkeys(one.validate for one in others if one.validate))
-    reload = " && ".join(dict.fromkeys(one.reload for one in others if one.reload))
+    """Return the module.toml that runs certbot's `timer` on one node, and shares /etc/letsencrypt.
+
+    It takes over the validate and reload commands of the shared paths `others`, whose programs may use the
+    certificates.
+    """
+    others = [shared_path for shared_path in others if not shared_path.nodes and shared_path.path != WEB_ROOT]
+    validate = " && ".join(dict.fromkeys(shared_path.validate for shared_path in others if shared_path.validate))
+    reload = " && ".join(dict.fromkeys(shared_path.reload for shared_path in others if shared_path.reload))
     shared = SharedPath(CERTBOT_FOLDER, validate=validate, reload=reload, auto=True, certbot=True)
     head = f'# certbot renews on one node at a time\nmode = "light"\nservices = ["{timer}"]\n'
     return with_shared(head, [shared])

@@ -1,5 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people name as a module (a folder, its file, or a zip), and the copy that farmd makes of it."""
+"""The sources from which a module can be added (a folder, its file, or a zip), and the copy that
+farmd makes of them.
+"""
 
 from __future__ import annotations
 
@@ -19,28 +21,33 @@ from farmd.config.text_file import decode, read_bytes
 from farmd.findings.catalogue import files as found
 
 PACKAGE_SUFFIX = ".safe"
-"""Also of modules of ours that were packed: a zip with their files."""
+"""The suffix of SafeKit's packages, and of the zips that `farmctl module package` writes."""
 _OWN_FILES = {".toml": MODULE_FILE, ".xml": USERCONFIG}
 _BESIDE = ("bin", "conf", MACROS, MODULE_FILE)
-"""What comes with a module's file. Its folder may be a person's home, and all servers get what is taken."""
+"""The entries that are copied along with a module's file. Not the whole folder: it may be a person's home, and all
+nodes get the copy.
+"""
 _MOST_READ_BYTES = 32 << 20
 """`review` has the real limit. This one stops a folder that was named by mistake from filling the memory."""
 
 
 def is_source(path: Path) -> bool:
-    """Whether a person means files by this: `nginx` is a ready module, also where a folder of that name lies about."""
+    """Return whether the argument `path` means a module's files rather than a template.
+
+    `nginx` means the template even if a folder of that name exists, unless the folder holds a module.
+    """
     has_module = is_package(path) or (path / MODULE_FILE).is_file()
     return has_module or bool(path.suffix) or len(path.parts) > 1 or _is_zip(path)
 
 
 def name_of(source: Path) -> str:
-    """What the module in `source` is called unless a person says."""
+    """Return the default name of the module in `source`: that of its folder, or of its file without the suffix."""
     path = _folder_of(source) or source.absolute()
     return path.name.removesuffix(PACKAGE_SUFFIX) if path.is_dir() else path.stem
 
 
 def shown_as(source: Path, inside: str) -> Path:
-    """How people know the file `inside` of the copy of `source`."""
+    """Return the user's own path for the file `inside`, a relative path in farmd's copy of `source`."""
     if inside == _OWN_FILES.get(source.suffix.lower()) and source.is_file():
         return source
     return (_folder_of(source) or source) / inside
@@ -89,7 +96,7 @@ def copy_folder(folder: Path, target: Path, without: Sequence[str] = ()) -> None
 
 
 def _folder_of(source: Path) -> Path | None:
-    """The module's folder, if `source` is its module.toml or userconfig.xml."""
+    """Return the module's folder if `source` is its module.toml or userconfig.xml; else None."""
     if source.name not in (MODULE_FILE, Path(USERCONFIG).name):
         return None
     path = source.absolute()
@@ -97,6 +104,7 @@ def _folder_of(source: Path) -> Path | None:
 
 
 def _is_zip(path: Path) -> bool:
+    """Return whether `path` is a readable file that begins like a zip archive."""
     try:
         with open_file(path) as file:
             return file.read(4) == b"PK\x03\x04"
@@ -105,21 +113,29 @@ def _is_zip(path: Path) -> bool:
 
 
 def _copy_file(source: Path, target: Path, warn: Warn) -> None:
-    data, own = read_bytes(source, "Name a module's folder, or a package."), target / _OWN_FILES[source.suffix.lower()]
+    """Copy the module's file `source` into `target` under its standard name.
+
+    If it has that name already, the module's other files beside it come along, and `warn` names those left out.
+    """
+    data, destination = (
+        read_bytes(source, "Name a module's folder, or a package."),
+        target / _OWN_FILES[source.suffix.lower()],
+    )
     if folder := _folder_of(source):
-        wanted = {*_BESIDE} - {"conf" if own.name == MODULE_FILE else MODULE_FILE}
-        others = sorted(one.name for one in folder.iterdir() if one.name not in {*wanted, source.name})
+        wanted = {*_BESIDE} - {"conf" if destination.name == MODULE_FILE else MODULE_FILE}
+        others = sorted(entry.name for entry in folder.iterdir() if entry.name not in {*wanted, source.name})
         copy_folder(folder, target, without=others)
         if others:
             warn(found.LEFT_OUT(file=source.name, names=some_of(others)))
-    own.parent.mkdir(parents=True, exist_ok=True)
-    own.write_bytes(data)
+    destination.parent.mkdir(parents=True, exist_ok=True)
+    destination.write_bytes(data)
 
 
 def _convert_own_file(target: Path, warn: Warn) -> None:
+    """Rewrite the module.toml or userconfig.xml in `target` in the encoding and spellings that every release reads."""
     name = USERCONFIG if is_package(target) else MODULE_FILE
     if not (path := target / name).is_file():
-        return  # The reader says so.
+        return  # The reader reports the missing file.
     data = read_bytes(path)
     if name == USERCONFIG:
         try:

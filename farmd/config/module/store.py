@@ -36,7 +36,7 @@ from farmd.findings.catalogue.files import (
 from farmd.findings.finding import reworded
 
 KEPT = 3
-"""Earlier versions of a module."""
+"""How many earlier versions of a module are kept."""
 _OLD, _REFUSED = ".earlier", "refused"
 _REFUSALS = ("refused", "config", "kernel", "bad-request", "not-permitted")
 """Codes of errors after which no server has the change. After others one may have it."""
@@ -45,7 +45,7 @@ _REFUSALS = ("refused", "config", "kernel", "bad-request", "not-permitted")
 def add(
     farm_toml: Path, source: Path, macros: Mapping[str, str] | None = None, name: str = "", warn: Warn = lambda _: None
 ) -> str:
-    """Copy the module in `source`, as `stage` takes it, beside `farm_toml`, if the farm is valid with it.
+    """Copy the module in `source` into the modules folder beside `farm_toml`, if the cluster is valid with it.
 
     Returns its name, which is that of the source unless given. `macros` are for packages.
 
@@ -72,7 +72,10 @@ def add(
 def prepared(
     farm_toml: Path, source: Path, macros: Mapping[str, str], name: str, warn: Warn = lambda _: None
 ) -> Iterator[Path]:
-    """The module in `source` as the folder that it would become beside `farm_toml`. Raises as `add`."""
+    """Copy the module in `source` into a temporary folder beside `farm_toml`, validate it, and yield that folder.
+
+    Raises ConfigError if the module is invalid or does not fit the cluster, and FarmError if it cannot be written.
+    """
     check_name(name)
     folder = farm_toml.absolute().parent / MODULES
     with writing(folder, "Run farmctl as root"):
@@ -88,7 +91,9 @@ def prepared(
 
 @contextmanager
 def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") -> Iterator[Path]:
-    """The module in `source` as `add` would copy it, in a temporary folder. Raises FarmError."""
+    """Copy the module in `source` into a temporary folder, converted but not validated, and yield
+    it. Raises FarmError.
+    """
     with writing(tempfile.gettempdir(), "See `df`"), tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
         staged = Path(folder) / (name or name_of(source).strip(".") or "module")
         with named_as(source, staged):
@@ -97,7 +102,10 @@ def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") 
 
 
 def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
-    """Raises ConfigError, BadRequest or Refused unless the module in the copy `staged` can join this farm."""
+    """Give the module in `staged` a free mirror port, and check that it fits the cluster of `farm_toml`.
+
+    Raises ConfigError, BadRequest or Refused if it does not.
+    """
     _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
     config = reader.load_with(farm_toml, staged)
     check_beside_others(config, staged)
@@ -105,7 +113,7 @@ def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
 
 
 def check_beside_others(config: FarmConfig, staged: Path) -> None:
-    """Refuse a new or changed module of `config` that has another module's unit, or names a node that is none."""
+    """Raise FarmError if the new or changed module in `staged` has another module's unit, or names an unknown node."""
     _check_units(config, staged.name)
     nodes = [node.name for node in config.nodes]
     if unknown := load_any(staged).named_nodes.difference(nodes):  # Only here: a node may be removed later.
@@ -114,7 +122,7 @@ def check_beside_others(config: FarmConfig, staged: Path) -> None:
 
 @contextmanager
 def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> Iterator[None]:
-    """If farmd refuses what this block has made of a module, the files here are as before.
+    """Restore the previous files of the module `name` if farmd refuses the change that the `with` block makes.
 
     Else each later change of anything would bring them along, and be refused, too.
     `kept_as` names the folder for the refused files, beside the module's earlier versions.
@@ -125,18 +133,18 @@ def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> It
     try:
         yield
     except FarmError as error:
-        now = current.stat().st_ino if current.exists() else 0
-        if error.code not in _REFUSALS or now == before:
+        after = current.stat().st_ino if current.exists() else 0
+        if error.code not in _REFUSALS or after == before:
             raise
         with writing(folder, "Run farmctl as root"):
             refused.parent.mkdir(parents=True, exist_ok=True)
-            if now:
+            if after:
                 shutil.rmtree(refused, ignore_errors=True)
                 os.rename(current, refused)
             if before:
                 os.rename(earlier(farm_toml, name), current)
             sync_folder(folder)
-        kept = f"; what was refused is in {refused}" if now else ""
+        kept = f"; what was refused is in {refused}" if after else ""
         result = "is as it was before" if before else "is not added"
         step = f"{error.next_step.rstrip('.')}. Module {name} {result}{kept}"
         raise reworded(error, next_step=step) from error
@@ -144,13 +152,17 @@ def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> It
 
 @contextmanager
 def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
-    """Write `without_replaced_rules`, and yield whether there were any. They come back if farmd refuses the block."""
+    """Remove from `farm_toml` the rules that the mirror module `name` had replaced, and yield whether there were any.
+
+    The rules are restored if farmd refuses the change that the `with` block makes.
+    """
     old = new = ""
     with suppress(ConfigError):  # The module may be removed because its files have an error.
         text = read_text(farm_toml)
         old, new = text, without_replaced_rules(text, reader.load(farm_toml).modules, name)
 
     def change(before: str, after: str) -> None:
+        """Replace the content of farm.toml by `after`, if it still is `before`."""
         if before != after and read_text(farm_toml) == before:  # Another revision may have come meanwhile.
             with writing(farm_toml, "Run farmctl as root"):
                 replace_file(farm_toml, after.encode())
@@ -171,10 +183,13 @@ def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
         return
     macros = read_macros(staged) if is_safekit else {}
     pairs = {module.name: module.pair for module in load_modules(farm_toml) if module.pair}
-    mine = pairs.pop(staged.name, pair).port
-    first, taken = pair.port if PORT_MACRO in macros else mine, {one.port for one in pairs.values()}
+    current_port = pairs.pop(staged.name, pair).port
+    first, taken = (
+        pair.port if PORT_MACRO in macros else current_port,
+        {other_pair.port for other_pair in pairs.values()},
+    )
     if not is_safekit and (farm_toml.absolute().parent / MODULES / staged.name).is_dir():
-        taken.discard(mine)  # A module on two other nodes may share it.
+        taken.discard(current_port)  # A module on two other nodes may share it.
     port = next(port for port in (first, *range(MIRROR_PORT, 65536)) if port not in taken)
     if port != pair.port and is_safekit:
         write_macros(staged, macros | {PORT_MACRO: str(port)})
@@ -184,22 +199,25 @@ def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
 
 
 def _check_units(config: FarmConfig, name: str) -> None:
-    """Refuse a unit that another module runs on the same servers: each would stop and restart it for both.
+    """Raise FarmError if the module `name` has a unit that another module runs on the same nodes.
+
+    Each would stop and restart that unit for both.
 
     A farm that has such modules already still starts.
     """
-    module, *others = sorted(config.modules, key=lambda one: one.name != name)
+    module, *others = sorted(config.modules, key=lambda candidate: candidate.name != name)
     for other in others:
         apart = module.pair and other.pair and not set(module.pair.nodes) & set(other.pair.nodes)
-        shared = {one.removesuffix(".service") for one in module.services} & {
-            one.removesuffix(".service") for one in other.services
+        shared = {unit.removesuffix(".service") for unit in module.services} & {
+            unit.removesuffix(".service") for unit in other.services
         }
         if shared and not apart:
             raise UNIT_OF_OTHER_MODULE.error(module=name, unit=min(shared), other=other.name)
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:
-    """Refuse what cannot change after the `current` version, and a directory that is not here.
+    """Raise FarmError if the mirror module `name` changes a fixed setting of its `current` folder, or lacks a
+    directory.
 
     A mistyped one would be made and replicated, and the data would not.
     """
@@ -215,21 +233,22 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
 
 @contextmanager
 def named_as(source: Path, staged: Path) -> Iterator[None]:
-    """Errors in the copy `staged` are reported for `source`, which people know."""
+    """Within the `with` block, make each ConfigError about the copy `staged` name the user's own files in `source`."""
 
     def known(file: Path) -> str:
+        """Return the user's own path for `file` if it lies in the staged copy; else `file` itself."""
         return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
 
     try:
         yield
     except ConfigError as error:
-        renamed = ConfigError(tuple(replace(one, file=known(Path(one.file))) for one in error.problems))
+        renamed = ConfigError(tuple(replace(problem, file=known(Path(problem.file))) for problem in error.problems))
         renamed.finding, renamed.values = error.finding, error.values
         raise renamed from None
 
 
 def remove(farm_toml: Path, name: str) -> Path:
-    """Take a module out of the configuration; where its files are kept. Raises NotFound."""
+    """Move the module `name` out of the configuration, and return the folder that keeps its files. Raises NotFound."""
     folder = farm_toml.absolute().parent / MODULES
     kept = keep(folder, name)
     if kept is None:
@@ -239,16 +258,16 @@ def remove(farm_toml: Path, name: str) -> Path:
 
 
 def earlier(farm_toml: Path, name: str) -> Path:
-    """The files of a module before it was changed last. Raises NotFound."""
+    """Return the folder with the files that the module `name` had before its last change. Raises NotFound."""
     old = farm_toml.absolute().parent / MODULES / _OLD / name
-    versions = sorted((one for one in old.glob("*") if one.name.isdigit()), key=lambda path: int(path.name))
+    versions = sorted((version for version in old.glob("*") if version.name.isdigit()), key=lambda path: int(path.name))
     if not versions:
         raise NO_EARLIER_VERSION.error(module=name)
     return versions[-1]
 
 
 def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
-    """Whether a module that was put aside here has mirrored one of `directories`, or a part of one."""
+    """Return whether a kept earlier version of any module mirrored a directory that overlaps one of `directories`."""
     mirrored: list[Path] = []
     for version in (farm_toml.absolute().parent / MODULES / _OLD).glob("*/[0-9]*"):
         with suppress(FarmError):  # A version with an error was never in force.
@@ -258,15 +277,22 @@ def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
 
 
 def keep(folder: Path, name: str) -> Path | None:
-    """Put a module's files aside and drop the oldest versions; None if there is no such module."""
+    """Move the module `name` in `folder` among its earlier versions, and return its new path; None if it does not
+    exist.
+    """
     current = folder / name
     return _put_aside(folder, name, current) if current.is_dir() else None
 
 
 def _put_aside(folder: Path, name: str, version: Path) -> Path:
+    """Move the folder `version` to the next number among the earlier versions of the module `name`, and return that
+    path.
+
+    Only the newest `KEPT` versions stay.
+    """
     old = folder / _OLD / name
     old.mkdir(parents=True, exist_ok=True)
-    versions = sorted(int(one.name) for one in old.iterdir() if one.name.isdigit())
+    versions = sorted(int(entry.name) for entry in old.iterdir() if entry.name.isdigit())
     for number in versions[: -KEPT + 1]:
         shutil.rmtree(old / str(number))
     kept = old / str(versions[-1] + 1 if versions else 1)

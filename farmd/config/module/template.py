@@ -33,7 +33,7 @@ class TemplateFile(Table):
 
     @property
     def options(self) -> ReadyOptions:
-        """What the first of `nodes` plans the module with."""
+        """These settings as the options with which the first of `nodes` generates the module from its template."""
         standby = self.nodes[1] if self.nodes else ""
         ports = tuple(map(str, self.ports))
         return ReadyOptions(str(self.vip), self.service, ports, standby, tuple(self.directories), self.image, self.to)

@@ -28,6 +28,7 @@ TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
 
 
 def _duration(value: object) -> float:
+    """Parse a duration such as "10s", or a number of seconds, into seconds, or raise a validation error."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         value = f"{value:g}s"
     if not isinstance(value, str):
@@ -42,6 +43,7 @@ def timeout_from(least_s: int) -> PlainValidator:
     """Return the validator of a duration from `least_s` to `MAX_TIMEOUT_S`."""
 
     def check(value: object) -> float:
+        """Parse the duration `value` into seconds, and raise a validation error if it is out of bounds."""
         if not least_s <= (timeout_s := _duration(value)) <= MAX_TIMEOUT_S:
             raise refuse(f"is {shown(value)}", f'Write a duration from "{least_s}s" to "{MAX_TIMEOUT_S}s".')
         return timeout_s
@@ -50,13 +52,20 @@ def timeout_from(least_s: int) -> PlainValidator:
 
 
 def _unit(value: object) -> str:
-    if not isinstance(value, str) or not value or value.startswith("-") or any(c.isspace() or c == "/" for c in value):
+    """Return `value` if it can name a systemd unit, and otherwise raise a validation error."""
+    if (
+        not isinstance(value, str)
+        or not value
+        or value.startswith("-")
+        or any(character.isspace() or character == "/" for character in value)
+    ):
         hint = "See `systemctl list-units --type=service`."
         raise refuse(f"is {shown(value)}, not the name of a systemd unit", hint, trimmed(value))
     return value
 
 
 def _image(value: object) -> int:
+    """Parse an image's size such as "20G" into bytes. Raise a validation error if it is malformed or too small."""
     with suppress(BadRequest):
         if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
             return size_bytes
@@ -66,7 +75,10 @@ def _image(value: object) -> int:
 
 
 def _address_text(value: object) -> str:
-    """Accept any text that is not an address in another spelling. `validation` refuses what is no address."""
+    """Return the string `value`, but refuse an IP address with a prefix, brackets or spaces, naming its plain form.
+
+    Text that is no address at all passes here; `validation` refuses it.
+    """
     if not isinstance(value, str):
         raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
     if re.search(r"[/\s\[]", value) and (means := spellings.address(value)):
@@ -75,18 +87,21 @@ def _address_text(value: object) -> str:
 
 
 def _command(value: object) -> str:
+    """Return `value` if it is a non-blank command line without NUL, and otherwise raise a validation error."""
     if not isinstance(value, str) or not value.strip() or "\0" in value:
         raise refuse(f"is {shown(value)}, not a command line", 'Write one such as "pidof haproxy".')
     return value
 
 
 def _user(value: object) -> str:
+    """Return `value` if it has the form `NAME` or `NAME:GROUP`, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@$-]*(:\w[\w.@-]*)?", value):
         raise refuse(f"is {shown(value)}, not a user", 'Write "NAME" or "NAME:GROUP".', trimmed(value))
     return value
 
 
 def _host(value: object) -> str:
+    """Return the host name `value` in lower-case IDNA form without a final dot, or raise a validation error."""
     with suppress(UnicodeError):
         if isinstance(value, str) and re.fullmatch(r"[\w.-]{1,253}", name := value.encode("idna").decode()):
             return name.lower().removesuffix(".")
@@ -95,6 +110,7 @@ def _host(value: object) -> str:
 
 
 def _failback(value: object) -> bool | tuple[str, ...]:
+    """Parse `failback`: a boolean, or a list of nodes, where an empty list is False. Else raise a validation error."""
     if isinstance(value, list) and all(isinstance(node, str) for node in value):
         return tuple(value) or False
     if not isinstance(value, bool):
@@ -103,6 +119,10 @@ def _failback(value: object) -> bool | tuple[str, ...]:
 
 
 def _agent(value: object) -> str:
+    """Return `value` if it names an OCF agent as `PROVIDER:TYPE` or `bin/NAME`.
+
+    Otherwise raise a validation error, which has the canonical form of Pacemaker's spellings.
+    """
     word = r"\w[\w.+-]*"
     if isinstance(value, str) and re.fullmatch(f"(bin/|(?!ocf:){word}:){word}", value, re.ASCII):
         return value
@@ -118,6 +138,7 @@ def _agent(value: object) -> str:
 
 
 def _parameter(value: object) -> str:
+    """Convert an OCF agent's parameter (a string, number or boolean) to text, or raise a validation error."""
     if isinstance(value, int | float):
         return shown(value)
     if not isinstance(value, str) or "\0" in value:
@@ -126,6 +147,7 @@ def _parameter(value: object) -> str:
 
 
 def _secret_file(value: object) -> str:
+    """Return `value` if it is an absolute path, and otherwise raise a validation error."""
     # The value is not repeated: it may be the secret itself.
     if not isinstance(value, str) or not value.startswith("/") or "\0" in value or value != value.strip():
         hint = 'Name the file that has the secret on each node, such as "/etc/shop/password".'
@@ -134,6 +156,9 @@ def _secret_file(value: object) -> str:
 
 
 def _access_logs(value: object) -> tuple[Path, ...]:
+    """Parse one absolute path, or a list of them, into distinct paths. Raise a validation error for patterns or too
+    many.
+    """
     paths = value if isinstance(value, list) else [value]
     verb = "has" if isinstance(value, list) else "is"
     if len(paths) > MAX_ACCESS_LOGS:
@@ -148,6 +173,9 @@ def _access_logs(value: object) -> tuple[Path, ...]:
 
 
 def _ip_words(value: object) -> str:
+    """Return the arguments for `ip route add` or `ip rule add` in `value`, single-spaced, or raise
+    a validation error.
+    """
     words = value.split() if isinstance(value, str) else []
     is_printable = all(word.isprintable() for word in words)
     if not (is_printable and set(words) - {"-6"}) or words[0] in ("ip", "route", "rule", "add"):
@@ -157,24 +185,28 @@ def _ip_words(value: object) -> str:
 
 
 def _backup_command(value: object) -> str:
+    """Return `value` if it is a non-blank backup command without NUL, and otherwise raise a validation error."""
     if not isinstance(value, str) or not value.strip() or "\0" in value:
         raise refuse(f"is {shown(value)}, not a command", """Write one such as 'restic backup "$@"'.""")
     return value
 
 
 def _backup_interval(value: object) -> float:
+    """Parse the time between two backups into seconds. Raise a validation error if it is less than a minute."""
     if (every_s := _duration(value)) < 60:
         raise refuse(f"is {shown(value)}, less than a minute", 'Write one such as "1h" or "24h".')
     return every_s
 
 
 def _time_of_day(value: object) -> str:
+    """Return `value` if it is a time of day as `HH:MM`, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(TIME_OF_DAY, value, re.ASCII):
         raise refuse(f"is {shown(value)}, not a time of day", 'Write one such as "03:30", with the quotes.')
     return value
 
 
 def _proxy_target(value: object) -> tuple[str, int]:
+    """Parse `MODULE:PORT` into the module's name and the port, or raise a validation error."""
     match = re.fullmatch(r"([\w-]+):([0-9]{1,5})", value, re.ASCII) if isinstance(value, str) else None
     if match is None or not 0 < int(match[2]) < 65536:
         raise refuse(f"is {shown(value)}, not a module and a port", 'Write one such as "shop:8000".', trimmed(value))
@@ -182,6 +214,7 @@ def _proxy_target(value: object) -> tuple[str, int]:
 
 
 def _certificate_path(value: object) -> str:
+    """Return `value` if it is a printable absolute path, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"/.*[^/\s]/?", value) or not value.isprintable():
         hint = 'Write one such as "/etc/ssl/shop.pem" or "/etc/letsencrypt/live/example.com".'
         raise refuse(f"is {shown(value)}, not an absolute path", hint, trimmed(value))
@@ -189,6 +222,9 @@ def _certificate_path(value: object) -> str:
 
 
 def _certificate_source(value: object) -> CertificateSource:
+    """Parse an entry of `certificates`: a path, or a table with `certificate` and `key`. Else raise
+    a validation error.
+    """
     if not isinstance(value, dict):
         return CertificateSource(_certificate_path(value))
     if value.keys() != {"certificate", "key"}:
@@ -198,6 +234,10 @@ def _certificate_source(value: object) -> CertificateSource:
 
 
 def _path_prefix(value: object) -> str:
+    """Return the trimmed `value` if it is the beginning of a URL path, without query or wildcard.
+
+    Otherwise raise a validation error.
+    """
     if not isinstance(value, str) or not re.fullmatch(r"/[^?#*]{0,999}", value.strip()) or not value.isprintable():
         hint = 'Write one such as "/reports/", without a query or "*". It covers all paths that begin so.'
         raise refuse(f"is {shown(value)}, not the beginning of a path", hint)
@@ -205,6 +245,7 @@ def _path_prefix(value: object) -> str:
 
 
 def _cookie(value: object) -> str:
+    """Return `value` if it is empty or can name a cookie, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"[\w-]{0,64}", value, re.ASCII):
         raise refuse(f"is {shown(value)}, not the name of a cookie", 'Write one such as "node".', trimmed(value))
     return value

@@ -22,18 +22,18 @@ from farmd.model.refusals import ConnectionLimits
 from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
 
 TLS = "tls"
-"""What a `tcp` check speaks if it is not a database's protocol."""
+"""The value of a `tcp` check's `speaks` that asks for a TLS handshake."""
 MIRROR_PORT = 7800
 """TCP port of a module's mirror unless the file says otherwise; each mirror on a server has its own."""
 MODULE_ACKS = ("strict", "barrier")
 """A module cannot be `async`: it takes over by itself, which must lose no commit."""
 DEFAULT_PRIORITY, MAX_PRIORITY = 100, 254
-"""As in VRRP."""
+"""The default and the highest priority of a node, as in VRRP."""
 BACKUP_EVERY_S = 86400.0
 BACKUP_AT = "03:00"
 BACKUP_TIMEOUT_S = 6 * 3600.0
 PROXY_TIMEOUT_S = 60.0
-"""As nginx waits for its application."""
+"""A proxy's default timeout for its application, the same as nginx's."""
 
 
 class ModuleMode(StrEnum):
@@ -57,7 +57,7 @@ class BootPolicy(StrEnum):
 
 
 class AllFail(StrEnum):
-    """Who gets the clients when the application is sick on every node."""
+    """Who gets the clients when the application is unhealthy on every node."""
 
     KEEP = "keep"
     """The nodes on which it still listens share them: a sick answer may be better than none."""
@@ -75,7 +75,7 @@ class Balance(StrEnum):
 
 
 class MoveConnections(StrEnum):
-    """Which kept connections have to leave a node that loses its clients."""
+    """Which keep-alive connections are moved off a node that loses its clients."""
 
     HTTP = "http"
     ALL = "all"
@@ -116,7 +116,7 @@ class ModuleAction(StrEnum):
 
     @property
     def strength(self) -> int:
-        """Its place in this order."""
+        """The action's rank, from 0 for the weakest."""
         return list(ModuleAction).index(self)
 
 
@@ -140,9 +140,9 @@ class ModuleCheck:
     interval_s: float = 2.0
     timeout_s: float = 2.0
     rise: int = 1
-    """Good looks in a row until the resource is up."""
+    """How many probes in a row must pass for the resource to be up."""
     fall: int = 3
-    """Bad looks in a row until the resource is down. The node gives its clients away at the first one."""
+    """How many probes in a row must fail for the resource to be down. The node drains at the first failure."""
     speaks: str = ""
     """tcp: `postgresql` or `tls` if such a server must answer; "": a connection is enough."""
     status: int | None = None
@@ -185,22 +185,22 @@ class ModuleCheck:
         return f"{self.family or self.kind}.{self.name}"
 
     def endpoint(self) -> tuple[str, int]:
-        """Return the host and port that it asks as a client does; "" and 0 if it looks at something else."""
+        """Return the host and port to which this check connects as a client; "" and 0 for other kinds of check."""
         syntax = CHECK_SYNTAX.get(self.kind)
         return syntax.endpoint(self.target) if syntax and syntax.endpoint else ("", 0)
 
     def argument_words(self) -> list[str]:
-        """custom: the script's arguments, split as a shell does. Raises ValueError."""
+        """Split the arguments of a script check as a shell does. Raises ValueError."""
         if "\0" in (self.arguments or ""):
             raise ValueError("they have a zero byte")
         return shlex.split(self.arguments or "")
 
     def argument_pattern(self) -> re.Pattern[str] | None:
-        """proc: what the command line must contain. Raises re.error."""
+        """Compile the pattern that a process check looks for in command lines; None if it has none. Raises re.error."""
         return None if self.arguments is None else re.compile(self.arguments)
 
     def dns_question(self) -> tuple[str, Address | None]:
-        """dns: the name that is asked for, and the address that is expected. Raises ValueError."""
+        """Return the name that a DNS check asks for, and the address that it expects, if any. Raises ValueError."""
         name = self.target.partition("@")[0]
         name.rstrip(".").encode("idna")
         return name, None if self.text is None else ip_address(self.text)
@@ -218,7 +218,7 @@ class ModuleRule:
 
 
 def floating_rules(vips: Iterable[Address]) -> tuple[ModuleRule, ...]:
-    """The rules of floating VIPs: all ports."""
+    """Return rules that cover all TCP and UDP ports of each of the floating `vips`."""
     return tuple(ModuleRule(f"any-{protocol}", vip, protocol, ALL_PORTS) for vip in vips for protocol in Protocol)
 
 
@@ -238,7 +238,7 @@ class ModuleHook:
 
     command: str
     on: tuple[HookState, ...] = ()
-    """None: at each change, with keepalived's four arguments."""
+    """The states in which it runs. If empty, it runs at each change, with keepalived's four arguments."""
     user: str = ""
     instance: str = ""
     group: str = ""
@@ -268,7 +268,7 @@ class OcfAgent:
 
 @dataclass(frozen=True, slots=True)
 class Safeguards:
-    """What keeps a module from being restarted forever, and its scripts from hanging forever."""
+    """The limits on a module's restarts, and on the run time of its scripts."""
 
     max_loop: int = 3
     """Restarts for a failure within `loop_interval_s`; the next failure stops the module."""
@@ -291,7 +291,7 @@ class BackupSettings:
 
 @dataclass(frozen=True, slots=True)
 class PairConfig:
-    """What a module of mode `mirror` has beside the others. Alike on all nodes."""
+    """The settings that only a module of mode `mirror` has. They are the same on all nodes."""
 
     nodes: tuple[str, ...]
     """Two names; none, before it is known which farm it is in: then the farm's two nodes."""
@@ -385,9 +385,9 @@ class ModuleConfig:
     runs_scripts: bool = True
     """False: a SafeKit module without <user>, whose scripts never run."""
     pair: PairConfig | None = None
-    """Mode `mirror`, and only then."""
+    """The mirror's settings in mode `mirror`; None in the other modes."""
     source: str = "module.toml"
-    """The file in its folder that says all this."""
+    """The module's configuration file, relative to `folder`."""
     shared: tuple[SharedPath, ...] = ()
     floating: bool = False
     """Mode `light`: its VIPs belong to its owner with all protocols, and are at the owner's own MAC address."""
@@ -415,44 +415,48 @@ class ModuleConfig:
 
     @property
     def application_agents(self) -> tuple[OcfAgent, ...]:
-        """The agents that start before its services, and stop after them."""
+        """The OCF agents that belong to the application: they start before its services, and stop after them."""
         return tuple(agent for agent in self.agents if not agent.routes_vip)
 
     @property
     def routing_agents(self) -> tuple[OcfAgent, ...]:
-        """The agents by which a provider routes its VIPs to its owner."""
+        """The OCF agents by which a provider routes the module's VIPs to the node that runs it."""
         return tuple(agent for agent in self.agents if agent.routes_vip)
 
     def priority_of(self, node: str) -> int:
-        """A node's priority, without the weights of checks."""
+        """Return the priority of `node` for this module, without the weights of checks."""
         return self.priorities.get(node, DEFAULT_PRIORITY)
 
     def is_on(self, node: str) -> bool:
-        """Whether it may ever run on `node`."""
+        """Return whether this module may ever run on `node`."""
         return node in self.pair.nodes if self.pair else self.priority_of(node) > 0
 
     def on_node(self, node: str) -> ModuleConfig:
-        """The module without the checks, hooks and routes that are for other nodes."""
-        checks = tuple(one for one in self.checks if node in one.nodes or not one.nodes)
-        hooks = tuple(one for one in self.hooks if node in one.nodes or not one.nodes)
-        routes = tuple(one for one in self.routes if node in one.nodes or not one.nodes)
+        """Return a copy of this module without the checks, hooks and routes that are only for other
+        nodes than `node`.
+        """
+        checks = tuple(check for check in self.checks if node in check.nodes or not check.nodes)
+        hooks = tuple(hook for hook in self.hooks if node in hook.nodes or not hook.nodes)
+        routes = tuple(route for route in self.routes if node in route.nodes or not route.nodes)
         return replace(self, checks=checks, hooks=hooks, routes=routes)
 
     @property
     def named_nodes(self) -> set[str]:
-        """The nodes that its priorities, failback, checks, hooks and routes name."""
+        """The names of all nodes that the module's priorities, failback, checks, hooks and routes mention."""
         failback = self.failback if isinstance(self.failback, tuple) else ()
         lists = [*(check.nodes for check in self.checks), *(hook.nodes for hook in self.hooks)]
         return {*self.priorities, *failback}.union(*lists, *(route.nodes for route in self.routes))
 
     @property
     def has_one_owner(self) -> bool:
-        """Whether it runs on one node at a time, with all of its clients."""
+        """Whether the module runs on one node at a time, which then has all its clients."""
         return self.pair is not None or self.mode is ModuleMode.LIGHT
 
     @property
     def units(self) -> tuple[str, ...]:
-        """Its services, and those that its scripts start: packages of SafeKit name these in checks only."""
+        """The module's systemd units: its services, and those that a SafeKit package's scripts start and its checks
+        name.
+        """
         watched = (
             check.target
             for check in self.checks
@@ -462,7 +466,7 @@ class ModuleConfig:
 
     @property
     def own_units(self) -> tuple[str, ...]:
-        """Those that farmd may kill: its services, and what a package of SafeKit gives its scripts to start and stop.
+        """The units that farmd may kill: the module's services, and those in a SafeKit package's variable `SERVICES`.
 
         A unit that a check only watches may be there for others, too.
         """
@@ -471,12 +475,14 @@ class ModuleConfig:
 
     @property
     def has_group(self) -> bool:
-        """Whether nodes agree on who has it: on who serves its clients, or on where a job runs that must run once."""
+        """Whether the module needs a group in the view: to say who serves its clients, or where its single instance
+        runs.
+        """
         return bool(self.rules or self.proxied_ports) or self.mode is ModuleMode.LIGHT
 
     @property
     def summary(self) -> str:
-        """What it does, in a sentence."""
+        """One sentence on where the module runs, which ports and VIPs it serves, and how many checks it has."""
         ports = sorted({rule.name for rule in self.rules})
         where = "on one node at a time" if self.has_one_owner else "on every node"
         serves = f"serves {', '.join(ports)} on {', '.join(map(str, self.vips))}"
@@ -485,17 +491,20 @@ class ModuleConfig:
 
     @property
     def file(self) -> Path:
-        """The file that says all this."""
+        """The path of the module's configuration file: module.toml or userconfig.xml."""
         return self.folder / self.source
 
     @property
     def scripts(self) -> Path:
-        """The folder of its scripts."""
+        """The module's folder `bin`, which holds its scripts."""
         return self.folder / "bin"
 
 
 def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:
-    """Every service of a module is watched: by its end, which the kernel reports, and every few seconds."""
+    """Return the implicit check for each systemd unit in `services`.
+
+    It notices the unit's end at once, from the kernel, and also polls every ten seconds.
+    """
     return tuple(
         ModuleCheck(CheckKind.SERVICE, unit.removesuffix(".service"), unit, interval_s=10.0, timeout_s=10.0, fall=1)
         for unit in services
@@ -503,11 +512,14 @@ def service_checks(services: Iterable[str]) -> tuple[ModuleCheck, ...]:
 
 
 def agent_checks(agents: Iterable[OcfAgent]) -> tuple[ModuleCheck, ...]:
-    """The monitors of an application's agents. They get their pace when the agents' meta-data are known."""
+    """Return a monitor check for each of the OCF `agents` that does not route a VIP.
+
+    Their intervals and timeouts are set later, when the agents' meta-data are known.
+    """
     return tuple(
-        ModuleCheck(CheckKind.OCF, one.name, one.agent, action=one.action, fall=one.fall)
-        for one in agents
-        if not one.routes_vip
+        ModuleCheck(CheckKind.OCF, agent.name, agent.agent, action=agent.action, fall=agent.fall)
+        for agent in agents
+        if not agent.routes_vip
     )
 
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of a `module.toml`: the inverse of `reader`, and a first one to begin with. Pure.
+"""Writes `module.toml` text, as the inverse of `reader`, and has the starting file for a new module. Pure.
 
-Whoever comes from SafeKit sees a package in the other syntax by it.
+`farmctl module convert` uses it to show a SafeKit package as a module.toml.
 """
 
 from __future__ import annotations
@@ -60,11 +60,11 @@ balance = "load"                        # a slow or failing node gets fewer clie
 
 # Instead of services, or beside them: the scripts bin/start_both and bin/stop_both.
 """
-"""For `farmctl module new`; `{name}` is the module's."""
+"""The file that `farmctl module new` writes; `{name}` is the module's name."""
 
 
 def render_module(module: ModuleConfig) -> str:
-    """A `module.toml` that means the same, without what is the default."""
+    """Serialize `module` as a module.toml, leaving out the values that are defaults."""
     module = without_haproxy(module) if module.proxy else module
     lines = _top_lines(module)
     if module.proxy:
@@ -98,7 +98,7 @@ def render_module(module: ModuleConfig) -> str:
 
 
 def as_plain(module: ModuleConfig) -> ModuleConfig:
-    """A package of SafeKit that only starts the services in its macro SERVICES, with these as its `services`."""
+    """Return a SafeKit `module` with the units of its variable SERVICES as its `services`; unchanged if it has none."""
     services = tuple(re.split(r"[,\s]+", module.environment.get("SERVICES", "").strip(", ")))
     if not any(services):
         return module
@@ -109,7 +109,9 @@ def as_plain(module: ModuleConfig) -> ModuleConfig:
 
 
 def lost_in_toml(module: ModuleConfig) -> Iterator[str]:
-    """What a package of SafeKit does that its `module.toml` does not say; a sentence each."""
+    """Yield a sentence for each behaviour of the SafeKit `module` that changes when it is converted
+    to a module.toml.
+    """
     for check in module.checks:
         if check.goes_on:
             yield f"{check.target} is called once for each check: it must exit with status 0 if everything is fine"
@@ -158,8 +160,8 @@ def _distinct_rules(module: ModuleConfig) -> Iterator[tuple[ModuleRule, object]]
     written = set()
     for rule in module.rules:
         key = (rule.protocol, rule.ports, rule.affinity)
-        meant = [other.vip for other in module.rules if (other.protocol, other.ports, other.affinity) == key]
-        if meant != list(module.vips):
+        rule_vips = [other.vip for other in module.rules if (other.protocol, other.ports, other.affinity) == key]
+        if rule_vips != list(module.vips):
             yield rule, rule.vip
         elif key not in written:
             written.add(key)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`userconfig.xml` as a tree of elements with their places; macros filled in. What they mean is `userconfig`'s.
+"""Parses `userconfig.xml` into a tree of elements with their places, and fills in macros. `reader` interprets it.
 
 The parser is expat. `<!DOCTYPE safe>` is fine; a document type with a subset, and entities, are refused, so no text can
 grow and no file is read. Everything is bounded.
@@ -21,7 +21,7 @@ MAX_DEPTH = 20
 MAX_ELEMENTS = 5000
 _MACRO = re.compile(r"%([A-Za-z_][A-Za-z0-9_]{0,63})%")
 _MAX_MACROS = 10
-"""Macros whose values name macros again."""
+"""The most levels of macros whose values name other macros."""
 _VIP = "VIRTUAL_IP"
 """The macro for a VIP that the file leaves empty, as published packages for mirrors do."""
 _SERVICES = "SERVICES"
@@ -65,22 +65,24 @@ class SafeElement:
         return XmlError(self.line, self.column, cause, next_step)
 
     def every(self, name: str) -> list[SafeElement]:
-        """Its children of that name."""
+        """Return this element's direct children with the tag `name`."""
         return [child for child in self.children if child.name == name]
 
     def first(self, name: str) -> SafeElement | None:
-        """Its first child of that name."""
+        """Return this element's first direct child with the tag `name`, or None."""
         return next(iter(self.every(name)), None)
 
     def walk(self) -> Iterator[SafeElement]:
-        """This element and all below it, in the file's order."""
+        """Yield this element and all its descendants, in the file's order."""
         yield self
         for child in self.children:
             yield from child.walk()
 
 
 def parse_xml(text: str) -> SafeElement:
-    """The root element. Raises XmlError."""
+    """Parse the XML `text`, and return its root element. Raises XmlError, also if it is too large
+    or defines entities.
+    """
     if len(text) > MAX_BYTES:
         raise XmlError(1, 1, f"the file has more than {MAX_BYTES // 1024} KiB", "Check that this is a userconfig.xml.")
     reader = _TreeReader()
@@ -94,7 +96,7 @@ def parse_xml(text: str) -> SafeElement:
 
 
 class _TreeReader:
-    """expat's events to a tree."""
+    """Builds a tree of `SafeElement` from expat's events."""
 
     def __init__(self) -> None:
         self.root: SafeElement | None = None
@@ -108,18 +110,22 @@ class _TreeReader:
         parser.CharacterDataHandler = self._characters
 
     def _validation_error(self, cause: str, next_step: str) -> XmlError:
+        """Return an XmlError at the parser's current position."""
         return XmlError(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
 
     def _doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
+        """Refuse a document type that has an internal subset or refers to an external one."""
         if subset or system or public:
             raise self._validation_error(
                 "the document type has definitions of its own", "Write <!DOCTYPE safe>, or nothing."
             )
 
     def _entity(self, *_: object) -> None:
+        """Refuse any entity declaration, which could expand without bound or read files."""
         raise self._validation_error("entities are not allowed", "Write the text itself, or a <macro>.")
 
     def _start(self, name: str, attributes: dict[str, str]) -> None:
+        """Open a new element below the current one. Raise XmlError if there are too many, or they nest too deeply."""
         self._count += 1
         if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
             raise self._validation_error(
@@ -134,9 +140,11 @@ class _TreeReader:
         self._open.append(element)
 
     def _end(self, _: str) -> None:
+        """Close the innermost open element."""
         self._open.pop()
 
     def _characters(self, text: str) -> None:
+        """Append `text` to the innermost open element, and record the line on which its text begins."""
         element = self._open[-1]
         if not element.text:
             element.text_line = self.parser.CurrentLineNumber
@@ -144,7 +152,7 @@ class _TreeReader:
 
 
 def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
-    """Replace `%NAME%` everywhere in the tree; the macros and their values.
+    """Replace each `%NAME%` in the tree `root`, and return the macros with their values.
 
     What is `given` counts before what the file says, and that before the environment. Raises XmlError for one that
     nobody has defined.
@@ -176,12 +184,15 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
 
 
 def own_macros(root: SafeElement) -> dict[str, str]:
-    """All macros that can be set, with the file's values."""
+    """Return all macros that `--set` can give the tree `root`, with the values that the file has for them."""
     return _lacking(root) | _file_macros(root)
 
 
 def _lacking(root: SafeElement) -> dict[str, str]:
-    """The macros for elements that generic packages lack: their users add those in SafeKit's console."""
+    """Return an empty macro for each of VIP, directory and port whose element the tree `root` needs but lacks.
+
+    Generic packages leave those out, for their users to add in SafeKit's console.
+    """
     names = {element.name for element in root.walk()}
     modes = {_mode(service) for service in root.every("service")}
     lacks = {
@@ -189,12 +200,12 @@ def _lacking(root: SafeElement) -> dict[str, str]:
         _DIRECTORY: "replicated" not in names and "mirror" in modes,
         _PORT: "rule" not in names and "farm" in modes,
     }
-    own = {one.attributes.get("name") for one in root.every("macro")}
-    return {name: "" for name, is_lacking in lacks.items() if is_lacking and name not in own}
+    defined = {macro.attributes.get("name") for macro in root.every("macro")}
+    return {name: "" for name, is_lacking in lacks.items() if is_lacking and name not in defined}
 
 
 def _complete(root: SafeElement, macros: Sequence[str]) -> None:
-    """Add the elements that these macros of `_lacking` stand for."""
+    """Add to each `<service>` in `root` the VIP, directory or rule element that each of `macros` stands for."""
     elements = {
         _VIP: ("vip/interface_list/interface/real_interface/virtual_addr", {"addr": ""}),
         _DIRECTORY: ("rfs/replicated", {"dir": ""}),
@@ -211,12 +222,17 @@ def _complete(root: SafeElement, macros: Sequence[str]) -> None:
 
 
 def _mode(service: SafeElement) -> str:
+    """Return the `mode` attribute of the `<service>` element in its canonical spelling."""
     return spellings.word(service.attributes.get("mode", ""))
 
 
 def _file_macros(root: SafeElement) -> dict[str, str]:
-    """The file's macros with their values; an attribute that packages leave open becomes one, also in the tree."""
-    macros = {one.attributes.get("name", ""): one.attributes.get("value", "") for one in root.every("macro")}
+    """Return the macros of the tree `root` with their values.
+
+    Attributes that packages leave open (VIP, port, only directory, a mirror's nodes) become macros, too: the tree is
+    changed to refer to them.
+    """
+    macros = {macro.attributes.get("name", ""): macro.attributes.get("value", "") for macro in root.every("macro")}
     for element in root.walk():
         if element.name == "virtual_addr" and not element.attributes.get("addr"):
             element.attributes["addr"] = f"%{_VIP}%"
@@ -228,23 +244,24 @@ def _file_macros(root: SafeElement) -> dict[str, str]:
     if len(replicated) == 1 and _DIRECTORY not in macros:
         macros[_DIRECTORY] = replicated[0].attributes.get("dir", "")
         replicated[0].attributes["dir"] = f"%{_DIRECTORY}%"
-    for service in (one for one in root.every("service") if _mode(one) == "mirror"):
+    for service in (candidate for candidate in root.every("service") if _mode(candidate) == "mirror"):
         macros = {_NODES: "", PORT_MACRO: str(MIRROR_PORT)} | macros
         service.attributes |= {"nodes": f"%{_NODES}%", "port": f"%{PORT_MACRO}%"}
     return macros
 
 
 class _MacroFiller:
-    """Puts values in the place of `%NAME%`: `MAX_BYTES` at most in the whole file, or a few lines would fill memory."""
+    """Substitutes macros for `%NAME%`, up to `MAX_BYTES` in the whole file: else a few lines could fill the memory."""
 
     def __init__(self, macros: Mapping[str, str], environment: Mapping[str, str]) -> None:
         self._known = {**environment, **macros}
         self._left = MAX_BYTES
 
     def fill(self, text: str, where: SafeElement) -> str:
-        """`text` with the values of its macros. Raises XmlError."""
+        """Return `text` with its macros expanded, also nested ones. Raises XmlError at the element `where`."""
 
         def value(match: re.Match[str]) -> str:
+            """Return the value of the matched macro. Raise XmlError if it is unknown, or the size limit is exceeded."""
             name = match[1]
             if name not in self._known:
                 cause, step = f'there is no macro "{name}"', f'Add <macro name="{name}" value="..."/>.'
@@ -263,7 +280,7 @@ class _MacroFiller:
 
 
 def render_xml(element: SafeElement, depth: int = 0) -> str:
-    """The tree as text again: what scripts find as `safeconf.xml`."""
+    """Serialize the tree `element` as indented XML, which a module's scripts find as `safeconf.xml`."""
     attributes = "".join(f" {name}={quoteattr(value)}" for name, value in element.attributes.items())
     indent = "  " * depth
     inner = "".join(render_xml(child, depth + 1) for child in element.children)

@@ -14,7 +14,7 @@ from farmd.config.safekit.vocabulary import TAGS, WordEffect
 
 @dataclass(frozen=True, slots=True)
 class Explained:
-    """One word of the file."""
+    """One element or attribute of a userconfig.xml, and its effect in farmd."""
 
     line: int
     word: str
@@ -24,9 +24,10 @@ class Explained:
 
 
 def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
-    """Every word of an unpacked package, and the macros that can be set, with its own values.
+    """Explain each element and attribute of the unpacked `package`, and also return its settable macros with their
+    values.
 
-    Nothing of a file that is not XML: the reader says it, with its place.
+    Both are empty for a file that is not XML, which the reader reports with its place.
     """
     try:
         tree = parse_xml(read_userconfig(package))
@@ -36,7 +37,7 @@ def explain(package: Path) -> tuple[list[Explained], dict[str, str]]:
 
 
 def explain_tree(tree: SafeElement) -> Iterator[Explained]:
-    """Every element and attribute in the file's order. What SafeKit does not know either is left to the reader."""
+    """Yield the effect of every element and attribute in `tree`, in the file's order. Unknown ones are skipped."""
     for element in tree.walk():
         tag = TAGS.get(element.name)
         if tag is None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a SafeKit package for a mirror says of its directories and its two nodes."""
+"""Reads the directories and the two nodes of a SafeKit package for a mirror."""
 
 from __future__ import annotations
 
@@ -16,18 +16,21 @@ _NOBODY = ("alone", "lastprim")
 """Values for the default primary that name no node."""
 
 Wrong = Callable[[SafeElement, str, str], None]
-"""Notes an error: where, cause, next step."""
+"""A callback that records an error: element, cause, next step."""
 
 
 def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
-    """The pair of a `<service mode="mirror">`. Its nodes are the farm's two, unless somebody says."""
-    found = [element for element in service.walk() if element.name == "replicated"]
-    directories = tuple(element.attributes.get("dir", "").rstrip("/") for element in found)
-    for element, path in zip(found, directories, strict=True):
+    """Read the mirror's settings from a `<service mode="mirror">`, and report errors to `wrong`.
+
+    `nodes` stays empty unless it is set, which means the cluster's two nodes.
+    """
+    replicated = [element for element in service.walk() if element.name == "replicated"]
+    directories = tuple(element.attributes.get("dir", "").rstrip("/") for element in replicated)
+    for element, path in zip(replicated, directories, strict=True):
         if not path.startswith("/"):
-            step = "Write its whole path" + " with `--set DIRECTORY=/srv/data`" * (len(found) == 1)
+            step = "Write its whole path" + " with `--set DIRECTORY=/srv/data`" * (len(replicated) == 1)
             wrong(element, f'dir="{path[:60]}" is not a directory', f"{step}.")
-    if not found:
+    if not replicated:
         step = 'Write `--set DIRECTORY=/srv/data`, or add <rfs><replicated dir="..."/>.'
         wrong(service, "nothing says which directories both nodes should have", step)
     nodes = re.findall(r"[^,\s]+", service.attributes.get("nodes", ""))
@@ -41,7 +44,7 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
     return PairConfig(
         nodes=tuple(nodes),
         directories=directories,
-        exclude=tuple(_pattern(one, wrong) for one in service.walk() if one.name == "notreplicated"),
+        exclude=tuple(_pattern(element, wrong) for element in service.walk() if element.name == "notreplicated"),
         port=int(port),
         by_itself=service.attributes.get("failover", "on").strip().lower() != "off",
         default_primary="" if primary in _NOBODY else primary,
@@ -49,7 +52,7 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
 
 
 def _pattern(element: SafeElement, wrong: Wrong) -> str:
-    """What stays on its node, as farmd writes it."""
+    """Convert a `<notreplicated>` element to farmd's exclusion pattern. Report to `wrong` if that is impossible."""
     expression = element.attributes.get("regexpath")
     if expression is None:
         pattern = "/" + element.attributes.get("path", "").strip("/")

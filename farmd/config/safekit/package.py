@@ -46,23 +46,23 @@ _DAMAGE = (
 
 
 def is_package(folder: Path) -> bool:
-    """Whether a module's folder has SafeKit's files."""
+    """Return whether the module in `folder` is a SafeKit package, which has conf/userconfig.xml."""
     return (folder / USERCONFIG).is_file()
 
 
 def load_package(folder: Path) -> SafeModule:
-    """The module in `folder`. Raises ConfigError."""
+    """Load the unpacked SafeKit package in `folder`, with the macros that were set for it. Raises ConfigError."""
     path = folder / USERCONFIG
     return parse_userconfig(read_userconfig(folder), path, folder, read_macros(folder))
 
 
 def read_userconfig(folder: Path) -> str:
-    """The text of a package's userconfig.xml. Raises ConfigError."""
+    """Return the text of the userconfig.xml of the package in `folder`. Raises ConfigError."""
     return decode_anyhow(read_bytes(folder / USERCONFIG, "Add the package again."))
 
 
 def in_utf8(data: bytes) -> bytes:
-    """A userconfig.xml in UTF-8, with a declaration that says so. One that is UTF-8 stays as it is."""
+    """Convert the userconfig.xml `data` to UTF-8, and adjust its XML declaration. UTF-8 is returned unchanged."""
     text = decode_anyhow(data)
     if text.encode() == data.removeprefix(codecs.BOM_UTF8):
         return data
@@ -70,7 +70,7 @@ def in_utf8(data: bytes) -> bytes:
 
 
 def read_macros(folder: Path) -> dict[str, str]:
-    """What the administrator set. Raises ConfigError."""
+    """Return the macros that `--set` gave the package in `folder`; empty if there are none. Raises ConfigError."""
     path = folder / MACROS
     try:
         macros = dict(json.loads(decode_anyhow(read_bytes(path)))) if path.exists() else {}
@@ -80,7 +80,7 @@ def read_macros(folder: Path) -> dict[str, str]:
 
 
 def write_macros(folder: Path, macros: Mapping[str, str]) -> None:
-    """Keep what the administrator set. Raises OSError."""
+    """Store the `macros` from `--set` in macros.json of the package in `folder`. Raises OSError."""
     (folder / MACROS).write_text(json.dumps(dict(macros), indent=2) + "\n")
 
 
@@ -99,8 +99,8 @@ def unpack(package: Path, target: Path) -> None:
                 path = target / name
                 path.parent.mkdir(parents=True, exist_ok=True)
                 with archive.open(entry) as source, path.open("wb") as file:
-                    while some := source.read(4096):  # What the entry says of its size may be a lie.
-                        if (left := left - file.write(some)) < 0:
+                    while chunk := source.read(4096):  # What the entry says of its size may be a lie.
+                        if (left := left - file.write(chunk)) < 0:
                             raise _refused(package, f"it has more than {_MOST_BYTES >> 20} MiB unpacked")
                 path.chmod(0o755 if path.parent == target / "bin" else 0o644)
     except _DAMAGE as error:
@@ -111,7 +111,10 @@ def unpack(package: Path, target: Path) -> None:
 
 
 def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath, zipfile.ZipInfo]:
-    """The files by their paths in the module: without the folders around it, and without what a desktop has added."""
+    """Return the zip's entries by their paths within the module, without enclosing folders and desktop litter.
+
+    Raises ConfigError unless `archive` holds exactly one module.
+    """
     entries = [entry for entry in archive.infolist() if not entry.filename.endswith(("/", "\\"))]
     named = {_inside(package, entry.filename): entry for entry in entries}
     files = {path: entry for path, entry in named.items() if not any(map(_LITTER.fullmatch, path.parts))}
@@ -120,7 +123,7 @@ def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath
     if not tops:
         raise _refused(package, f"it has neither {USERCONFIG} nor {MODULE_FILE}", "Name a zip of a module's folder.")
     top = min(tops, key=lambda path: len(path.parts))
-    if not all(one.is_relative_to(top) for one in tops):
+    if not all(other_top.is_relative_to(top) for other_top in tops):
         raise _refused(package, f"it has several modules: {some_of(sorted(map(str, tops)))}", "Pack each by itself.")
     return {path.relative_to(top): entry for path, entry in files.items() if path.is_relative_to(top)}
 
@@ -129,23 +132,26 @@ def pack(folder: Path, package: Path) -> None:
     """Write the module in `folder` into the new private file `package`, which `unpack` reads. Raises OSError."""
     content = io.BytesIO()
     with zipfile.ZipFile(content, "w", zipfile.ZIP_DEFLATED) as archive:
-        for path in sorted(one for one in folder.rglob("*") if one.is_file()):
+        for path in sorted(entry for entry in folder.rglob("*") if entry.is_file()):
             archive.write(path, path.relative_to(folder))
     create_file(package, content.getvalue())
 
 
 def parse_settings(settings: list[str]) -> dict[str, str]:
-    """`NAME=VALUE` as given on a command line. Raises BadRequest."""
+    """Parse the `NAME=VALUE` options of `--set` into a dict. Raises BadRequest."""
     values = {}
-    for one in settings:
-        name, equal, value = one.partition("=")
+    for setting in settings:
+        name, equal, value = setting.partition("=")
         if not name or not equal:
-            raise NOT_A_MACRO.error(name=one)
+            raise NOT_A_MACRO.error(name=setting)
         values[name.strip()] = value
     return values
 
 
 def _check_entries(package: Path, entries: list[zipfile.ZipInfo]) -> None:
+    """Raise ConfigError if the zip has too many `entries`, or one is a link, encrypted or in an unsupported
+    compression.
+    """
     if len(entries) > _MOST_FILES:
         raise _refused(package, f"it has {len(entries)} files, more than {_MOST_FILES}")
     for entry in entries:
@@ -159,6 +165,7 @@ def _check_entries(package: Path, entries: list[zipfile.ZipInfo]) -> None:
 
 
 def _inside(package: Path, name: str) -> PurePosixPath:
+    """Return the zip entry's `name` as a relative path. Raise ConfigError if it could lead outside of the module."""
     path = PurePosixPath(name.replace("\\", "/"))
     if path.is_absolute() or ".." in path.parts or ":" in name or not path.parts or "\0" in name:
         raise _refused(package, f'"{name[:80]}" would be written outside of the module')
@@ -166,4 +173,5 @@ def _inside(package: Path, name: str) -> PurePosixPath:
 
 
 def _refused(package: Path, cause: str, step: str = "Get the package again from where it came from.") -> ConfigError:
+    """Return a ConfigError about the file `package`."""
     return ConfigError.of_file(package, cause, step)

@@ -57,7 +57,7 @@ _HANDLER = (
 
 @dataclass(frozen=True, slots=True)
 class SafeModule:
-    """What a `userconfig.xml` says, and the tree that scripts find as `safeconf.xml`."""
+    """A parsed SafeKit package: its module, the XML tree that scripts find as `safeconf.xml`, and its macros."""
 
     config: ModuleConfig
     tree: SafeElement
@@ -65,7 +65,10 @@ class SafeModule:
 
 
 def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, str]) -> SafeModule:
-    """The module that `text` describes. `folder` is the module's and gives it its name. Raises ConfigError."""
+    """Parse the userconfig.xml `text` from `path`, with `macros` filled in. Raises ConfigError.
+
+    `folder` is the module's folder, and gives it its name.
+    """
     problems: list[XmlError] = []
     try:
         tree = parse_xml(text)
@@ -77,37 +80,40 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
                 return SafeModule(config, tree, values)
     except XmlError as error:
         problems.append(error)
-    placed = (Problem(str(path), one.line, one.column, one.cause, one.next_step) for one in problems[:MAX_PROBLEMS])
-    raise ConfigError(tuple(naming_characters(one, text) for one in placed))
+    placed = (
+        Problem(str(path), error.line, error.column, error.cause, error.next_step) for error in problems[:MAX_PROBLEMS]
+    )
+    raise ConfigError(tuple(naming_characters(problem, text) for problem in placed))
 
 
 def _vocabulary(tree: SafeElement) -> list[XmlError]:
-    """Elements and attributes that SafeKit does not know, or that farmd cannot do."""
-    found = []
+    """Return errors for the elements and attributes in `tree` that SafeKit does not know, or farmd does not support."""
+    errors = []
     if tree.name != "safe":
         return [tree.validation_error(f"the file begins with <{tree.name}>", "It should be <safe>.")]
     for element in tree.walk():
         tag = TAGS[element.name]
         for child in element.children:
             if child.name not in TAGS or child.name not in tag.children:
-                found.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
-                return found  # What is below it has no meaning.
+                errors.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
+                return errors  # What is below it has no meaning.
         if tag.effect is WordEffect.NOT_HERE:
-            found.append(element.validation_error(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
+            errors.append(element.validation_error(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
             continue
         for name, value in element.attributes.items():
             word = tag.attributes.get(name)
             if word is None:
                 cause = f'<{element.name}> has no attribute "{name[:60]}"'
-                found.append(_unknown(element, name, tuple(tag.attributes), cause))
+                errors.append(_unknown(element, name, tuple(tag.attributes), cause))
             elif word.effect is WordEffect.NOT_HERE and value.lower() not in word.harmless:
-                found.append(
+                errors.append(
                     element.validation_error(f'{name}="{value}" does not work here: {word.says}', "Remove it.")
                 )
-    return found
+    return errors
 
 
 def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlError:
+    """Return the error for an unknown tag or attribute `word` at `element`, with a suggestion from `known`."""
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
     older = " Remove it if it is of an older version of SafeKit." * bool(known)
     return element.validation_error(cause, suggestion(word, known, otherwise) + older)
@@ -117,9 +123,12 @@ _T = TypeVar("_T")
 
 
 class _UserconfigReader:
-    """From a tree whose words are all right to a module. Errors are collected, so that one run shows all."""
+    """Converts an XML tree with valid tags and attributes to a module. It collects errors, so that
+    one run shows all.
+    """
 
     def __init__(self, tree: SafeElement, folder: Path, validation_errors: list[XmlError]) -> None:
+        """Find the tree's only `<service>`, or raise XmlError. Further errors are appended to `validation_errors`."""
         self._folder = folder
         self._validation_errors = validation_errors
         self._empty: set[str] = set()
@@ -128,9 +137,12 @@ class _UserconfigReader:
         if len(services) != 1:
             raise tree.validation_error(f"there are {len(services)} <service> elements", "Write exactly one.")
         self._service = services[0]
-        self._mode = self._choice(self._service, "mode", {one.value: one for one in ModuleMode}, "")
+        self._mode = self._choice(self._service, "mode", {mode.value: mode for mode in ModuleMode}, "")
 
     def module(self) -> ModuleConfig:
+        """Build the module from the `<service>`. Invalid values are recorded as errors, and
+        replaced by placeholders.
+        """
         service, mode = self._service, self._mode
         user, failover = service.first("user"), service.first("failover")
         vips = tuple(dict.fromkeys(self._vips()))
@@ -161,14 +173,16 @@ class _UserconfigReader:
         return config
 
     def _variables(self, user: SafeElement | None) -> Iterator[tuple[str, str]]:
-        for one in () if user is None else user.every("var"):
-            if not one.attributes.get("name"):
-                self._wrong(one, "a <var> has no name", 'Write <var name="..." value="..."/>.')
-            yield one.attributes.get("name", ""), one.attributes.get("value", "")
+        """Yield the name and value of each `<var>` in the `<user>` element, for the scripts' environment."""
+        for variable in () if user is None else user.every("var"):
+            if not variable.attributes.get("name"):
+                self._wrong(variable, "a <var> has no name", 'Write <var name="..." value="..."/>.')
+            yield variable.attributes.get("name", ""), variable.attributes.get("value", "")
 
     # -- who gets which client --------------------------------------------------------------------------------------
 
     def _vips(self) -> Iterator[Address]:
+        """Yield the valid address of each `<virtual_addr>`."""
         for element in self._service.walk():
             if element.name == "virtual_addr":
                 address = self._address(element, "addr")
@@ -176,29 +190,37 @@ class _UserconfigReader:
                     yield address
 
     def _rules(self, vips: tuple[Address, ...]) -> Iterator[ModuleRule]:
-        found = [element for element in self._service.walk() if element.name == "rule"]
-        if not found and vips and any(element.name == "real_interface" for element in self._service.walk()):
+        """Yield a rule for each `<rule>` and each of the `vips` that it covers.
+
+        A `<real_interface>` without any `<rule>` gets all ports.
+        """
+        rule_elements = [element for element in self._service.walk() if element.name == "rule"]
+        if not rule_elements and vips and any(element.name == "real_interface" for element in self._service.walk()):
             for protocol in Protocol:
                 yield from (ModuleRule(f"any-{protocol}", vip, protocol, ALL_PORTS) for vip in vips)
-        for element in found:
+        for element in rule_elements:
             if element.attributes.get("proto", "").lower() == "arp":
                 continue
-            protocol = self._choice(element, "proto", {one.value: one for one in Protocol}, "")
+            protocol = self._choice(element, "proto", {member.value: member for member in Protocol}, "")
             affinity = self._choice(element, "filter", _FILTERS, "")
             port = element.attributes.get("port", "*")
             ports = ALL_PORTS if port == "*" else self._ports(element)
             wanted = element.attributes.get("virtual_addr", "*")
             wanted = spellings.address(wanted) or wanted
-            meant = vips if wanted == "*" else tuple(vip for vip in vips if str(vip) == wanted)
-            if not meant and not self._empty:
+            rule_vips = vips if wanted == "*" else tuple(vip for vip in vips if str(vip) == wanted)
+            if not rule_vips and not self._empty:
                 self._wrong(element, f'there is no VIP "{wanted}"', _ONE_VIP if vips else _FIRST_VIP)
-            yield from (ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, affinity) for vip in meant)
+            yield from (
+                ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, affinity) for vip in rule_vips
+            )
 
     def _ports(self, element: SafeElement) -> range:
+        """Return the `port` attribute of the `<rule>` `element` as a range of one port."""
         port = self._number(element, "port", 0, 1, ALL_PORTS[-1])
         return range(port, port + 1)
 
     def _weights(self) -> dict[str, int]:
+        """Return each node's weight from its `<host power>`. Record an error if the groups' weights differ."""
         groups = [element for element in self._service.walk() if element.name == "group"]
         weights = [
             {
@@ -208,7 +230,7 @@ class _UserconfigReader:
             for group in groups
             for cluster in group.every("cluster") or [SafeElement("cluster", {}, 0, 0)]
         ]
-        if any(one != weights[0] for one in weights):
+        if any(group_weights != weights[0] for group_weights in weights):
             step = "Make a module of each group, with the same VIP."
             self._wrong(groups[1], "its groups have different weights, and a module has one group", step)
         return weights[0] if weights else {}
@@ -216,6 +238,7 @@ class _UserconfigReader:
     # -- checks -----------------------------------------------------------------------------------------------------
 
     def _processes(self) -> Iterator[ModuleCheck]:
+        """Yield a process check for each `<proc>`, or a service check for each unit that it names."""
         for element in self._service.walk():
             if element.name != "proc":
                 continue
@@ -240,9 +263,10 @@ class _UserconfigReader:
                 services=_words(element.attributes.get("restart_services", "")),
                 family="proc",
             )
-            yield from (replace(check, name=_ident(one), target=one) for one in names) if names else (check,)
+            yield from (replace(check, name=_ident(unit), target=unit) for unit in names) if names else (check,)
 
     def _checks(self) -> Iterator[ModuleCheck]:
+        """Yield a check for each element in `<check>`, and an address check for each VIP that does not turn it off."""
         for group in self._service.every("check"):
             for element in group.children:
                 if element.name == "splitbrain":
@@ -252,12 +276,13 @@ class _UserconfigReader:
                 phase = self._phase(element, "when", usual)
                 if phase is not None:
                     yield self._one_check(element, kind, phase)
-        for address in (one for one in self._service.walk() if one.name == "virtual_addr"):
+        for address in (candidate for candidate in self._service.walk() if candidate.name == "virtual_addr"):
             if self._is_on(address, "check", default=True) and (vip := self._address(address, "addr")) is not None:
                 action = ModuleAction.STOPSTART
                 yield ModuleCheck(CheckKind.ADDRESS, str(vip), str(vip), action=action, interval_s=10.0, timeout_s=5.0)
 
     def _one_check(self, element: SafeElement, kind: CheckKind, phase: CheckPhase) -> ModuleCheck:
+        """Convert one `element` of `<check>`, such as `<tcp>` or `<custom>`, to a check with SafeKit's defaults."""
         to = element.first("to") or SafeElement("to", {}, element.line, element.column)
         usual = {CheckKind.SCRIPT: "noaction", CheckKind.ADDRESS: "stopstart"}.get(kind, "restart")
         target = self._target(element, kind, to)
@@ -275,6 +300,7 @@ class _UserconfigReader:
         )
 
     def _target(self, element: SafeElement, kind: CheckKind, to: SafeElement) -> str:
+        """Return what the check `element` tests: a script, a module's name, or the address and port in its `<to>`."""
         if kind is CheckKind.SCRIPT:
             return element.attributes.get("exec", "")
         if kind is CheckKind.MODULE:
@@ -286,13 +312,18 @@ class _UserconfigReader:
         return at_port(str(address), port)
 
     def _phase(self, element: SafeElement, name: str, usual: str) -> CheckPhase | None:
-        """When it runs; None: never."""
+        """Return the check's phase from the attribute `name`, by default `usual`; None if it never
+        runs in this mode.
+        """
         word = element.attributes.get(name, usual)
         if word in _NEVER.get(self._mode, ()):
             return None
         return CheckPhase.BEFORE if word == "pre" else CheckPhase.RUNNING
 
     def _action(self, element: SafeElement, usual: str, phase: CheckPhase) -> ModuleAction:
+        """Return the `action` of the check `element`, by default `usual`. Record an error if it
+        does not fit `phase`.
+        """
         action = self._choice(element, "action", _ACTIONS, usual, _HANDLER)
         if (phase is CheckPhase.BEFORE) != (action is ModuleAction.WAIT) and action is not ModuleAction.NONE:
             step = "A check that runs before the application starts needs action wait. A later check cannot have it."
@@ -300,10 +331,11 @@ class _UserconfigReader:
         return action
 
     def _unique(self, checks: list[ModuleCheck]) -> Iterator[ModuleCheck]:
-        """A check that the file names twice, as a VIP's own and by hand, is one."""
+        """Yield only the first of `checks` for each resource, as when a VIP's own check is also written by hand."""
         yield from {check.resource: check for check in reversed(checks)}.values()
 
     def _check_failover(self, element: SafeElement | None) -> None:
+        """Parse the rules in the `<failover>` element, if there is one, and record a syntax error with its place."""
         if element is None:
             return
         try:
@@ -316,10 +348,11 @@ class _UserconfigReader:
     # -- values -----------------------------------------------------------------------------------------------------
 
     def _wrong(self, element: SafeElement, cause: str, next_step: str) -> None:
+        """Record an error at the place of `element`."""
         self._validation_errors.append(element.validation_error(cause, next_step))
 
     def _is_empty(self, element: SafeElement, name: str) -> bool:
-        """Whether a value is missing because a macro is empty. That is said once, whatever it is used for."""
+        """Return whether the attribute `name` is empty because its macro is. Records one error for each such macro."""
         macro = element.empty.get(name)
         if macro is None:
             return False
@@ -329,6 +362,10 @@ class _UserconfigReader:
         return True
 
     def _choice(self, element: SafeElement, name: str, known: Mapping[str, _T], usual: str, otherwise: str = "") -> _T:
+        """Return the value in `known` for the attribute `name`, by default `usual`.
+
+        For an unknown word, record an error that ends with `otherwise`, and return the first value.
+        """
         word = element.attributes.get(name, usual)
         if (plain := word.strip().lower()) not in known:
             step = suggestion(word, tuple(known), f"It is one of {', '.join(known)}.")
@@ -339,12 +376,16 @@ class _UserconfigReader:
         return known[plain]
 
     def _is_on(self, element: SafeElement, name: str, *, default: bool) -> bool:
+        """Return the attribute `name` of `element` as a boolean: on, yes, off or no."""
         words = {"on": True, "yes": True, "off": False, "no": False}
         return self._choice(element, name, words, "on" if default else "off")
 
     def _number(
         self, element: SafeElement, name: str, usual: int, low: int, high: int, step: str = "Correct it."
     ) -> int:
+        """Return the attribute `name`, by default `usual`, as an integer. Outside `low` to `high`, record an error;
+        return `low`.
+        """
         if self._is_empty(element, name):
             return low
         text = element.attributes.get(name, str(usual)).strip()
@@ -354,6 +395,10 @@ class _UserconfigReader:
         return int(text)
 
     def _seconds(self, element: SafeElement, name: str, usual: str, unit: str = "s") -> float:
+        """Return the attribute `name`, by default `usual`, in seconds. A bare number counts in `unit`.
+
+        For an invalid duration, record an error and return 1.
+        """
         text = element.attributes.get(name, usual)
         try:
             return seconds(spellings.duration(text) or text, unit)
@@ -362,6 +407,7 @@ class _UserconfigReader:
             return 1.0
 
     def _address(self, element: SafeElement, name: str) -> Address | None:
+        """Return the attribute `name` of `element` as an IP address. If it is none, record an error and return None."""
         if self._is_empty(element, name):
             return None
         text = element.attributes.get(name, "").strip("[] ")
@@ -374,6 +420,7 @@ class _UserconfigReader:
             return None
 
     def _pattern(self, element: SafeElement, name: str) -> str | None:
+        """Return the regular expression in the attribute `name`; None if it is unset, or invalid, which is recorded."""
         text = element.attributes.get(name)
         try:
             re.compile(text or "")
@@ -384,8 +431,10 @@ class _UserconfigReader:
 
 
 def _words(text: str) -> tuple[str, ...]:
+    """Split `text` at commas and white space."""
     return tuple(word for word in re.split(r"[,\s]+", text) if word)
 
 
 def _ident(text: str) -> str:
+    """Turn `text` into a valid name for a check, by replacing other characters with hyphens."""
     return re.sub(r"[^A-Za-z0-9.:_-]+", "-", text).strip("-") or "check"

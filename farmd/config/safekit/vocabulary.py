@@ -42,14 +42,17 @@ class SafeTag:
 
 
 def _done(says: str) -> SafeWord:
+    """Describe an attribute that farmd carries out. `says` tells what it does."""
     return SafeWord(WordEffect.DONE, says)
 
 
 def _idle(says: str) -> SafeWord:
+    """Describe an attribute that farmd accepts but ignores. `says` tells why."""
     return SafeWord(WordEffect.IDLE, says)
 
 
 def _not(says: str, *harmless: str) -> SafeWord:
+    """Describe an attribute that farmd refuses unless its value is `harmless`. `says` tells the alternative."""
     return SafeWord(WordEffect.NOT_HERE, says, harmless)
 
 

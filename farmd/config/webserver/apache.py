@@ -96,10 +96,13 @@ def _add_main_site(outline: WebOutline, main: VirtualHost) -> None:
 
 
 def _log_target(target: str, root: Path) -> str:
+    """Return the absolute path of the file that Apache's log `target` writes; a pipe to no fixed
+    file stays as it is.
+    """
     if not target.startswith("|"):
         return absolute(target, root)
-    found = _PIPED_FILE.search(target)
-    return absolute(found[found.lastindex or 0].strip("\\\"'"), root) if found else target
+    piped_file = _PIPED_FILE.search(target)
+    return absolute(piped_file[piped_file.lastindex or 0].strip("\\\"'"), root) if piped_file else target
 
 
 class _ApacheFiles:
@@ -110,7 +113,10 @@ class _ApacheFiles:
         self._defined = dict(environment)
 
     def directives(self, pattern: Path, parents: tuple[str, ...]) -> Iterator[tuple[str, list[str]]]:
-        """Yield the name of each other directive in lower case, with its arguments.
+        """Yield the lower-case name and the arguments of each directive in the files of `pattern`, and in their
+        includes.
+
+        Define and ServerRoot are applied, not yielded. `parents` are the files that are being included already.
 
         Before the directives of included files comes `include`, with their absolute pattern.
         """
@@ -128,6 +134,7 @@ class _ApacheFiles:
                         yield name, words
 
     def _words(self, line: str) -> list[str]:
-        line = re.sub(r"\$\{(\w+)\}", lambda found: self._defined.get(found[1], found[0]), line)
+        """Split a `line` into the directive's lower-case name and its unquoted arguments, with `${NAME}` expanded."""
+        line = re.sub(r"\$\{(\w+)\}", lambda variable: self._defined.get(variable[1], variable[0]), line)
         words = list(map(unquoted, _WORD.findall(line.rpartition(">")[0] if line.startswith("<") else line)))
         return [words[0].lower(), *words[1:]] if words else []

@@ -15,7 +15,9 @@ _PRIVATE_ENDS = (".localhost", ".local", ".internal", ".home.arpa")
 
 
 def read_caddy(config: _Table) -> WebOutline:
-    """Return the outline. Each route of a server is a site, as each block of a Caddyfile becomes one."""
+    """Return the outline of Caddy's JSON `config`. Each route of a server is a site, as each Caddyfile block becomes
+    one.
+    """
     outline = WebOutline()
     http, tls = (config.get("apps", {}).get(name, {}) for name in ("http", "tls"))
     outline.certificates = [file["certificate"] for file in tls.get("certificates", {}).get("load_files", ())]
@@ -39,13 +41,16 @@ def _handlers(routes: Sequence[_Table], path: str = "/") -> Iterator[tuple[str, 
     """Yield each handler, with the beginning of the URL paths that reach it."""
     for route in routes:
         patterns = [pattern for match in route.get("match", ()) for pattern in match.get("path", ())]
-        own = next((pattern.partition("*")[0] for pattern in patterns if pattern.startswith("/")), path)
+        route_path = next((pattern.partition("*")[0] for pattern in patterns if pattern.startswith("/")), path)
         for handler in route.get("handle", ()):
-            yield own, handler
-            yield from _handlers(handler.get("routes", ()), own)
+            yield route_path, handler
+            yield from _handlers(handler.get("routes", ()), route_path)
 
 
 def _add_handler(outline: WebOutline, site: VirtualHost, path: str, handler: _Table) -> None:
+    """Record the document root or the proxy backends of a Caddy `handler` for the URL `path` in
+    `site` and `outline`.
+    """
     root = handler.get("root", "") if handler.get("handler") in ("vars", "file_server") else ""
     if root.startswith("/") and "{" not in root and not path.startswith("/.well-known/"):
         if path == "/" and not site.root:
@@ -60,6 +65,7 @@ def _add_handler(outline: WebOutline, site: VirtualHost, path: str, handler: _Ta
 
 
 def _logs(config: _Table, server: _Table, name: str) -> list[SiteLog]:
+    """Return the access logs that Caddy's `server` writes for the site `name`; empty if it logs none."""
     access = server.get("logs")
     if access is None or name in access.get("skip_hosts", ()):
         return []
@@ -74,7 +80,7 @@ def _logs(config: _Table, server: _Table, name: str) -> list[SiteLog]:
 
 
 def _validates_alone(config: _Table, server: _Table, name: str) -> bool:
-    """Return whether each Caddy asks an authority for the name, and only the one that asks can answer the challenge."""
+    """Return whether each node's Caddy gets its own ACME certificate for `name`, by a challenge only it can answer."""
     automatic = server.get("automatic_https", {})
     if (
         not name
@@ -92,5 +98,7 @@ def _validates_alone(config: _Table, server: _Table, name: str) -> bool:
     for policy in config.get("apps", {}).get("tls", {}).get("automation", {}).get("policies", ()):
         if name in policy.get("subjects", [name]):
             issuers = policy.get("issuers", ())
-            return not any(each.get("module") == "internal" or "dns" in each.get("challenges", {}) for each in issuers)
+            return not any(
+                issuer.get("module") == "internal" or "dns" in issuer.get("challenges", {}) for issuer in issuers
+            )
     return True

@@ -31,6 +31,8 @@ class NginxBuild:
 
 @dataclass(frozen=True, slots=True)
 class _NginxDirective:
+    """A directive of nginx: its name, its arguments, and the directives between its braces."""
+
     name: str
     words: list[str]
     block: list[_NginxDirective]
@@ -63,7 +65,7 @@ def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
 
 
 def _tells_own_scheme(server: _Block, http: _Block) -> bool:
-    """Return the value of `VirtualHost.tells_own_scheme`."""
+    """Return whether the `server` block passes its own scheme to its application, which is wrong behind a proxy."""
     for header, *value in _values(server, "proxy_set_header") or _own(http, "proxy_set_header"):
         if header.lower() == "x-forwarded-proto" and value == ["$scheme"]:
             return True
@@ -76,6 +78,7 @@ def _tells_own_scheme(server: _Block, http: _Block) -> bool:
 
 
 def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]], prefix: Path) -> VirtualHost:
+    """Convert an nginx `server` block to a site. `main_logs` and `main_root` are inherited from the `http` block."""
     site = VirtualHost([name.lower() for words in _own(server, "server_name") for name in words])
     for place, *options in _own(server, "listen") or [["80"]]:
         if "quic" not in options:
@@ -110,7 +113,7 @@ def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]]
 
 
 def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Path) -> list[SiteLog]:
-    """Return the logs of these `access_log` directives."""
+    """Convert the arguments of `access_log` `directives` to logs, with `variables` expanded and paths from `prefix`."""
     logs = []
     for target, *parameters in directives:
         if target == "off":
@@ -127,14 +130,17 @@ def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Pat
 
 
 def _filled(text: str, variables: Mapping[str, str]) -> str:
-    return _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), text)
+    """Replace each `$name` in `text` that `variables` has by its value."""
+    return _VARIABLE.sub(lambda match: variables.get(match[1], match[0]), text)
 
 
 def _blocks(block: _Block, name: str) -> _Block:
+    """Return the directives called `name` that stand directly in `block`, and have a block of their own."""
     return [directive for directive in block if directive.name == name and directive.block]
 
 
 def _locations(block: _Block) -> Iterator[_NginxDirective]:
+    """Yield every `location` in `block`, also the nested ones."""
     for location in _blocks(block, "location"):
         if location.words:
             yield location
@@ -142,16 +148,17 @@ def _locations(block: _Block) -> Iterator[_NginxDirective]:
 
 
 def _own(block: _Block, *names: str) -> list[list[str]]:
-    """Return the arguments of these directives, where they stand in the block itself."""
+    """Return the arguments of each directive called one of `names` that stands directly in `block`."""
     return [directive.words for directive in block if directive.name in names and directive.words]
 
 
 def _values(block: _Block, *names: str) -> list[list[str]]:
-    """Return the arguments of these directives, at any depth."""
+    """Return the arguments of each directive called one of `names` in `block`, at any depth."""
     return _own(block, *names) + [words for directive in block for words in _values(directive.block, *names)]
 
 
 def _read(pattern: Path, folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
+    """Yield the directives of the files that match `pattern`, except `parents`. Relative includes start at `folder`."""
     for path, text in included(pattern, parents):
         yield from _block(_tokens(text), folder, (*parents, path))
 
@@ -160,8 +167,8 @@ def _tokens(text: str) -> Iterator[str]:
     """Yield words, braces and semicolons. A block of Lua comes as an empty one: its syntax is not nginx's."""
     position = 0
     directive = ""
-    while found := _TOKEN.search(text, position):
-        token, position = found[0], found.end()
+    while match := _TOKEN.search(text, position):
+        token, position = match[0], match.end()
         if token.startswith("#"):
             continue
         yield token
@@ -172,15 +179,17 @@ def _tokens(text: str) -> Iterator[str]:
 
 
 def _end_of_lua(text: str, start: int) -> int:
+    """Return the offset just past the brace that closes the Lua block beginning at `start`, or the end of `text`."""
     depth = 1
-    for found in _LUA_TOKEN.finditer(text, start):
-        depth += (found[0] == "{") - (found[0] == "}")
+    for token in _LUA_TOKEN.finditer(text, start):
+        depth += (token[0] == "{") - (token[0] == "}")
         if not depth:
-            return found.end()
+            return token.end()
     return len(text)
 
 
 def _block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
+    """Parse `tokens` up to the closing brace, and yield the directives, with those of included files in their place."""
     words: list[str] = []
     for token in tokens:
         if token == "}":

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What farmd wants to know of a web server's configuration, and what the readers of all servers share.
+"""The outline of a web server's configuration, and the helpers that the readers of all servers share.
 
 The readers refuse nothing and evaluate no condition. They find candidates, and each is tried before it is proposed.
 """
@@ -68,26 +68,28 @@ class VirtualHost:
 
     @property
     def askable_names(self) -> list[str]:
-        """The names that a client can ask for, the plain ones first. A catch-all has none."""
+        """The host names by which a client can request this site, the literal ones first. A catch-all has none."""
         plain = [name.strip(".") for name in self.names]
         from_wildcards = [f"www{name[1:]}" for name in self.names if name.startswith("*.")]
-        found = (name for name in plain + from_wildcards if _NAME.fullmatch(name) and name != "localhost")
-        return list(dict.fromkeys(found))
+        valid_names = (name for name in plain + from_wildcards if _NAME.fullmatch(name) and name != "localhost")
+        return list(dict.fromkeys(valid_names))
 
     @property
     def name(self) -> str:
-        """The name by which it is asked; "" for a catch-all."""
+        """The site's first host name that a client can request; "" for a catch-all."""
         return next(iter(self.askable_names), "")
 
     def has_wildcard_for(self, host: str) -> bool:
-        """Whether a name such as `*.example.com` or `.example.com` fits `host`."""
+        """Return whether one of the site's names, such as `*.example.com` or `.example.com`, matches `host`."""
         return any(fnmatchcase(host, f"*{name}" if name.startswith(".") else name) for name in self.names)
 
     def listen(self, place: str, usual_port: int, *, needs_proxy_header: bool = False) -> None:
-        """Add a place that has an address, a port, or both. A Unix socket is left out."""
-        if found := _PLACE.fullmatch(f"*:{place}" if place.isdecimal() else place):
-            address = found[1].strip("[]")
-            port = usual_port if found[2] in (None, "*") else int(found[2])
+        """Add a listener for `place`: an address, a port, or both. `usual_port` is the default; a Unix socket is
+        skipped.
+        """
+        if parts := _PLACE.fullmatch(f"*:{place}" if place.isdecimal() else place):
+            address = parts[1].strip("[]")
+            port = usual_port if parts[2] in (None, "*") else int(parts[2])
             listener = SiteListener("" if address in _EVERY_ADDRESS else address, port, needs_proxy_header)
             if listener not in self.listeners:
                 self.listeners.append(listener)
@@ -113,10 +115,10 @@ class WebOutline:
     """The headers that it is told to read a client's address from."""
 
     def add_backend(self, target: str) -> None:
-        """Add the socket of an address or URL, if that is on this node."""
-        found = re.search(r"unix:/*(/[^:|$]+)", target) or _LOOPBACK.match(target)
-        if found and found[1] not in self.sockets:
-            self.sockets.append(found[1])
+        """Add the Unix socket or loopback port of the backend `target` to `sockets`. Remote backends are skipped."""
+        local = re.search(r"unix:/*(/[^:|$]+)", target) or _LOOPBACK.match(target)
+        if local and local[1] not in self.sockets:
+            self.sockets.append(local[1])
 
 
 def included(pattern: Path, parents: Sequence[str]) -> Iterator[tuple[str, str]]:
@@ -136,5 +138,7 @@ def unquoted(word: str) -> str:
 
 
 def absolute(path: str, folder: Path) -> str:
-    """Return a path of the configuration, which starts at `folder` if it is relative. An unknown start stays."""
+    """Return the configuration's `path` as an absolute one, relative to `folder`. One that begins with a variable
+    stays.
+    """
     return path if path.startswith("$") else os.path.normpath(folder / re.sub("^/+", "/", path))
