@@ -108,6 +108,6 @@ def _is_system(place: Path) -> bool:
     return any(map(place.is_relative_to, _SYSTEM))
 
 
-def overlap(one: Path, other: Path) -> bool:
+def overlap(path: Path, other: Path) -> bool:
     """Return whether two paths are the same, or one lies inside the other."""
-    return one.is_relative_to(other) or other.is_relative_to(one)
+    return path.is_relative_to(other) or other.is_relative_to(path)

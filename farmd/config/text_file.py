@@ -117,9 +117,9 @@ def _text(text: str) -> str:
     return _LINE_END.sub(_line_end, text.lstrip("\ufeff"))
 
 
-def _line_end(found: re.Match[str]) -> str:
+def _line_end(match: re.Match[str]) -> str:
     """Return the line ends that replace the matched run of CRs: one CRLF if an LF follows, else one LF for each."""
-    return "\r\n" if found[0].endswith("\n") else "\n" * len(found[0])
+    return "\r\n" if match[0].endswith("\n") else "\n" * len(match[0])
 
 
 def _as_declared(data: bytes) -> str | None:

@@ -57,7 +57,7 @@ def tables(text: str, path: FilePath = FilePath("farm.toml")) -> dict[str, Any]:
         raise ConfigError((naming_characters(_syntax_problem(str(error), text, path), text),)) from None
 
 
-def config_error(found: Iterable[ValidationError], text: str, path: FilePath) -> ConfigError:
+def config_error(errors: Iterable[ValidationError], text: str, path: FilePath) -> ConfigError:
     """Build a ConfigError from validation `errors`, each with its line and column in `text`, sorted by place."""
     try:
         tables(text)
@@ -66,7 +66,7 @@ def config_error(found: Iterable[ValidationError], text: str, path: FilePath) ->
     else:
         offsets = _offsets(text)
     problems = []
-    for validation_error in islice(found, MAX_PROBLEMS):
+    for validation_error in islice(errors, MAX_PROBLEMS):
         # A key that is missing is reported at the table that should have it.
         above = (
             (validation_error.path[:depth], EntryPart.VALUE) for depth in range(len(validation_error.path), -1, -1)

@@ -20,7 +20,7 @@ from farmd.base.privacy import private
 from farmd.config.durations import seconds
 from farmd.config.module.values import ModuleConfig, OcfAgent
 from farmd.config.positions import EntryPart, ValidationError
-from farmd.findings.catalogue import ocf as found
+from farmd.findings.catalogue import ocf as ocf_findings
 from farmd.findings.finding import Finding
 
 SHIPPED = Path(__file__).parents[2] / "modules/ocf/shipped"
@@ -164,13 +164,17 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
             meta = _ask(module, agent, path)
             tool = _PACEMAKER.search(path.read_bytes())
         except (OSError, ValueError) as error:
-            warn(found.NO_META_DATA(agent=agent.agent, cause=reason(error) if isinstance(error, OSError) else error))
+            warn(
+                ocf_findings.NO_META_DATA(
+                    agent=agent.agent, cause=reason(error) if isinstance(error, OSError) else error
+                )
+            )
             continue
         yield from _parameter_errors(i, agent, meta)
         if tool:
-            warn(found.ASKS_PACEMAKER(agent=agent.agent, tool=tool[0].decode()))
+            warn(ocf_findings.ASKS_PACEMAKER(agent=agent.agent, tool=tool[0].decode()))
         elif "promote" in meta.timeouts_s:
-            warn(found.NEVER_PROMOTED(agent=agent.agent))
+            warn(ocf_findings.NEVER_PROMOTED(agent=agent.agent))
 
 
 def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[ValidationError]:

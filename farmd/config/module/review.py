@@ -24,7 +24,7 @@ from farmd.config.positions import Place
 from farmd.config.safekit.package import is_package, load_package
 from farmd.config.text_file import decode_anyhow, odd_character, read_bytes
 from farmd.config.toml_text import config_error, read_text
-from farmd.findings.catalogue import files as found
+from farmd.findings.catalogue import files as file_findings
 from farmd.findings.finding import Finding, Severity
 
 Warn = Callable[[Finding], None]
@@ -39,7 +39,7 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
     """
     try:
         if script := windows_script(folder):  # Its other errors would only distract.
-            raise _refusal([found.FOR_WINDOWS(file=f"bin/{script}")], folder)
+            raise _refusal([file_findings.FOR_WINDOWS(file=f"bin/{script}")], folder)
         module = load_any(folder)
         findings = [*_about_values(module), *_about_checks(module), *_about_package(folder), *script_findings(module)]
     except OSError as error:
@@ -63,9 +63,9 @@ def build_fault(check: ModuleCheck) -> Finding | None:
     probe; else None.
     """
     kinds = {
-        CheckKind.SCRIPT: (found.CHECK_ARGUMENTS, check.argument_words, check.arguments),
-        CheckKind.PROCESS: (found.CHECK_PATTERN, check.argument_pattern, check.arguments),
-        CheckKind.DNS: (found.CHECK_QUESTION, check.dns_question, check.target),
+        CheckKind.SCRIPT: (file_findings.CHECK_ARGUMENTS, check.argument_words, check.arguments),
+        CheckKind.PROCESS: (file_findings.CHECK_PATTERN, check.argument_pattern, check.arguments),
+        CheckKind.DNS: (file_findings.CHECK_QUESTION, check.dns_question, check.target),
     }
     if check.kind not in kinds:
         return None
@@ -88,29 +88,31 @@ def check_rules(module: ModuleConfig) -> None:
             name = name.removeprefix(REMOTE)
             if not (name in known or name == CLUSTER or name.startswith("custom.") or name.endswith(("?", "*"))):
                 step = suggestion(name, known, f"Its checks are {listed(known) or 'none'}")
-                raise found.RULE_WITHOUT_CHECK.error(rule=rule.label, module=module.name, check=name, suggestion=step)
+                raise file_findings.RULE_WITHOUT_CHECK.error(
+                    rule=rule.label, module=module.name, check=name, suggestion=step
+                )
 
 
 def _about_values(module: ModuleConfig) -> Iterator[Finding]:
     """Yield findings about a module that does nothing, is too large, or has odd values, variables or directories."""
     file = module.source
     if not (module.pair or module.vips or module.checks or module.hooks or called_scripts(module)):
-        yield found.DOES_NOTHING(file=file)
+        yield file_findings.DOES_NOTHING(file=file)
     if module.vips and not module.rules:
-        yield found.NO_RULE()
+        yield file_findings.NO_RULE()
     if sum(path.stat().st_size for path in module.folder.rglob("*") if path.is_file()) > MOST_BYTES:
-        yield found.TOO_LARGE(file=file, most_kib=MOST_BYTES >> 10)
+        yield file_findings.TOO_LARGE(file=file, most_kib=MOST_BYTES >> 10)
     directories = module.pair.directories if module.pair else ()
     for value in (*(check.target for check in module.checks if check.kind is not CheckKind.COMMAND), *directories):
         if odd := odd_character(value, typographic=False) or "a space at its start or end" * (value != value.strip()):
-            yield found.ODD_VALUE(file=file, value=value[:80], odd=odd)
+            yield file_findings.ODD_VALUE(file=file, value=value[:80], odd=odd)
     for name, value in module.environment.items():
         if not name or "=" in name or "\0" in name + value:
-            yield found.BAD_VARIABLE(file=file, value=name[:80])
+            yield file_findings.BAD_VARIABLE(file=file, value=name[:80])
     try:
         check_directories(module)
     except BadRequest as error:
-        yield found.BAD_DIRECTORIES(file=file, cause=f"{error.subject}: {error.cause}")
+        yield file_findings.BAD_DIRECTORIES(file=file, cause=f"{error.subject}: {error.cause}")
 
 
 def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
@@ -121,7 +123,7 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
         elif fault := target_fault(check, module.source):
             yield fault
         elif odd := odd_character(check.target if check.kind is CheckKind.COMMAND else check.arguments or ""):
-            yield found.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
+            yield file_findings.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
 
 
 def _about_package(folder: Path) -> Iterator[Finding]:
@@ -131,17 +133,17 @@ def _about_package(folder: Path) -> Iterator[Finding]:
     if not is_package(folder):
         return
     if (folder / MODULE_FILE).exists():
-        yield found.TWO_CONFIGURATIONS()
+        yield file_findings.TWO_CONFIGURATIONS()
     package = load_package(folder)
     file = package.config.source
     for element in package.tree.walk():
         when, group = element.attributes.get("when", "both"), element.attributes.get("class", "both")
         if when not in _PHASES:
-            yield found.UNKNOWN_PHASE(file=file, attribute="when", value=when[:80], known=_PHASES)
+            yield file_findings.UNKNOWN_PHASE(file=file, attribute="when", value=when[:80], known=_PHASES)
         if group not in _PHASES and group.strip().lower() in _PHASES:  # Any other word is a class of one's own.
-            yield found.UNKNOWN_PHASE(file=file, attribute="class", value=group[:80], known=_PHASES)
+            yield file_findings.UNKNOWN_PHASE(file=file, attribute="class", value=group[:80], known=_PHASES)
         if element.name == "proc" and not (element.attributes.get("name") or element.attributes.get("nameregex")):
-            yield found.EMPTY_PROCESS(file=file)
+            yield file_findings.EMPTY_PROCESS(file=file)
 
 
 def _traffic_problems(module: ModuleConfig) -> Iterator[Problem]:

@@ -15,7 +15,7 @@ from pathlib import Path
 from farmd.base import programs
 from farmd.config.module.values import CheckKind, ModuleConfig, ModuleMode
 from farmd.config.text_file import decode_anyhow, encoding_of
-from farmd.findings.catalogue import files as found
+from farmd.findings.catalogue import files as file_findings
 from farmd.findings.finding import Finding
 
 _ALWAYS = ("start_both", "stop_both", "prestart", "poststop", "transition", "config", "postconfig")
@@ -47,7 +47,7 @@ def convert_scripts(folder: Path) -> Iterator[Finding]:
             data = path.read_bytes()
             data = data if encoding_of(data) == "utf-8" else decode_anyhow(data).encode()
             path.write_bytes(re.sub(rb"\r+\n|\r", b"\n", data.removeprefix(codecs.BOM_UTF8)))
-            yield found.CONVERTED(file=f"bin/{path.name}", flaws=flaws)
+            yield file_findings.CONVERTED(file=f"bin/{path.name}", flaws=flaws)
 
 
 def windows_script(folder: Path) -> str:
@@ -77,7 +77,7 @@ def script_findings(module: ModuleConfig) -> Iterator[Finding]:
     for check in module.checks:
         if check.kind is CheckKind.SCRIPT and module.scripts / check.target not in called:
             close = get_close_matches(check.target, [path.name for path in present], n=1)
-            kind = found.COMMAND_AS_SCRIPT if " " in check.target else found.NO_SCRIPT
+            kind = file_findings.COMMAND_AS_SCRIPT if " " in check.target else file_findings.NO_SCRIPT
             step = f'Name "{close[0]}", if that is the one' if close else "Put the script there"
             yield kind(file=module.source, check=check.resource, value=check.target[:80], suggestion=step)
     for path in called:
@@ -91,11 +91,11 @@ def _refusals(path: Path, module: ModuleConfig) -> Iterator[Finding]:
     head = _head(path)
     file = str(path.relative_to(module.folder) if path.is_relative_to(module.folder) else path)
     if flaws := _flaws(head):
-        yield found.SAVED_FOR_WINDOWS(file=file, flaws=flaws)
+        yield file_findings.SAVED_FOR_WINDOWS(file=file, flaws=flaws)
     elif not path.stat().st_mode & 0o111:
-        yield found.NOT_EXECUTABLE(file=file)
+        yield file_findings.NOT_EXECUTABLE(file=file)
     elif interpreter := _missing_interpreter(head, module):
-        yield found.NO_INTERPRETER(file=file, interpreter=interpreter[:80])
+        yield file_findings.NO_INTERPRETER(file=file, interpreter=interpreter[:80])
     else:
         yield from _shell_faults(path, file, *_first_line(head))
 
@@ -109,9 +109,9 @@ def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Ite
     if shell not in _SHELLS:
         return
     if argument[:1] not in ("", "-", "+"):
-        yield found.SHELL_ARGUMENT(file=file, argument=argument[:80])
+        yield file_findings.SHELL_ARGUMENT(file=file, argument=argument[:80])
     elif cause := _syntax_error(shell, path):
-        yield found.SHELL_SYNTAX(file=file, shell=shell, cause=cause)
+        yield file_findings.SHELL_SYNTAX(file=file, shell=shell, cause=cause)
 
 
 def _first_line(head: bytes) -> tuple[str, str]:
@@ -193,13 +193,13 @@ def _why_never(path: Path, module: ModuleConfig) -> Finding:
     """Return the finding that explains why the file `path` in the `bin` folder of `module` never runs."""
     file, known = f"bin/{path.name}", CALLED[module.mode]
     if path.name in known:
-        return found.NO_USER(file=file)
+        return file_findings.NO_USER(file=file)
     if path.name in _ANY_MODE:
-        return found.OTHER_MODE(file=file, mode=module.mode, known=known)
+        return file_findings.OTHER_MODE(file=file, mode=module.mode, known=known)
     free = [name for name in known if not (module.scripts / name).exists()]
     if close := get_close_matches(path.name.partition(".")[0].lower(), free, n=1, cutoff=0.8):
-        return found.MISNAMED(file=file, name=close[0])
-    return found.NEVER_RUNS(file=file, known=known)
+        return file_findings.MISNAMED(file=file, name=close[0])
+    return file_findings.NEVER_RUNS(file=file, known=known)
 
 
 def _code(path: Path) -> str:

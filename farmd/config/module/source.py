@@ -18,7 +18,7 @@ from farmd.config.module.review import Warn
 from farmd.config.module.scripts import convert_scripts
 from farmd.config.safekit.package import MACROS, USERCONFIG, in_utf8, is_package, read_macros, unpack, write_macros
 from farmd.config.text_file import decode, read_bytes
-from farmd.findings.catalogue import files as found
+from farmd.findings.catalogue import files as file_findings
 
 PACKAGE_SUFFIX = ".safe"
 """The suffix of SafeKit's packages, and of the zips that `farmctl module package` writes."""
@@ -65,14 +65,14 @@ def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = la
     elif source.suffix.lower() in (PACKAGE_SUFFIX, ".zip") or _is_zip(source):
         unpack(source, target)
     else:
-        raise found.NO_MODULE.error(path=source, is_missing=not os.path.lexists(source))
+        raise file_findings.NO_MODULE.error(path=source, is_missing=not os.path.lexists(source))
     for finding in convert_scripts(target):
         warn(finding)
     _convert_own_file(target, warn)
     if not macros:
         return
     if not is_package(target):
-        raise found.NO_MACROS.error()
+        raise file_findings.NO_MACROS.error()
     write_macros(target, read_macros(target) | dict(macros))
 
 
@@ -126,7 +126,7 @@ def _copy_file(source: Path, target: Path, warn: Warn) -> None:
         others = sorted(entry.name for entry in folder.iterdir() if entry.name not in {*wanted, source.name})
         copy_folder(folder, target, without=others)
         if others:
-            warn(found.LEFT_OUT(file=source.name, names=some_of(others)))
+            warn(file_findings.LEFT_OUT(file=source.name, names=some_of(others)))
     destination.parent.mkdir(parents=True, exist_ok=True)
     destination.write_bytes(data)
 
@@ -141,6 +141,6 @@ def _convert_own_file(target: Path, warn: Warn) -> None:
         try:
             decode(data, path)
         except ConfigError:
-            warn(found.ENCODING_GUESSED(file=name))
+            warn(file_findings.ENCODING_GUESSED(file=name))
     if (plain := in_utf8(data) if name == USERCONFIG else plain_file(name, data)) != data:
         path.write_bytes(plain)

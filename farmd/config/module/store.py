@@ -161,18 +161,18 @@ def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
         text = read_text(farm_toml)
         old, new = text, without_replaced_rules(text, reader.load(farm_toml).modules, name)
 
-    def change(before: str, after: str) -> None:
+    def rewrite(before: str, after: str) -> None:
         """Replace the content of farm.toml by `after`, if it still is `before`."""
         if before != after and read_text(farm_toml) == before:  # Another revision may have come meanwhile.
             with writing(farm_toml, "Run farmctl as root"):
                 replace_file(farm_toml, after.encode())
 
-    change(old, new)
+    rewrite(old, new)
     try:
         yield new != old
     except FarmError as error:
         if error.code in _REFUSALS:
-            change(new, old)
+            rewrite(new, old)
         raise
 
 
@@ -235,14 +235,16 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
 def named_as(source: Path, staged: Path) -> Iterator[None]:
     """Within the `with` block, make each ConfigError about the copy `staged` name the user's own files in `source`."""
 
-    def known(file: Path) -> str:
+    def original_name(file: Path) -> str:
         """Return the user's own path for `file` if it lies in the staged copy; else `file` itself."""
         return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
 
     try:
         yield
     except ConfigError as error:
-        renamed = ConfigError(tuple(replace(problem, file=known(Path(problem.file))) for problem in error.problems))
+        renamed = ConfigError(
+            tuple(replace(problem, file=original_name(Path(problem.file))) for problem in error.problems)
+        )
         renamed.finding, renamed.values = error.finding, error.values
         raise renamed from None
 
