@@ -52,7 +52,7 @@ class RoutingDaemon(StrEnum):
 
     @property
     def show_sessions(self) -> str:
-        """The command with which people list its sessions."""
+        """The command with which an operator lists this daemon's BGP sessions."""
         return "vtysh -c 'show bgp summary'" if self is RoutingDaemon.FRR else "birdc show protocols"
 
 
@@ -71,14 +71,16 @@ class RoutingDaemonClient:
     """Keeps one connection to the daemon that runs. It blocks: use it in a thread."""
 
     def __init__(self, path: Path | None) -> None:
-        """`path`: the daemon's socket; None: one of `SOCKETS`."""
+        """Create a client for the control socket `path`, or for whichever of `SOCKETS` answers if that is None."""
         self._paths = SOCKETS if path is None else (path,)
         self._line: tuple[RoutingDaemon, socket.socket] | None = None
         self._helped: dict[Path, tuple[int, float, int]] = {}
         """For each socket that systemd was asked to connect: when it was made, when that was, and the error or 0."""
 
     def state(self, vips: Sequence[Address]) -> RoutingState:
-        """Raises FarmError if no daemon answers."""
+        """Ask the routing daemon for its BGP sessions, and which of `vips` it exports. Raises FarmError if none
+        answers.
+        """
         daemon, line = self._line = self._line or self._connect()
         try:
             if daemon is RoutingDaemon.FRR:
@@ -90,12 +92,15 @@ class RoutingDaemonClient:
             raise ROUTING_DAEMON_FAILED.error(daemon=daemon.name, cause=cause) from error
 
     def close(self) -> None:
-        """Hang up. The next question connects again."""
+        """Close the connection to the routing daemon. The next question connects again."""
         if self._line is not None:
             self._line[1].close()
         self._line = None
 
     def _connect(self) -> tuple[RoutingDaemon, socket.socket]:
+        """Connect to the first control socket that answers, and return its daemon and the
+        connection. Raises FarmError.
+        """
         causes = []
         for path in self._paths:
             daemon = RoutingDaemon.FRR if path.suffix == ".vty" else RoutingDaemon.BIRD
@@ -113,7 +118,10 @@ class RoutingDaemonClient:
         raise ROUTING_DAEMON_UNREACHABLE.error(cause="; ".join(causes))
 
     def _dial(self, line: socket.socket, path: Path) -> None:
-        """The socket is for the daemon's own group. farmd is not in it, so systemd connects `line` for it."""
+        """Connect `line` to the control socket `path`, with root's help if farmd is denied. Raises OSError.
+
+        The socket is for the daemon's own group. farmd is not in it, so systemd connects `line` for it.
+        """
         line.settimeout(_ANSWER_S)
         try:
             line.connect(str(path))
@@ -128,7 +136,7 @@ class RoutingDaemonClient:
 
 
 def _connect_as_root(line: socket.socket, path: Path) -> int:
-    """Connect `line` with root's rights, and return 0 or the number of the error. Raises OSError."""
+    """Connect `line` to the socket `path` with root's rights, and return 0 or the errno. Raises OSError."""
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as back:
         address = f"/proc/{os.getpid()}/root{folder}/back"  # farmd has a /tmp of its own.
         back.bind(address)
@@ -144,6 +152,7 @@ def _connect_as_root(line: socket.socket, path: Path) -> int:
 
 
 def _ask(line: socket.socket, question: str, end: re.Pattern[bytes]) -> str:
+    """Send `question` on `line`, and return the answer, which is complete when it matches `end`. Raises OSError."""
     line.sendall(question.encode())
     answer = b""
     while not end.search(answer):
@@ -154,27 +163,29 @@ def _ask(line: socket.socket, question: str, end: re.Pattern[bytes]) -> str:
 
 
 def frr_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingState:
-    """`ask` returns bgpd's answer to a command."""
+    """Return FRR's BGP sessions, and which of `vips` it exports. `ask` returns bgpd's answer to a command."""
 
     def show(what: str) -> dict[str, Any]:
-        found: dict[str, Any] = json.loads(ask(f"show bgp {what} json").strip() or "{}")
-        return found
+        """Return the parsed JSON answer to `show bgp WHAT`."""
+        parsed: dict[str, Any] = json.loads(ask(f"show bgp {what} json").strip() or "{}")
+        return parsed
 
-    families = [one for one in show("summary").values() if isinstance(one, dict)]
+    families = [family for family in show("summary").values() if isinstance(family, dict)]
     states = {name: peer["state"] for family in families for name, peer in family.get("peers", {}).items()}
     established = sorted(name for name, state in states.items() if state == "Established")
     down = sorted(name for name, state in states.items() if state != "Established" and "Admin" not in state)
 
     def is_exported(vip: Address) -> bool:
+        """Return whether FRR advertises the host route of `vip` to a neighbour."""
         route = show(f"ipv{vip.version} unicast {vip}/{vip.max_prefixlen}")
         # From FRR 10 on, the neighbours are listed with the best path.
-        return any(one.get("advertisedTo") for one in (route, *route.get("paths", ())))
+        return any(path.get("advertisedTo") for path in (route, *route.get("paths", ())))
 
     return RoutingState(RoutingDaemon.FRR, established, down, frozenset(filter(is_exported, vips)))
 
 
 def bird_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingState:
-    """`ask` returns BIRD's answer to a command, with its codes."""
+    """Return BIRD's BGP sessions, and which of `vips` it exports. `ask` returns BIRD's raw answer to a command."""
     rows = [re.sub(r"^\d{4}.", "", line).split() for line in ask("show protocols").splitlines()]
     sessions = {row[0]: row for row in rows if row[1:2] == ["BGP"]}
     established = sorted(name for name, row in sessions.items() if "Established" in row)
@@ -182,6 +193,7 @@ def bird_state(ask: Callable[[str], str], vips: Sequence[Address]) -> RoutingSta
     down = sorted(name for name, row in sessions.items() if name not in established and row[3] != "down")
 
     def is_exported(vip: Address) -> bool:
+        """Return whether BIRD exports the host route of `vip` in an established session."""
         prefix = f"{vip}/{vip.max_prefixlen}"
         answers = (ask(f"show route {prefix} export '{name}'") for name in established)
         return any(re.search(rf"^(1007-| ){re.escape(prefix)} ", answer, re.MULTILINE) for answer in answers)

@@ -35,19 +35,29 @@ _MOST_FILES, _MOST_BYTES = 1000, 1 << 20
 
 
 def own_folder(unit: str) -> str:
-    """The folder in /etc that is named after `unit`, or "". The instances of a template would share theirs."""
+    """Return the folder in /etc that is named after `unit`, or "".
+
+    An instance of a template unit has none, because the instances would share it.
+    """
     name = unit.removesuffix(".service")
-    folders = [_ETC / one for one in (name, name.removesuffix("-server"), name.removesuffix("d")) if one]
+    folders = [
+        _ETC / folder_name
+        for folder_name in (name, name.removesuffix("-server"), name.removesuffix("d"))
+        if folder_name
+    ]
     return next((str(folder) for folder in folders if folder.is_dir() and "@" not in name), "")
 
 
 def named_in(text: str) -> list[str]:
-    """The paths below /etc in a unit's properties."""
+    """Return the paths below /etc that occur in `text`, which holds a unit's properties."""
     return _IN_ETC.findall(text)
 
 
 def of_init_script(unit: str) -> list[str]:
-    """The unit's init script, and the file with its variables, which an installation script may have written."""
+    """Return the init script of `unit` and its files of variables in /etc; [] if it has no init script.
+
+    An installation script may have written those files.
+    """
     if not (script := systemd.init_script(unit)):
         return []
     variables = (_ETC / folder / Path(script).name for folder in ("default", "sysconfig"))
@@ -55,30 +65,34 @@ def of_init_script(unit: str) -> list[str]:
 
 
 async def ask_packaged(scope: WriteScope, units: Iterable[str]) -> dict[str, str]:
-    """The `digests` of the settings that come with the units' packages and init scripts. Raises as `writes.ask`."""
-    found: dict[str, str] = {}
+    """Return the `digests` of the settings that come with the packages and init scripts of `units`.
+
+    Raises as `writes.ask` does.
+    """
+    by_path: dict[str, str] = {}
     for unit in units:
         package = await package_files.of_unit(unit)
         if places := [*package.settings, *await asyncio.to_thread(of_init_script, unit)]:
-            own = replace(scope, local=[*scope.local, *map(escape, package.foreign)])
-            found |= await writes.ask(__name__, json.dumps(asdict(own)), *map(escape, places))
-    return found
+            unit_scope = replace(scope, local=[*scope.local, *map(escape, package.foreign)])
+            by_path |= await writes.ask(__name__, json.dumps(asdict(unit_scope)), *map(escape, places))
+    return by_path
 
 
 def digests(scope: WriteScope, patterns: Iterable[str]) -> dict[str, str]:
-    """A digest of each file at or below `patterns` that is neither mirrored nor local. Comments do not count."""
+    """Return a digest of each file at or below `patterns` that is neither mirrored nor local, ignoring comments."""
     files = (file for pattern in patterns for path in sorted(glob(pattern)) for file in _files(scope, path))
-    found = {}
+    by_path = {}
     for path in islice(files, _MOST_FILES):
         with may_be_gone(), open(path, "rb") as file:
             lines = [line.strip() for line in file.read(_MOST_BYTES).splitlines()]
             settings = b"\n".join(line for line in lines if line and not line.startswith(b"#"))
             if settings:
-                found[path] = hashlib.sha256(settings).hexdigest()
-    return found
+                by_path[path] = hashlib.sha256(settings).hexdigest()
+    return by_path
 
 
 def _files(scope: WriteScope, path: str) -> Iterator[str]:
+    """Yield the files at or below `path`, without mirrored and local ones and editors' leftovers."""
     if not scope.is_outside(path) or not scope.is_outside(os.path.realpath(path)) or matches(path, _NOT_READ):
         return
     if os.path.isfile(path):

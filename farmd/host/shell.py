@@ -21,7 +21,7 @@ def invocation(command: str, environment: Mapping[str, str], options: str = "-c"
 
 
 def with_variables(command: str, environment: Mapping[str, str]) -> str:
-    """Return a line of a script that runs `command` with these variables. Unlike `env`, it shows them to no user."""
+    """Return a shell line that runs `command` with `environment`. Unlike `env`, it shows the values to no user."""
     names = [name for name in environment if name.isascii() and name.isidentifier()]
     return f"({shlex.join(['export', *(f'{name}={environment[name]}' for name in names)])}; {command})"
 
@@ -29,7 +29,9 @@ def with_variables(command: str, environment: Mapping[str, str]) -> str:
 def launcher(
     command: str, user: str, group: ControlGroup, environment: Mapping[str, str]
 ) -> tuple[list[str], dict[str, str]]:
-    """The arguments and the environment that run `command` in `group`. `user` is `NAME` or `NAME:GROUP`; "": root.
+    """Return the arguments and environment that run the shell `command` as `user` in the control group `group`.
+
+    `user` is `NAME` or `NAME:GROUP`, or "" for root.
 
     The command and the module's name travel in the environment. Among the arguments of a process that waits for the
     command, they would make `pgrep -f haproxy` succeed forever.
@@ -41,5 +43,5 @@ def launcher(
         primary = shlex.quote(primary) if primary else f'"$(id -g {name})"'
         run = f"exec setpriv --reuid={name} --regid={primary} --init-groups /bin/sh -c '{run}'"
     entry = shlex.quote(str(group.path / "cgroup.procs"))
-    names = {**environment, _LAUNCH: f"echo 0 >{entry} && {run}", _COMMAND: command}
-    return ["/bin/sh", "-c", f'eval "${_LAUNCH}"'], names
+    variables = {**environment, _LAUNCH: f"echo 0 >{entry} && {run}", _COMMAND: command}
+    return ["/bin/sh", "-c", f'eval "${_LAUNCH}"'], variables

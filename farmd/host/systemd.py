@@ -107,12 +107,12 @@ class UnitState:
 
     @property
     def runs(self) -> bool:
-        """Whether it is active; a service whose process has ended but that stays active counts as well."""
+        """Whether the unit is active; a service whose process has ended but that stays active counts as well."""
         return self.active in ("active", "reloading")
 
     @property
     def why_not_running(self) -> str:
-        """Why it does not run, as the end of a sentence."""
+        """The reason why the unit does not run, as the end of a sentence."""
         if self.load == "not-found":
             return "is not installed"
         if self.load == "masked":
@@ -127,14 +127,14 @@ class UnitState:
 
 
 def present() -> bool:
-    """Whether systemd runs this server. That of the machine does not count for a node of a lab."""
+    """Return whether systemd manages this server. The machine's systemd does not count for a node of a lab."""
     return _RUNTIME.is_dir() and "FARMD_LAB" not in os.environ
 
 
 def unconfined(
     argv: list[str], description: str, folder: Path, names: Iterable[str], timeout_s: float | None = None
 ) -> list[str]:
-    """The command line that runs `argv` with all rights of root, free of farmd's own restrictions.
+    """Return a command line that runs `argv` with all rights of root, free of farmd's own restrictions.
 
     farmd has only a few capabilities, and its children would inherit that limit. So systemd, if there is one, starts
     the command, with the environment variables `names` and our standard streams: pipes or files, no sockets. The exit
@@ -157,18 +157,21 @@ def unconfined(
 async def run_unconfined(
     argv: list[str], description: str, next_step: str = "See `journalctl`", timeout_s: float | None = None
 ) -> CommandEnd:
-    """Run a short program with all rights of root. Raises as `command.run` does."""
+    """Run the short program `argv` with all rights of root, and return how it ended. Raises as `command.run` does."""
     return await command.run(unconfined(argv, description, Path("/"), (), timeout_s), next_step, timeout_s)
 
 
 def detached(argv: list[str], description: str, unit: str, output: Path | None = None) -> list[str]:
-    """The command line that starts `argv` as `unit` and does not wait. It writes to `output`, or else the journal."""
+    """Return a command line that starts `argv` as the transient `unit`, without waiting for it.
+
+    The program writes to `output`, or else to the journal.
+    """
     redirection = "" if output is None else f"exec >{shlex.quote(str(output))} 2>&1\n"
     return _transient(argv, description, [f"--unit={unit}", f"--property=SyslogIdentifier={unit}"], redirection)
 
 
 def _transient(argv: list[str], description: str, options: list[str], redirection: str) -> list[str]:
-    """The call of `systemd-run` for a shell that runs `redirection` and then becomes `argv`, word for word.
+    """Return the `systemd-run` command for a shell that runs `redirection` and then execs `argv`, word for word.
 
     systemd itself opens and executes none of farmd's files, which SELinux may forbid. On RHEL, `env` leads into
     farmd's own domain. A shell would lead into that of init scripts, whose children may be denied farmd's pipes.
@@ -182,7 +185,7 @@ def _transient(argv: list[str], description: str, options: list[str], redirectio
 
 
 async def show(unit: str) -> UnitState:
-    """What a unit is doing. Raises KernelError if systemd cannot be asked."""
+    """Return the current state of the systemd `unit`. Raises KernelError if systemd cannot be asked."""
     text = await _systemctl("show", f"--property={','.join(_SHOWN)}", "--", unit)
     values = dict(line.split("=", 1) for line in text.splitlines() if "=" in line)
     start_us = max(0, _number(values.get(_ACTIVE)) - _number(values.get(_BEGUN)))
@@ -213,19 +216,22 @@ async def show(unit: str) -> UnitState:
 
 
 def init_script(unit: str) -> str:
-    """The init script from which systemd has made `unit`, or "".
+    """Return the path of the init script from which systemd has generated `unit`, or "".
 
     Such a unit stays active when its daemon has died, and its stop ends only what the script ends.
     """
     with suppress(FileNotFoundError):
         text = (_FROM_INIT_SCRIPTS / f"{unit.removesuffix('.service')}.service").read_text(errors="replace")
-        if found := re.search(r"(?m)^SourcePath=(.*/init\.d/.*)$", text):
-            return found[1]
+        if match := re.search(r"(?m)^SourcePath=(.*/init\.d/.*)$", text):
+            return match[1]
     return ""
 
 
 async def init_script_says_dead(script: str, timeout_s: float) -> bool:
-    """Whether the script's action `status` finds no service. False if it has none. Raises FarmError, OSError."""
+    """Return whether the init script's action `status` reports the service as dead; False if it has no such action.
+
+    Raises FarmError and OSError.
+    """
     if not _HAS_STATUS.search(await asyncio.to_thread(Path(script).read_text, errors="replace")):
         return False
     # Without the variable, the script would ask systemd.
@@ -235,7 +241,7 @@ async def init_script_says_dead(script: str, timeout_s: float) -> bool:
 
 
 async def source_file(unit: str) -> str:
-    """The unit's file or init script; "" if it is not installed. Raises KernelError."""
+    """Return the path of the unit file or init script of `unit`; "" if it is not installed. Raises KernelError."""
     return init_script(unit) or await properties(unit, "FragmentPath")
 
 
@@ -247,7 +253,10 @@ def reload_mark() -> int:
 
 
 async def has_reloaded(mark: int, within_s: float) -> bool:
-    """Wait for the end of a reload that is under way, and return whether there was one since `reload_mark`."""
+    """Wait up to `within_s` for a running `daemon-reload`, and return whether one has ended since `mark`.
+
+    `mark` is an earlier result of `reload_mark`.
+    """
     with suppress(TimeoutError):
         async with asyncio.timeout(within_s):
             while mark:
@@ -259,32 +268,37 @@ async def has_reloaded(mark: int, within_s: float) -> bool:
 
 
 async def starter_at_boot(unit: str) -> str:
-    """What to disable, so that `unit` does not start at boot: itself, or a service that wants it; "" if nothing."""
+    """Return the unit to disable so that `unit` does not start at boot: itself, a service that wants it, or ""."""
     wanting = (await properties(unit, "WantedBy")).split()
-    if init_script(unit) and any(one.endswith(".target") for one in wanting):  # Its state is always "generated".
+    if init_script(unit) and any(
+        dependent.endswith(".target") for dependent in wanting
+    ):  # Its state is always "generated".
         return unit.removesuffix(".service")
-    for name in (unit, *(one for one in wanting if one.endswith(".service"))):
+    for name in (unit, *(dependent for dependent in wanting if dependent.endswith(".service"))):
         if await properties(name, "UnitFileState") == "enabled":
             return name.removesuffix(".service")
     return ""
 
 
 async def siblings_at_boot(starter: str, unit: str) -> list[str]:
-    """The other instances of the template of `unit` that `starter` starts, without `.service`."""
+    """Return the other instances of the template of `unit` that the unit `starter` starts, without `.service`."""
     template, at, _ = unit.partition("@")
     wants = (await properties(starter, "Wants")).split()
-    names = (one.removesuffix(".service") for one in wants if at and one.startswith(f"{template}@"))
-    return sorted(one for one in names if one != unit.removesuffix(".service"))
+    names = (wanted.removesuffix(".service") for wanted in wants if at and wanted.startswith(f"{template}@"))
+    return sorted(name for name in names if name != unit.removesuffix(".service"))
 
 
 async def active_relatives(unit: str, dependency: str, suffix: str) -> list[str]:
-    """The active units with this `suffix` that a property of `unit` lists, such as ConsistsOf. Raises KernelError."""
-    names = sorted(one for one in shlex.split(await properties(unit, dependency)) if one.endswith(suffix))
-    return [one for one in names if (await show(one)).runs]
+    """Return the active units with `suffix` that the property `dependency` of `unit` lists, such as ConsistsOf.
+
+    Raises KernelError.
+    """
+    names = sorted(name for name in shlex.split(await properties(unit, dependency)) if name.endswith(suffix))
+    return [name for name in names if (await show(name)).runs]
 
 
 async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
-    """Have units start at boot, or not. Raises KernelError."""
+    """Enable or disable the start of `units` at boot. Raises KernelError."""
     argv = ["systemctl", "enable" if is_enabled else "disable", "--", *units]
     # For a unit with an init script, systemctl itself writes into /etc.
     end = await run_unconfined(argv, "farmd sets what starts at boot")
@@ -293,53 +307,57 @@ async def set_enabled(units: Sequence[str], *, is_enabled: bool) -> None:
 
 
 async def properties(unit: str, *names: str) -> str:
-    """The values of these properties, one on each line. Raises KernelError."""
+    """Return the values of the properties `names` of `unit`, one on each line. Raises KernelError."""
     return (await _systemctl("show", f"--property={','.join(names)}", "--value", "--", unit)).strip()
 
 
 async def running(pattern: str = "*", state: str = "running") -> list[str]:
-    """The units in this state that fit a pattern such as `postgresql@*`, without `.service`."""
+    """Return the services in `state` that match `pattern`, such as `postgresql@*`, without `.service`."""
     words = ("list-units", "--type=service", f"--state={state}", "--plain", "--no-legend", "--", pattern)
     return [line.split()[0].removesuffix(".service") for line in (await _systemctl(*words)).splitlines() if line]
 
 
 async def services(names: Sequence[str]) -> list[dict[str, str]]:
-    """Return these properties of each loaded service. Raises KernelError."""
-    found = []
+    """Return the properties `names` of each loaded systemd service. Raises KernelError."""
+    all_values = []
     for block in (await _systemctl("show", f"--property={','.join(names)}", "--", "*.service")).split("\n\n"):
         values = dict.fromkeys(names, "")
         for line in block.splitlines():
             name, _, value = line.partition("=")
             values[name] = f"{values[name]} {value}" if values.get(name) else value
-        found.append(values)
-    return found
+        all_values.append(values)
+    return all_values
 
 
 async def programs(unit: str) -> list[str]:
-    """The programs that a unit starts, itself or by a shell. A variable in a path may be anything. Raises FarmError."""
+    """Return the programs that `unit` starts, directly or by a shell. Raises FarmError.
+
+    A variable in a path is taken to match anything.
+    """
     text = await properties(unit, "ExecStart")
     return await asyncio.to_thread(_programs, text)
 
 
 def _programs(text: str) -> list[str]:
-    found = {path for pattern in _PATH.findall(text) for path in glob(_VARIABLE.sub("*", pattern))}
-    return sorted(path for path in found if os.path.isfile(path) and os.access(path, os.X_OK))
+    """Return the executable files that the paths in an ExecStart `text` match, with variables as wildcards."""
+    paths = {path for pattern in _PATH.findall(text) for path in glob(_VARIABLE.sub("*", pattern))}
+    return sorted(path for path in paths if os.path.isfile(path) and os.access(path, os.X_OK))
 
 
 async def last_words(invocation: str) -> str:
-    """Why a service ended, as it said itself in its last run; "" if it said nothing of that kind."""
+    """Return the first error line in the end of the journal of a service's run `invocation`; "" if there is none."""
     written = await _written(invocation, 30)
     cause = next(filter(_NAMES_A_CAUSE.search, written.splitlines()), "")
     return private(cause.strip()[:_MOST_CHARACTERS])
 
 
 async def last_line(invocation: str) -> str:
-    """The last line that a service wrote in this run; "" if it wrote nothing."""
+    """Return the last line that a service logged in its run `invocation`; "" if it logged nothing."""
     return (await _written(invocation, 1)).strip()
 
 
 async def _written(invocation: str, lines: int) -> str:
-    """The last lines that a service wrote itself in this run."""
+    """Return the last `lines` lines that a service itself logged in its run `invocation`."""
     match = f"_SYSTEMD_INVOCATION_ID={invocation}"
     end = await command.run(
         ["journalctl", "--quiet", "--output=cat", f"--lines={lines}", match], "Install systemd's journalctl"
@@ -363,7 +381,7 @@ async def override(unit: str, settings: Mapping[str, str], after: str = "") -> N
 
 
 async def end_override(unit: str) -> None:
-    """Take back what `override` has added to a unit. Raises KernelError."""
+    """Remove the drop-in that `override` has written for `unit`, and reload systemd. Raises KernelError."""
     path = _drop_in(unit)
     try:
         path.unlink()
@@ -375,11 +393,12 @@ async def end_override(unit: str) -> None:
 
 
 def _drop_in(unit: str) -> Path:
+    """Return the path of farmd's runtime drop-in for the service `unit`."""
     return _RUNTIME / f"{unit.removesuffix('.service')}.service.d" / "farmd.conf"
 
 
 def _replaced(path: Path, text: str) -> bool:
-    """Write a file; whether it said something else before."""
+    """Write `text` to the drop-in `path` unless it has that content. Return whether it was written."""
     try:
         if path.exists() and path.read_text() == text:
             return False
@@ -392,7 +411,7 @@ def _replaced(path: Path, text: str) -> bool:
 
 
 async def start(unit: str, timeout_s: float | None = None) -> None:
-    """Start a unit and wait until it is active: as long as the unit allows itself, or less. Raises FarmError."""
+    """Start `unit` and wait until it is active, for `timeout_s` or the unit's own limit. Raises FarmError."""
     try:
         await _job("start", unit, timeout_s)
     except FarmError:
@@ -404,18 +423,18 @@ async def start(unit: str, timeout_s: float | None = None) -> None:
 
 
 async def stop(unit: str, timeout_s: float) -> None:
-    """Stop a unit and wait for its end. Raises FarmError; TimedOut if it is still stopping."""
+    """Stop `unit` and wait for its end. Raises FarmError; TimedOut if it is still stopping after `timeout_s`."""
     await _job("stop", unit, timeout_s)
 
 
 async def restart(unit: str) -> None:
-    """Stop and start a unit, also one that has failed too often. Raises FarmError."""
+    """Restart `unit`, even if it has hit systemd's start limit. Raises FarmError."""
     await _systemctl("reset-failed", "--", unit, checked=False)
     await _job("restart", unit, None)
 
 
 async def begin_reload(units: Sequence[str]) -> bool:
-    """Have units reloaded without waiting for that, and return whether systemd will. A stop under way goes on."""
+    """Ask systemd to reload `units` without waiting, and return whether it will. A stop under way goes on."""
     with suppress(FarmError):
         await _systemctl("reload", "--no-block", "--job-mode=fail", "--", *units)
         return True
@@ -423,13 +442,14 @@ async def begin_reload(units: Sequence[str]) -> bool:
 
 
 async def kill(unit: str) -> None:
-    """End all processes of a unit now."""
+    """Kill all processes of `unit` with SIGKILL."""
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)
     if init_script(unit):  # It would stay active, and the next start would do nothing.
         await _systemctl("stop", "--no-block", "--", unit, checked=False)
 
 
 async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
+    """Run `systemctl VERB` for `unit`. If a start fails, raise an error with the cause from the unit's journal."""
     try:
         await _systemctl(verb, "--", unit, timeout_s=timeout_s)
     except (KernelError, TimedOut) as error:
@@ -441,6 +461,7 @@ async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
 
 
 async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked: bool = True) -> str:
+    """Run systemctl with `arguments`, and return its output. With `checked`, a failure raises KernelError."""
     call = f"systemctl {' '.join(arguments)}"
     step = "On a node without systemd, give the module start and stop scripts instead of `services`"
     try:
@@ -453,10 +474,12 @@ async def _systemctl(*arguments: str, timeout_s: float | None = _CALL_S, checked
 
 
 def _number(text: str | None) -> int:
+    """Return the number in a systemd property's `text`; 0 if it is missing or not a number."""
     return int(text) if text and text.isdigit() else 0
 
 
 def _signal_name(number: int) -> str:
+    """Return the name of the signal `number`, such as SIGKILL."""
     try:
         return signal.Signals(number).name
     except ValueError:

@@ -39,7 +39,7 @@ _BELOW_CODE = ("public", "pub", "web", "webroot", "public_html")
 
 @dataclass(frozen=True, slots=True)
 class WebSurvey:
-    """What was found."""
+    """A web server's sites, and the units behind it."""
 
     outline: WebOutline
     backends: dict[str, bool]
@@ -49,12 +49,18 @@ class WebSurvey:
 
 
 async def survey(ready: str, pid: int) -> WebSurvey:
-    """Examine the server of the ready module `ready`, whose main process is `pid`. Raises as `writes.ask` does."""
+    """Examine the running web server of the template `ready`, whose main process is `pid`, with root's rights.
+
+    Raises as `writes.ask` does.
+    """
     return from_json(WebSurvey, await writes.ask(__name__, ready, str(pid)))
 
 
 def outline_of(ready: str, pid: int) -> WebOutline:
-    """Read the configuration that a server's command line names, or else the distribution's. Raises OSError."""
+    """Read the sites of the web server `pid`, whose template is `ready`, from its configuration. Raises OSError.
+
+    That is the file which its command line names, or else the distribution's.
+    """
     command = _command_of(pid)
     if ready == "caddy":
         return read_caddy(_caddy_config(pid, command))
@@ -72,12 +78,13 @@ def outline_of(ready: str, pid: int) -> WebOutline:
 
 
 def _environment_of(pid: int) -> dict[str, str]:
+    """Return the environment variables of the process `pid`."""
     settings = Path(f"/proc/{pid}/environ").read_text(errors="replace").split("\0")
     return dict(setting.partition("=")[::2] for setting in settings if setting)
 
 
 def _caddy_config(pid: int, command: str) -> dict[str, Any]:
-    """Have Caddy turn its file into JSON, which starts nothing."""
+    """Return the configuration of the Caddy process `pid` as JSON, by `caddy adapt`, which starts nothing."""
     options = dict(re.findall(r" --?(config|adapter)[ =](\S+)", command))
     program = Path(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)"))
     if "config" not in options or not program.name.startswith("caddy"):
@@ -92,7 +99,10 @@ def _caddy_config(pid: int, command: str) -> dict[str, Any]:
 
 
 def _run_like(pid: int, argv: Sequence[str]) -> str:
-    """Run a program with the variables of a process. Never with more rights than that: it may have chosen them."""
+    """Run `argv` with the user, environment and directory of the process `pid`, and return its output.
+
+    The program never gets more rights than that process, which may have chosen those. Raises OSError.
+    """
     lines = Path(f"/proc/{pid}/status").read_text(errors="replace").splitlines()
     status = {name: values.split() for name, _, values in (line.partition(":") for line in lines)}
     done = subprocess.run(
@@ -113,6 +123,7 @@ def _run_like(pid: int, argv: Sequence[str]) -> str:
 
 
 def _nginx_build(pid: int) -> NginxBuild:
+    """Return the prefix and default access log that the nginx process `pid` was built with, from `nginx -V`."""
     program = Path(f"/proc/{pid}/exe")
     if not program.readlink().name.startswith("nginx"):  # A wrapper, to which -V may mean anything.
         return NginxBuild()
@@ -121,20 +132,21 @@ def _nginx_build(pid: int) -> NginxBuild:
 
 
 def unsafe_roots(sites: Sequence[VirtualHost]) -> dict[str, str]:
-    """Return the value of `WebSurvey.unsafe_roots`."""
+    """Return the folders of `sites` that farmd should not share by itself, each with the reason."""
     mounts = MountTable()
     logs = [Path(log.target) for site in sites for log in site.logs + site.part_logs]
-    found = {}
+    reasons = {}
     for site in sites:
         for folder in filter(None, [site.root, *site.part_roots]):
             if why := _why_unsafe(Path(folder), mounts, has_application="/" in site.passed and folder == site.root):
-                found[folder] = why
+                reasons[folder] = why
             elif not Path(folder).is_relative_to(WEB_ROOT) and any(log.is_relative_to(folder) for log in logs):
-                found[folder] = "each node writes its own logs there"
-    return found
+                reasons[folder] = "each node writes its own logs there"
+    return reasons
 
 
 def _why_unsafe(folder: Path, mounts: MountTable, *, has_application: bool) -> str:
+    """Return why farmd should not share a site's `folder` by itself, or "" if it may."""
     real = Path(os.path.realpath(folder))
     if folder.is_relative_to(WEB_ROOT) and real.is_relative_to(os.path.realpath(WEB_ROOT)):
         return ""
@@ -155,30 +167,34 @@ def _why_unsafe(folder: Path, mounts: MountTable, *, has_application: bool) -> s
 
 
 def listening_on(sockets: Sequence[str]) -> Iterator[int]:
-    """Yield the processes that listen on these sockets of an outline."""
-    wanted = {one if one.isdecimal() else os.path.realpath(one) for one in sockets}
+    """Yield the ids of the processes that listen on `sockets`, which are TCP port numbers or Unix socket paths."""
+    wanted = {name if name.isdecimal() else os.path.realpath(name) for name in sockets}
     for line in programs.run(["ss", "-Hlnptx"]).output.splitlines() if wanted else ():
-        if found := re.match(r"(?:\S+\s+){4}(?:(/\S+)|\S+:(\d+))\s", line):
-            place = found[2] or os.path.realpath(found[1])
+        if match := re.match(r"(?:\S+\s+){4}(?:(/\S+)|\S+:(\d+))\s", line):
+            place = match[2] or os.path.realpath(match[1])
             yield from map(int, re.findall(r",pid=(\d+),", line) if place in wanted else ())
 
 
 def _backends(sockets: Sequence[str], shared: Sequence[str]) -> dict[str, bool]:
-    found: dict[str, bool] = {}
+    """Map each unit that listens on one of `sockets` to whether it runs from one of the folders `shared`."""
+    runs_shared_code: dict[str, bool] = {}
     for pid in listening_on(sockets):
         with may_be_gone():
             if unit := re.match(r"/system\.slice/(?:[^/]+\.slice/)*([^/]+)\.service", group_of(pid)):
                 places = f"{os.readlink(f'/proc/{pid}/cwd')}/ {_command_of(pid)}"
-                found[unit[1]] = found.get(unit[1]) or any(f"{folder}/" in places for folder in shared)
-    return found
+                runs_shared_code[unit[1]] = runs_shared_code.get(unit[1]) or any(
+                    f"{folder}/" in places for folder in shared
+                )
+    return runs_shared_code
 
 
 def _command_of(pid: int) -> str:
+    """Return the command line of the process `pid`, with spaces between the arguments."""
     return Path(f"/proc/{pid}/cmdline").read_text(errors="replace").replace("\0", " ")
 
 
 def main() -> None:
-    """Print a `WebSurvey`."""
+    """Examine the web server that the command line names by template and process id, and print the survey as JSON."""
     ready, pid = sys.argv[1:]
     try:
         outline = outline_of(ready, int(pid))

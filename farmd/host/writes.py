@@ -64,7 +64,7 @@ WrittenFile = tuple[str, int]
 
 
 def matches(path: str, patterns: Iterable[str]) -> bool:
-    """Whether one of `patterns` fits `path` or a folder above it. A pattern without a leading slash fits anywhere."""
+    """Return whether one of `patterns` matches `path` or a folder above it. A relative pattern matches anywhere."""
     places = (PurePath(path), *PurePath(path).parents)
     return any(place.match(pattern) for pattern in patterns for place in places)
 
@@ -80,27 +80,30 @@ class WriteScope:
     """Patterns for `matches`."""
 
     def resolved(self) -> WriteScope:
-        """The same with the paths that the kernel reports: it knows no symbolic links."""
-        local = [*self.local, *(os.path.realpath(one) for one in self.local if one.startswith("/"))]
-        return replace(self, mirrored=[os.path.realpath(one) for one in self.mirrored], local=local)
+        """Return this scope with symbolic links resolved, as in the paths that the kernel reports."""
+        local = [*self.local, *(os.path.realpath(pattern) for pattern in self.local if pattern.startswith("/"))]
+        return replace(self, mirrored=[os.path.realpath(folder) for folder in self.mirrored], local=local)
 
     def is_outside(self, path: str) -> bool:
-        """Whether `path` is neither mirrored nor local."""
+        """Return whether `path` is neither mirrored nor declared local."""
         return not any(map(PurePath(path).is_relative_to, self.mirrored)) and not matches(path, self.local)
 
     def processes(self) -> list[int]:
-        """All processes in the groups."""
+        """Return the ids of all processes in the scope's control groups."""
         return [pid for group in self.groups for pid in cgroups.processes_in(cgroups.mount() / group.strip("/"))]
 
 
 def as_root(program: str, *words: str, timeout_s: float | None = None) -> list[str]:
-    """The command line that runs one of farmd's Python modules with all of root's rights."""
+    """Return a command line that runs farmd's Python module `program` with `words`, with all of root's rights."""
     about = "farmd checks an application's files"
     return systemd.unconfined([sys.executable, "-P", "-m", program, *words], about, Path("/"), (), timeout_s)
 
 
 async def ask(program: str, *words: str) -> Any:
-    """What such a program answers. Raises FarmError, and TimeoutError if a disk hangs."""
+    """Run farmd's Python module `program` as root with `words`, and return its JSON answer.
+
+    Raises FarmError, and TimeoutError if a disk hangs.
+    """
     end = await command.run(as_root(program, *words, timeout_s=_ASK_S), "Check farmd's installation", _ASK_S)
     if end.failure:
         raise PROGRAM_FAILED.error(program=program, cause=end.failure)
@@ -108,35 +111,41 @@ async def ask(program: str, *words: str) -> Any:
 
 
 async def ask_open_files(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list[WrittenFile]:
-    """`poll`, for farmd. Raises as `ask` does."""
+    """Run `poll` for `scope` and the `known` files as root, and return its result. Raises as `ask` does."""
     files = await ask(__name__, "look", json.dumps(asdict(scope)), json.dumps(known))
     return [(path, inode) for path, inode in files]
 
 
 def poll(scope: WriteScope, known: Iterable[WrittenFile]) -> list[WrittenFile]:
-    """The files outside the mirror: those of `known` that still exist, and those that are open for writing."""
-    table, found = MountTable(), {}
+    """Return the service's files outside the mirror: those of `known` that still exist, and those open for writing."""
+    table, inodes = MountTable(), {}
     files = [*known, *((path, 0) for path in open_for_writing(scope.processes(), scope.is_outside))]
     for path, inode in files:
         if scope.is_outside(path) and is_on_disk(table, Path(path)):
             with may_be_gone():
-                if (now := path if os.path.lexists(path) else _renamed(path, inode)) and scope.is_outside(now):
-                    found[now] = os.lstat(now).st_ino
-    return list(found.items())
+                if (current_path := path if os.path.lexists(path) else _renamed(path, inode)) and scope.is_outside(
+                    current_path
+                ):
+                    inodes[current_path] = os.lstat(current_path).st_ino
+    return list(inodes.items())
 
 
 def is_on_disk(table: MountTable, path: Path) -> bool:
-    """Whether `path` is on a file system that only this server has, and that outlasts a reboot."""
-    return any(each.mount.kind in _DISKS for each in table.way_to(path)[-1:])
+    """Return whether `path` is on a file system that only this server has, and that outlasts a reboot."""
+    return any(entry.mount.kind in _DISKS for entry in table.way_to(path)[-1:])
 
 
 def _renamed(path: str, inode: int) -> str:
+    """Return the present path of the file with `inode` in the folder of `path`, or "" if it is gone."""
     with os.scandir(os.path.dirname(path)) as entries:
         return next((entry.path for entry in entries if entry.inode() == inode), "")
 
 
 def watch(scope: WriteScope, until_closed: int) -> Iterator[WrittenFile | None]:
-    """Each file that is written outside the mirror; None first, when the watch is in place. Raises OSError."""
+    """Yield each file that the service writes outside the mirror, until the descriptor `until_closed` is readable.
+
+    None comes first, once the watch is in place. Raises OSError.
+    """
     # Without O_NONBLOCK the kernel would wait for another program's lease on the file.
     events = libc.call("fanotify_init", _CLOEXEC, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     held: deque[tuple[float, int]] = deque()
@@ -166,7 +175,9 @@ def watch(scope: WriteScope, until_closed: int) -> Iterator[WrittenFile | None]:
 
 
 def _mark_mounts(events: int, scope: WriteScope) -> None:
-    """Mark mounts, not file systems: the mirror's own writes go through mounts of its own, and must cost nothing.
+    """Have the fanotify descriptor `events` report writes on the disk mounts that the service's processes see.
+
+    Mounts are marked, not file systems: the mirror's own writes go through mounts of its own, and must cost nothing.
 
     A sandboxed service has its own copies of all mounts.
     """
@@ -177,7 +188,7 @@ def _mark_mounts(events: int, scope: WriteScope) -> None:
     for process in namespaces.values():
         with may_be_gone():
             table = MountTable(process)
-            for path in {each.path for each in table.entries if each.is_writable and each.mount.kind in _DISKS}:
+            for path in {entry.path for entry in table.entries if entry.is_writable and entry.mount.kind in _DISKS}:
                 if scope.is_outside(str(path)) and is_on_disk(table, path):
                     with may_be_gone():
                         place = os.fsencode(f"{process}/root{path}")
@@ -185,43 +196,47 @@ def _mark_mounts(events: int, scope: WriteScope) -> None:
 
 
 def _read(events: int, scope: WriteScope) -> list[int]:
-    """Descriptors of the files that the service has written outside the mirror."""
+    """Read the fanotify `events`, and return descriptors of the files that the service wrote outside the mirror."""
     try:
         data = os.read(events, _MOST_EVENTS * _EVENT.size)
     except OSError:  # The kernel could not open that file.
         return []
     # The writers first: they may end at any moment.
     written = [(file, _group_of(pid)) for file, pid in _EVENT.iter_unpack(data) if file >= 0]
-    found = []
+    outside_files = []
     for file, group in written:
         if group:
             with suppress(OSError):  # One event is enough, however busy a log is.
                 libc.call("fanotify_mark", events, _ADD | _IGNORE, _MODIFY, file, None)
         if any(map(PurePath(group).is_relative_to, scope.groups)) and scope.is_outside(_name_of(file)):
-            found.append(file)
+            outside_files.append(file)
         else:
             os.close(file)
-    return found
+    return outside_files
 
 
 def _name_of(file: int) -> str:
-    """The file's last name, even if a newer file has that name by now; "" if it is too long."""
+    """Return the last path of the open `file`, even if it is deleted or replaced by now; "" if it is too long."""
     with suppress(OSError):
         return os.readlink(f"/proc/self/fd/{file}").removesuffix(" (deleted)")
     return ""
 
 
 def _settled(file: int, scope: WriteScope) -> list[WrittenFile]:
-    """Close `file`, and name it unless it is gone. A container's path leads nowhere, or to another file system."""
+    """Close the descriptor `file`, and return its path and inode in a list; [] if it is gone or no longer counts.
+
+    A container's path leads nowhere, or to another file system.
+    """
     with scoped(file), suppress(OSError):
         if scope.is_outside(path := _name_of(file)):
-            about = os.lstat(path)
-            if stat.S_ISREG(about.st_mode) and about.st_dev == os.fstat(file).st_dev:
-                return [(path, about.st_ino)]
+            status = os.lstat(path)
+            if stat.S_ISREG(status.st_mode) and status.st_dev == os.fstat(file).st_dev:
+                return [(path, status.st_ino)]
     return []
 
 
 def _group_of(pid: int) -> str:
+    """Return the control group of the process `pid`, or "" if it has ended."""
     try:
         return cgroups.group_of(pid)
     except (OSError, IndexError):
@@ -229,7 +244,7 @@ def _group_of(pid: int) -> str:
 
 
 def main() -> None:
-    """Answer one question, or watch."""
+    """Carry out `look` or `watch` from the command line, and print the written files as JSON."""
     verb, *words = sys.argv[1:]
     scope = WriteScope(**json.loads(words[0])).resolved()
     try:

@@ -43,7 +43,10 @@ class UpdatedMirror:
         self._services = memory.load(_STATE / "modules" / name).services
 
     async def before(self, arguments: list[str], manager_pid: int) -> None:
-        """dpkg begins a run with these arguments."""
+        """Prepare the mirror for a run of dpkg with `arguments`, if that updates the mirror's application.
+
+        This marks the update, asks for a switchover, and gives a standby scratch directories.
+        """
         if not package_update.manager(self._folder):
             if not await dpkg.worked_on(arguments, await self._packages()):
                 return
@@ -52,11 +55,11 @@ class UpdatedMirror:
             if not self._is_standby():
                 await asyncio.to_thread(self._switch_over)
         if self._is_standby():
-            for each in self._config.directories:
-                await self._give_scratch(Path(each.path), guard_mounts.replica_path(self._folder, each))
+            for directory in self._config.directories:
+                await self._give_scratch(Path(directory.path), guard_mounts.replica_path(self._folder, directory))
 
     async def after(self, dpkg_pid: int) -> None:
-        """dpkg ends a run."""
+        """Undo `before` at the end of a run of dpkg, unless the application's packages are still unconfigured."""
         manager_pid = package_update.manager(self._folder)
         if not manager_pid or (manager_pid != dpkg_pid and await dpkg.unfinished(await self._packages())):
             return
@@ -68,13 +71,17 @@ class UpdatedMirror:
         package_update.end(self._folder)
 
     async def _packages(self) -> set[str]:
+        """Return the packages that bring the module's services, or have files in the mirrored directories."""
         return await dpkg.packages_of(self._services, map(str, self._config.paths))
 
     def _is_standby(self) -> bool:
+        """Return whether this node is the mirror's standby: all its directories are hidden by guard mounts."""
         return all(map(guard_mounts.is_guarded, self._config.paths))
 
     def _switch_over(self) -> None:
-        """Move the module away if its standby can take it. Otherwise the package stops and starts it here."""
+        """Move the module to its standby if that can take it. Otherwise the package stops and
+        starts it on this node.
+        """
         if not self._config.has_module(self._folder):
             return
         client = Client(timeout_s=_ASK_S)
@@ -97,7 +104,10 @@ class UpdatedMirror:
                     return
 
     async def _give_scratch(self, path: Path, replica: Path) -> None:
-        """Settings are copied, so that dpkg finds its configuration files. Data would not fit."""
+        """Mount a writable scratch directory over the guarded `path`, with the owner and mode of `replica`.
+
+        Settings in /etc are copied, so that dpkg finds its configuration files. Data would not fit.
+        """
         if package_update.is_scratch(path):
             return
         notice = (path / guard_mounts.NOTICE).read_text()
@@ -106,23 +116,28 @@ class UpdatedMirror:
         with suppress(OSError):  # Without an agent the replica cannot be read.
             if path.is_relative_to("/etc"):
                 await command.run(["cp", "--archive", "--no-target-directory", str(replica), str(path)], "")
-            about = await asyncio.to_thread(replica.stat)
-            os.chown(path, about.st_uid, about.st_gid)
+            status = await asyncio.to_thread(replica.stat)
+            os.chown(path, status.st_uid, status.st_gid)
             shutil.copymode(replica, path)
 
 
 def _say(text: str) -> None:
+    """Print `text` to standard error, prefixed with "farmd:"."""
     sys.stderr.write(f"farmd: {text}\n")
 
 
 def _about(dpkg_pid: int) -> tuple[list[str], int]:
-    """dpkg's arguments, and the process that lasts as long as the update: apt, or dpkg if a person has called it."""
+    """Return the arguments of the process `dpkg_pid`, and the id of the process that lasts as long as the update.
+
+    That is apt, or dpkg itself if an operator has called it.
+    """
     arguments = os.fsdecode(Path(f"/proc/{dpkg_pid}/cmdline").read_bytes()).split("\0")[1:-1]
     parent = int(Path(f"/proc/{dpkg_pid}/stat").read_bytes().rpartition(b")")[2].split()[1])
     return arguments, parent if "DPKG_FRONTEND_LOCKED" in os.environ else dpkg_pid
 
 
 async def _run(moment: str, dpkg_pid: int) -> None:
+    """Run the hook `moment`, `before` or `after`, for each mirror of this node. Errors are only printed."""
     arguments, manager_pid = _about(dpkg_pid)
     for name in reader.mirror_names(_STATE / "mirrors"):
         try:

@@ -53,7 +53,7 @@ class Kind(StrEnum):
 
 
 def installed_kind() -> Kind | None:
-    """What this server's farmd was installed from; None if it has none."""
+    """Return whether this server's farmd was installed from a .deb, an .rpm or a wheel; None if it has none."""
     try:
         return Kind(_KIND.read_text().strip())
     except (FileNotFoundError, ValueError):
@@ -61,18 +61,18 @@ def installed_kind() -> Kind | None:
 
 
 def note_kind(root: Path, kind: Kind) -> None:
-    """Write what `installed_kind` reads."""
+    """Record below `root` the `kind` of package that farmd was installed from, for `installed_kind`."""
     below(root, HOME).mkdir(parents=True, exist_ok=True)
     below(root, _KIND).write_text(f"{kind}\n")
 
 
 def files() -> dict[Path, Path]:
-    """All files outside `LIBRARIES`: the place of each, and its source."""
+    """Map the installed path of each of farmd's files outside `LIBRARIES` to its source."""
     return FILES | {Path("/usr/lib/systemd/system", unit.name): unit for unit in sorted(_HERE.glob("units/*"))}
 
 
 def below(root: Path, place: Path) -> Path:
-    """`place` in a tree whose top is `root`."""
+    """Return where the absolute path `place` lies in a tree whose top is `root`."""
     return root / place.relative_to("/")
 
 
@@ -98,5 +98,5 @@ def write(root: Path, interpreter: Path, pythons: tuple[str, ...] = PYTHONS) -> 
 
 
 def scriptlet(kind: Kind, steps: str) -> str:
-    """A shell script that runs `steps`, with the functions of `scriptlets.sh`."""
+    """Return a shell script for a package of `kind` that runs `steps`, with the functions of `scriptlets.sh`."""
     return f"#!/bin/sh\nset -e\nkind={kind}\n\n{(_HERE / 'scripts/scriptlets.sh').read_text()}\n{steps}"

@@ -36,7 +36,7 @@ class Package:
 
 
 def read(data: bytes, subject: str) -> Package:
-    """Raises Refused, about `subject`, unless `data` is a whole .deb or .rpm of farmd."""
+    """Parse `data` as a .deb or .rpm of farmd. Raises Refused about `subject` if it is none, or is cut short."""
     try:
         name, package = _deb(data) if data.startswith(_AR) else _rpm(data)
     except EOFError as error:
@@ -49,6 +49,7 @@ def read(data: bytes, subject: str) -> Package:
 
 
 def _deb(data: bytes) -> tuple[str, Package]:
+    """Return the package name and description of the .deb file `data`. Raises EOFError if it is cut short."""
     members: list[slice] = []
     offset = len(_AR)
     while len(members) < 3:  # The format's version, the control files, the data.
@@ -59,7 +60,9 @@ def _deb(data: bytes) -> tuple[str, Package]:
         members.append(slice(start, end))
         offset = end + end % 2
     with tarfile.open(fileobj=io.BytesIO(data[members[1]])) as archive:
-        files = {one.name: file.read() for one in archive if one.isfile() and (file := archive.extractfile(one))}
+        files = {
+            member.name: file.read() for member in archive if member.isfile() and (file := archive.extractfile(member))
+        }
     control = dict(email.message_from_bytes(files["./control"]))
     architecture = {debian: name for name, debian in ARCHITECTURES.items()}.get(control["Architecture"], "")
     sums = hashlib.sha256(files.get("./md5sums", b"")).hexdigest()
@@ -67,6 +70,7 @@ def _deb(data: bytes) -> tuple[str, Package]:
 
 
 def _rpm(data: bytes) -> tuple[str, Package]:
+    """Return the package name and description of the .rpm file `data`."""
     header = rpm.header_of(data)
     (name,), (version,), (architecture,) = map(header.texts, (rpm.Tag.NAME, rpm.Tag.VERSION, rpm.Tag.ARCH))
     return name, Package(Kind.RPM, architecture, version, hashlib.sha256(header.data).hexdigest())

@@ -56,7 +56,9 @@ class Header:
 
     @classmethod
     def at(cls, data: bytes, offset: int) -> Header:
-        """Raises ValueError if none begins there, EOFError if it is cut short."""
+        """Return the RPM header at `offset` of `data`. Raises ValueError if none begins there,
+        EOFError if cut short.
+        """
         if not data.startswith(_MAGIC, offset):
             raise ValueError("no header")
         entries, size = _COUNTS.unpack_from(data, offset + len(_MAGIC))
@@ -66,16 +68,17 @@ class Header:
         return cls(data[offset:end])
 
     def texts(self, tag: Tag) -> list[str]:
-        """The values of an entry of strings. Raises KeyError."""
+        """Return the strings of the header's entry `tag`. Raises KeyError if there is none."""
         _, values, count = self._entry(tag)
         return [text.decode() for text in values.split(b"\0", count)[:count]]
 
     def numbers(self, tag: Tag) -> tuple[int, ...]:
-        """The values of an entry of integers. Raises KeyError."""
+        """Return the integers of the header's entry `tag`. Raises KeyError if there is none."""
         kind, values, count = self._entry(tag)
         return struct.unpack_from(f">{count}{'H' if kind == _INT16 else 'I'}", values)
 
     def _entry(self, wanted: Tag) -> tuple[int, bytes, int]:
+        """Return the type, the bytes from its first value on, and the count of the entry `wanted`. Raises KeyError."""
         start = len(_MAGIC) + _COUNTS.size
         values = start + _COUNTS.unpack_from(self.data, len(_MAGIC))[0] * _ENTRY.size
         for tag, kind, offset, count in _ENTRY.iter_unpack(self.data[start:values]):
@@ -85,7 +88,7 @@ class Header:
 
 
 def header_of(package: bytes) -> Header:
-    """The main header of a package. Raises ValueError if it is none, EOFError if it is cut short."""
+    """Return the main header of the RPM file `package`. Raises ValueError if it is none, EOFError if cut short."""
     signature = Header.at(package, len(_LEAD))
     start = len(_LEAD) + len(_padded(signature.data, 8))
     if start + signature.numbers(Tag.SIZE)[0] > len(package):
@@ -94,7 +97,7 @@ def header_of(package: bytes) -> Header:
 
 
 def pack(header: Header, root: Path) -> bytes:
-    """The package that `header` describes, from its files below `root`. Raises ValueError if one has changed.
+    """Rebuild the RPM file that `header` describes from its files below `root`. Raises ValueError if one has changed.
 
     It is not signed, and its archive is compressed in another way: rpm takes it with --nodigest.
     """
@@ -107,6 +110,9 @@ def pack(header: Header, root: Path) -> bytes:
 
 
 def _archive(header: Header, root: Path) -> Iterator[bytes]:
+    """Yield the cpio archive of the files that `header` lists, read below `root`. Raises ValueError
+    for a changed one.
+    """
     folders = header.texts(Tag.FOLDERS)
     texts = map(header.texts, (Tag.FILE_NAMES, Tag.FILE_LINKS, Tag.FILE_DIGESTS))
     numbers = map(header.numbers, (Tag.FILE_FOLDERS, Tag.FILE_MODES, Tag.FILE_FLAGS, Tag.FILE_SIZES))
@@ -125,12 +131,15 @@ def _archive(header: Header, root: Path) -> Iterator[bytes]:
 
 
 def _member(name: str, inode: int, mode: int, data: bytes) -> bytes:
-    """In cpio's format "newc". rpm takes owners and times from the header."""
+    """Return one file as a member of a cpio archive in the format "newc". rpm takes owners and
+    times from the header.
+    """
     fields = (inode, mode, 0, 0, 1, 0, len(data), 0, 0, 0, 0, len(name.encode()) + 1, 0)
     return _padded(f"070701{''.join(f'{field:08x}' for field in fields)}{name}\0".encode(), 4) + _padded(data, 4)
 
 
 def _padded(data: bytes, multiple: int) -> bytes:
+    """Return `data` padded with zeros to a length that is divisible by `multiple`."""
     return data + bytes(-len(data) % multiple)
 
 

@@ -46,7 +46,10 @@ _PURGERS = {Kind.DEB: "apt-get purge farmd", Kind.RPM: "dnf remove farmd && rm -
 
 
 def ensure(note: Callable[[str], None]) -> None:
-    """For `init` and `join`: install, unless a package has. A developer's clone installs only when it is asked to."""
+    """Install this farmd on the system for `init` and `join`, unless a package has; `note` gets what was done.
+
+    A developer's clone is not installed automatically.
+    """
     is_clone = _FARMD.with_name("pyproject.toml").exists()
     if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_the_replica():
         note(install())
@@ -84,7 +87,7 @@ def install() -> str:
 
 
 def uninstall(*, purge: bool) -> None:
-    """Leave the farm, and remove what `install` has made; with `purge`, configuration and state, too."""
+    """Leave the cluster, and remove what `install` has made; with `purge`, configuration and state, too."""
     _check_may_change(f"Run `{(_PURGERS if purge else _REMOVERS).get(layout.installed_kind() or Kind.WHEEL)}`")
     steps = []
     if layout.installed_kind() is Kind.WHEEL:
@@ -98,6 +101,10 @@ def uninstall(*, purge: bool) -> None:
 
 
 def _check_may_change(step_with_package: str) -> None:
+    """Raise FarmError if farmd was installed from a package, or if the caller is not root.
+
+    `step_with_package` is the advice for the first case.
+    """
     if (kind := layout.installed_kind()) in _REMOVERS:
         raise INSTALLED_FROM_PACKAGE.error(kind=kind, remedy=step_with_package)
     if os.geteuid():
@@ -105,15 +112,20 @@ def _check_may_change(step_with_package: str) -> None:
 
 
 def _has_systemd() -> bool:
+    """Return whether this server was booted with systemd."""
     return Path("/run/systemd/system").is_dir()
 
 
 def _is_the_replica() -> bool:
+    """Return whether the running farmd is the installed copy in `layout.HOME`."""
     return _FARMD.resolve().is_relative_to(layout.HOME)
 
 
 def _interpreter() -> Path:
-    """A Python of this version that the units can run: the libraries were chosen for this version."""
+    """Return a Python of the running version that the confined units can execute. Raises FarmError if there is none.
+
+    The libraries were chosen for this version.
+    """
     for prefix in (sys.base_prefix, "/usr"):
         python = Path(prefix, f"bin/python{_PYTHON}").resolve()
         if python.exists() and not any(map(python.is_relative_to, _HIDDEN)):
@@ -122,7 +134,10 @@ def _interpreter() -> Path:
 
 
 def _check_system_libraries() -> None:
-    """A wheel cannot ask for them, as a package does."""
+    """Raise FarmError if a system library is missing that farmd's compiled modules need.
+
+    A wheel cannot depend on them, as a package does.
+    """
     done = programs.run([sys.executable, "-P", "-c", _COMPILED])
     if done.status:
         cause = done.errors.strip().rpartition("\n")[2]
@@ -130,9 +145,12 @@ def _check_system_libraries() -> None:
 
 
 def _copy_libraries(folder: Path) -> None:
-    """Contents only: owners, modes and SELinux labels of a home folder are wrong here."""
-    own = [file for file in _FARMD.rglob("*") if file.is_file()]
-    files = {file.relative_to(_FARMD.parent): file for file in own}
+    """Copy farmd, its manual and the libraries that it needs into `folder`.
+
+    Only contents are copied: the owners, modes and SELinux labels of a home folder would be wrong there.
+    """
+    farmd_files = [file for file in _FARMD.rglob("*") if file.is_file()]
+    files = {file.relative_to(_FARMD.parent): file for file in farmd_files}
     if not manual().is_relative_to(_FARMD):
         pages = (*manual().rglob("*.md"), *manual().rglob("*.svg"))
         files |= {"farmd/docs" / page.relative_to(manual()): page for page in pages}
@@ -146,7 +164,7 @@ def _copy_libraries(folder: Path) -> None:
 
 
 def _needed(name: str, found: dict[str, metadata.Distribution]) -> dict[str, metadata.Distribution]:
-    """Add to `found` the installed libraries that `name` needs, and those that they need."""
+    """Add to `libraries` the installed distributions that `name` needs, directly or not, and return that dict."""
     for requirement in metadata.requires(name) or ():
         if "extra ==" not in requirement:
             with contextlib.suppress(metadata.PackageNotFoundError):  # It is for another system.
@@ -158,7 +176,10 @@ def _needed(name: str, found: dict[str, metadata.Distribution]) -> dict[str, met
 
 
 def _run(steps: str, command: str) -> None:
-    """Run steps of `scriptlets.sh`. They write to standard error: standard output may be JSON."""
+    """Run the shell `steps` with the functions of `scriptlets.sh`. Raises an error that names `command` on failure.
+
+    They write to standard error, because standard output may be JSON.
+    """
     environment = os.environ | {"PATH": "/usr/sbin:/usr/bin:/sbin:/bin"}
     script = ["sh", "-c", layout.scriptlet(Kind.WHEEL, steps)]
     if subprocess.run(script, env=environment, stdout=sys.stderr, check=False).returncode:

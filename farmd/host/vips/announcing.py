@@ -38,13 +38,16 @@ _FOREVER = 0xFFFFFFFF
 
 
 def has_interfaces() -> bool:
-    """Whether both interfaces are there and switched on. Raises OSError."""
+    """Return whether the interfaces `farmd-vips` and `farmd-bgp` both exist and are up. Raises OSError."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
         return all((carrier_of(name, ask) or (False,))[0] for name in (BGP_HOME, BGP_SIGNAL))
 
 
 def make_interfaces(route: Any) -> None:
-    """For `talk`. Makes what is missing, and switches it on."""
+    """Create the veth pair `farmd-vips` and `farmd-bgp` if it is missing, and bring it up.
+
+    `route` is the pyroute2 `IPRoute` that `talk` passes.
+    """
     attempt(partial(route.link, "add", ifname=BGP_HOME, kind="veth", peer=BGP_SIGNAL), {errno.EEXIST})
     route.link("set", index=number_of(BGP_HOME), linkmode=_STAYS_DORMANT)
     for name in (BGP_HOME, BGP_SIGNAL):
@@ -56,13 +59,13 @@ def make_interfaces(route: Any) -> None:
 
 
 def remove_interfaces(route: Any) -> None:
-    """For `talk`. That withdraws all VIPs."""
+    """Delete the veth pair for BGP, which withdraws all VIPs. `route` is the `IPRoute` that `talk` passes."""
     for index in route.link_lookup(ifname=BGP_HOME):
         attempt(partial(route.link, "del", index=index), GONE)
 
 
 def announced() -> set[Address]:
-    """The VIPs that the routing daemon should announce now. Raises OSError."""
+    """Return the VIPs on `farmd-bgp`, which the routing daemon should announce now. Raises OSError."""
     return {address for address in on_interface(number_of(BGP_SIGNAL)) if not address.is_link_local}
 
 
@@ -84,7 +87,7 @@ def announce(vips: Collection[Address], lifetime_s: int) -> None:
 
 
 def put(index: int, vip: Address, lifetime_s: int = _FOREVER) -> None:
-    """Put a VIP on an interface. Raises OSError.
+    """Add `vip` to the interface `index`, or renew it, with the lifetime `lifetime_s`. Raises OSError.
 
     Scope host in IPv4, and preferred lifetime 0 in IPv6, keep the kernel from choosing a VIP as a source.
     """
@@ -107,5 +110,6 @@ def take_off(interface: str, vip: Address) -> bool:
 
 
 def _address(index: int, vip: Address) -> bytes:
+    """Return the start of a netlink message about the address `vip` on the interface `index`."""
     family, flags, scope = (socket.AF_INET, 0, SCOPE_HOST) if vip.version == 4 else (socket.AF_INET6, _NO_DAD, 0)
     return _MESSAGE.pack(family, vip.max_prefixlen, flags, scope, index) + attribute(_LOCAL, vip.packed)

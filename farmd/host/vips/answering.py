@@ -54,10 +54,13 @@ class AnswerFault:
 
 
 class AnswerWatch:
-    """Repairs what it can, and keeps the rest in `faults`."""
+    """Finds what keeps this host from answering clients. It repairs what it can, and keeps the rest in `faults`."""
 
     def __init__(self, run_dir: Path, report: Callable[[str], None]) -> None:
-        """Goes on with what the last farmd has noted in `run_dir`. `report` gets a sentence if that cannot be read."""
+        """Load the routes and faults that the last farmd has saved in `run_dir`.
+
+        `report` gets a sentence if that file cannot be read.
+        """
         self.faults: tuple[AnswerFault, ...] = ()
         """Those that have lasted."""
         self._since_s: dict[AnswerFault, float] = {}
@@ -84,23 +87,26 @@ class AnswerWatch:
 
     @property
     def is_watching(self) -> bool:
-        """Whether the last `poll` has found something. Otherwise only a change of this host calls for the next."""
+        """Whether the last `poll` has found a fault. If not, only a change of this host calls for the next poll."""
         return bool(self._since_s)
 
     def poll(self, config: FarmConfig, now_s: float) -> list[str]:
-        """Look at this network namespace; returns what was repaired. Raises KernelError."""
+        """Check that this host can answer from its VIPs, update `faults`, and return the repairs made.
+
+        Raises KernelError.
+        """
         with refusals("routes"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-            found = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
-            found += self._of_routers(config)
+            current = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
+            current += self._of_routers(config)
             is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         # Routes may go with a link. Their time to come back begins when it is up again.
-        self._since_s |= {one: now_s - 2 * _BELIEVE_S for one in found if one.text in self._inherited}
-        found = [one for one in found if is_up or one in self.faults or one.text in self._inherited]
+        self._since_s |= {fault: now_s - 2 * _BELIEVE_S for fault in current if fault.text in self._inherited}
+        current = [fault for fault in current if is_up or fault in self.faults or fault.text in self._inherited]
         self._inherited = set()
-        self._since_s = {one: self._since_s.get(one, now_s) for one in found}
-        self.faults = tuple(one for one, since_s in self._since_s.items() if now_s - since_s >= _BELIEVE_S)
+        self._since_s = {fault: self._since_s.get(fault, now_s) for fault in current}
+        self.faults = tuple(fault for fault, since_s in self._since_s.items() if now_s - since_s >= _BELIEVE_S)
         self._note()
-        self._tried &= set(found)
+        self._tried &= set(current)
         changes = []
         for fault, since_s in self._since_s.items():
             if fault in self._tried or now_s - since_s < _REPAIR_S:
@@ -115,13 +121,15 @@ class AnswerWatch:
         return changes
 
     def _note(self) -> None:
+        """Save the VIPs that have had routes back, and the lasting faults, for the next farmd."""
         near, far = sorted(map(str, self._had_neighbours)), sorted(map(str, self._had_router))
-        if (text := json.dumps([near, far, [one.text for one in self.faults]])) != self._noted:
+        if (text := json.dumps([near, far, [fault.text for fault in self.faults]])) != self._noted:
             with suppress(OSError):  # The next poll tries again.
                 replace_file(self._path, text.encode())
                 self._noted = text
 
     def _of_links(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
+        """Yield the faults of the service interfaces: a VIP's network without filter, ARP off, or IPv6 off."""
         if not config.filters:
             return  # A balancer outside may bring clients by a tunnel.
         for error in unfiltered.unfiltered(config).values():  # Never sure: clients may come by the named card.
@@ -139,9 +147,10 @@ class AnswerWatch:
             yield AnswerFault(text, step, is_sure=True)
 
     def _of_vips(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
-        there = places()
-        taken = set(map(int, there))
-        for vip in (vip for vip in config.host_vips if vip in there):
+        """Yield the routing faults of the VIPs: no local route, or no route back to the clients any more."""
+        local_addresses = places()
+        taken = set(map(int, local_addresses))
+        for vip in (vip for vip in config.host_vips if vip in local_addresses):
             if (inward := way(vip)) is not KernelWay.LOCAL:
                 text = f"the kernel has no local route for VIP {vip}, so its clients get no answer from this node"
                 step = "See `ip rule` and `ip route show table local`"
@@ -149,7 +158,7 @@ class AnswerWatch:
                     step += ", and remove what drops packets for the VIP"
                 yield AnswerFault(text, step, is_sure=config.filters, unrouted=vip)
                 continue
-            beside = map(int(vip).__xor__, range(1, len(there) + 2))
+            beside = map(int(vip).__xor__, range(1, len(local_addresses) + 2))
             nearby = (way(type(vip)(number), vip) for number in beside if number not in taken)
             near, far = next(nearby), way(FAR[vip.version], vip)
             if near is KernelWay.NEIGHBOUR:
@@ -172,7 +181,10 @@ class AnswerWatch:
                 yield AnswerFault(text, step + _or_forget(config))
 
     def _of_routers(self, config: FarmConfig) -> Iterator[AnswerFault]:
-        """Never sure: a router that is down is silent for all nodes, and only the probes compare them."""
+        """Yield a fault for each router for the VIPs' clients that does not answer.
+
+        Such a fault is never sure: a router that is down is silent for all nodes, and only the probes compare them.
+        """
         ends = ((FAR[vip.version], vip) for vip in config.host_vips if vip in self._had_router)
         for router, name in silent_routers(ends):
             text = f"the router {router} does not answer on {name}, so clients behind it get no answer from this node"
@@ -180,7 +192,7 @@ class AnswerWatch:
             yield AnswerFault(text, step)
 
     def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
-        """Whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""
+        """Return whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""
         if vip.version == 4 or (config.gateway is not None and config.gateway.version == 6):
             return True
         left_s = advertised_s(FAR[6], vip)
@@ -188,32 +200,39 @@ class AnswerWatch:
 
 
 def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
-    """To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address.
+    """Yield a fault for each service interface that has IPv6 addresses, but no link-local one.
+
+    To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address.
 
     An interface without any IPv6 address may be meant for IPv4 only. A tunnel has no neighbours to ask.
     """
     if not any(vip.version == 6 for vip in config.host_vips):
         return
     for name in config.interfaces:
-        own = ipv6_of(name)
-        if own and not any(address.is_link_local for address in own) and uses_arp(name, ask):
+        ipv6_addresses = ipv6_of(name)
+        if ipv6_addresses and not any(address.is_link_local for address in ipv6_addresses) and uses_arp(name, ask):
             text = f"{name} has no IPv6 link-local address (fe80::), so new IPv6 clients get no answer from this node"
             step = f"Add one, with a number N that no other host has: `ip address add fe80::N/64 dev {name}`"
             yield AnswerFault(text, step, is_sure=True, without_link_local=name)
 
 
 def forget(config: FarmConfig) -> None:
-    """This server has left its farm: the next farm may need other routes."""
+    """Delete the saved routes and faults, because this server has left its cluster. The next may need other routes."""
     with suppress(OSError):
         (config.run_dir / _FILE).unlink()
 
 
 def _or_forget(config: FarmConfig) -> str:
+    """Return the end of a remedy that says how to make farmd forget a route that was removed on purpose."""
     return f"; if you removed the route on purpose, remove {config.run_dir / _FILE} and restart farmd"
 
 
 def _without_default_route(config: FarmConfig, version: int) -> AnswerFault:
-    """All clients may be neighbours if farm.toml names no gateway. Narrower routes may lead to all the others."""
+    """Return the fault for a lost default route of the IP `version`.
+
+    It is sure only with a gateway in farm.toml and no other router: otherwise all clients may be neighbours, or
+    narrower routes may lead to them.
+    """
     text = f"this node has lost its IPv{version} default route, so clients behind a router may get no answer from it"
     has_gateway = config.gateway is not None and config.gateway.version == version
     step = f"Add it again: `ip route add default via {config.gateway if has_gateway else 'ROUTER'}`{_or_forget(config)}"

@@ -37,7 +37,10 @@ class HostChanges:
 
 
 def load(folder: Path) -> HostChanges:
-    """The record in `folder`; an empty one if there is none, or it is damaged. Raises KernelError for a lack."""
+    """Read the record of host changes in `folder`; return an empty one if it is missing or damaged.
+
+    Raises KernelError if farmd lacks descriptors or memory.
+    """
     try:
         return from_json(HostChanges, json.loads((folder / FILE).read_text()), is_strict=True)
     except (OSError, ValueError, TypeError) as error:
@@ -47,7 +50,7 @@ def load(folder: Path) -> HostChanges:
 
 
 def save(record: HostChanges, folder: Path) -> None:
-    """Writes the record, whole or not at all. Raises KernelError if it cannot."""
+    """Write the `record` of host changes atomically into `folder`. Raises KernelError."""
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(folder / FILE, json.dumps(asdict(record), indent=1).encode())
@@ -57,5 +60,5 @@ def save(record: HostChanges, folder: Path) -> None:
 
 
 def discard(folder: Path) -> None:
-    """Removes the record."""
+    """Delete the record of host changes in `folder`."""
     (folder / FILE).unlink(missing_ok=True)

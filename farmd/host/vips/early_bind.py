@@ -11,7 +11,10 @@ from farmd.base.net import sysctl
 
 
 def end_early_bind(run_dir: Path) -> None:
-    """Call it when the VIPs are there. Sockets that are bound stay so. A setting of the administrator's stays, too."""
+    """Turn `ip_nonlocal_bind` off again if farm-bind.service has turned it on. Call this once the VIPs are there.
+
+    Sockets that are bound stay so. A setting of the administrator's stays, too.
+    """
     for family in ("ipv4", "ipv6"):
         with suppress(OSError, KernelError):  # Mostly: the unit has changed nothing, or an earlier farmd has done this.
             (run_dir / f"early-bind-{family}").unlink()

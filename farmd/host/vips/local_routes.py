@@ -67,8 +67,12 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
 
 
 def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: WayOut) -> None:
-    there = set(filter(_is_ours, policy_rules(version)))
-    led += [rule for rule in left if rule in there]
+    """Make the routing rules of the IP `version` lead the services `led` out to the network, and remove others.
+
+    Those of the rules `left` that exist already stay.
+    """
+    existing = set(filter(_is_ours, policy_rules(version)))
+    led += [rule for rule in left if rule in existing]
     vips = {rule.destination for rule in led}
     wanted = []
     if led:
@@ -76,7 +80,7 @@ def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: Wa
         wanted = [_LOCAL._replace(priority=_REST), *dict.fromkeys(led)]
         wanted += [_LOCAL._replace(priority=_INCOMING, incoming=name) for name in sorted(cards)]
         wanted += [PolicyRule(0, goto=_INCOMING, destination=vip) for vip in vips]
-    ended = sorted(there.difference(wanted))  # By priority: a rule that jumps goes before the rules it leads to.
+    ended = sorted(existing.difference(wanted))  # By priority: a rule that jumps goes before the rules it leads to.
     for rule in ended:
         delete_rule(version, rule)
     _reset([rule for rule in ended if rule.ip_protocol == socket.IPPROTO_TCP])
@@ -85,19 +89,20 @@ def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: Wa
             policy_routing.delete_host_route(_TABLE, ip_address(vip))
         policy_routing.delete_neighbours(gone)
     for rule in wanted:
-        if rule not in there:
+        if rule not in existing:
             add_rule(version, rule)
     _come_first(version)
 
 
 def _led(rule: Rule) -> PolicyRule:
+    """Return the routing rule that leads local clients of the service `rule` to farmd's table."""
     ports = max(rule.ports[0], 1), min(rule.ports[-1], 65534)  # Routing rules refuse ports 0 and 65535.
     protocol = PROTOCOL_NUMBER[rule.protocol]
     return PolicyRule(_ELSEWHERE, _TABLE, destination=rule.vip.packed, ip_protocol=protocol, ports=ports)
 
 
 def _reset(rules: Sequence[PolicyRule]) -> None:
-    """Reset this server's own connections by these rules; a client that waits for an answer would wait forever."""
+    """Reset this server's own TCP connections that `rules` have routed: a waiting client would wait forever."""
     by_ports = defaultdict(list)
     for rule in rules:
         vip = ip_address(rule.destination)
@@ -107,12 +112,13 @@ def _reset(rules: Sequence[PolicyRule]) -> None:
 
 
 def _is_ours(rule: PolicyRule) -> bool:
+    """Return whether the routing `rule` is one that this module adds."""
     is_like_ours = rule.goto == _INCOMING or rule.table == _TABLE or rule.priority in (_INCOMING, _REST)
     return is_like_ours and not rule.selects_more
 
 
 def _make_ways(version: int, vips: set[Address], way: WayOut) -> set[str]:
-    """Add routes and neighbour entries for `vips`, and return the interfaces that they use.
+    """Add routes and neighbour entries that lead out to `vips`, and return the interfaces that they use.
 
     The routes name a source, or IPv6 would choose the VIP itself.
     """
@@ -125,7 +131,9 @@ def _make_ways(version: int, vips: set[Address], way: WayOut) -> set[str]:
     cards = {index: name for index, name in socket.if_nameindex() if name in sources}
     used = set()
     for vip in vips:
-        if hop := next((one for one in (hops.get(vip), on_link) if one and one.index in cards), None):
+        if hop := next(
+            (candidate for candidate in (hops.get(vip), on_link) if candidate and candidate.index in cards), None
+        ):
             used.add(cards[hop.index])
             policy_routing.set_host_route(_TABLE, vip, hop, sources[cards[hop.index]])
             if way.mac is not None:
@@ -134,7 +142,7 @@ def _make_ways(version: int, vips: set[Address], way: WayOut) -> set[str]:
 
 
 def _come_first(version: int) -> None:
-    """Move the rule for local addresses behind our rules. A stand-in keeps it from ever being missing."""
+    """Move the kernel's rule for local addresses behind farmd's rules. A stand-in keeps it from ever being missing."""
     rules = [rule for rule in policy_rules(version) if rule.priority == 0]
     if _STANDS_IN in rules:  # An earlier call was interrupted.
         if _LOCAL not in rules:

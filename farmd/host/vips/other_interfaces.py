@@ -22,7 +22,10 @@ _WITHIN_S = 20
 
 
 def close(config: FarmConfig) -> str:
-    """Install the nftables rules, which stay until `open_again`. Returns why that failed; "" on success."""
+    """Have nftables drop packets for the VIPs that arrive on other than the service interfaces.
+
+    The rules stay until `open_again`. Return why that has failed, or "".
+    """
     links = kernel_links()
     holders = places()
     cards = [link for link in links if link.has_mac]
@@ -37,20 +40,21 @@ def close(config: FarmConfig) -> str:
 
 
 def _through(links: list[KernelLink], cards: Set[int]) -> set[int]:
-    """`cards`, plus the interfaces that get frames through them: their bonds, bridges and VLANs."""
-    found = set(cards)
+    """Return the interface indexes `cards`, plus those of their bonds, bridges and VLANs among `links`."""
+    indexes = set(cards)
     for _ in range(3):  # Three levels, as for a VLAN on a bridge on a bond.
-        found |= {link.master for link in links if link.master and link.index in found}
-        found |= {link.index for link in links if link.kind == "vlan" and link.parent in found}
-    return found
+        indexes |= {link.master for link in links if link.master and link.index in indexes}
+        indexes |= {link.index for link in links if link.kind == "vlan" and link.parent in indexes}
+    return indexes
 
 
 def open_again() -> str:
-    """As if `close` had never been called. Also removes the table of `probe_rules`."""
+    """Remove the nftables rules of `close`, and the table of `probe_rules`. Return why that has failed, or ""."""
     return _nft(f"{_FORGET}add table {TABLE}\ndelete table {TABLE}\n")
 
 
 def _nft(text: str) -> str:
+    """Load the nftables script `text`, and return why that has failed, or ""."""
     try:
         return programs.run(["nft", "-f", "-"], _WITHIN_S, stdin=text.encode()).failure
     except OSError as error:

@@ -26,9 +26,10 @@ async def remove(route: ModuleRoute) -> None:
 
 
 def _command(route: ModuleRoute, verb: str) -> list[str]:
+    """Return the `ip` command that applies `verb` to a module's `route` or routing rule, marked as farmd's."""
     words = route.ip.split()
     # In "via inet6 ADDRESS", an IPv4 route has an IPv6 gateway.
     is_ipv6 = "-6" in words or any(word.count(":") > 1 for word in route.ip.partition("via inet6")[0].split())
     start = ["rule", verb, "priority", _RULE_PRIORITY] if route.is_rule else ["route", verb]
     # Of two equal keywords the last counts, so the module's own words come last.
-    return ["ip", "-6" if is_ipv6 else "-4", *start, "protocol", _PROTOCOL, *(one for one in words if one != "-6")]
+    return ["ip", "-6" if is_ipv6 else "-4", *start, "protocol", _PROTOCOL, *(word for word in words if word != "-6")]

@@ -26,15 +26,18 @@ _WITHIN_S = 5.0
 
 
 class ProbeRules:
-    """Keeps the table in place. Every method raises KernelError if nftables fails."""
+    """Maintains the nftables table for probes. Every method raises KernelError if nftables fails."""
 
     def __init__(self, ports: range, interfaces: Collection[str], *, has_udp: bool) -> None:
-        """`ports`: those that probes come from. `has_udp`: some probes are not answerable."""
+        """Set up the rules for probes that come from the client `ports` on `interfaces`.
+
+        `has_udp` says that some probes go to UDP services that do not answer them.
+        """
         self._ports, self._interfaces, self._has_udp = ports_text(ports), interfaces, has_udp
         self._loaded = ""
 
     async def prepare(self) -> None:
-        """Before each round: forget the arrivals, and load the table again if a firewall's reload has removed it."""
+        """Prepare a round of probes: clear the recorded arrivals, and reload the table if a firewall has removed it."""
         logs = any(sysctl.read(f"ipv4/conf/{name}/log_martians") for name in ("all", *self._interfaces))
         chains = self._sink() * self._has_udp + self._quiet() * logs
         if chains and (chains != self._loaded or (await _nft(f"flush set {TABLE} arrived")).status):
@@ -43,11 +46,12 @@ class ProbeRules:
             self._loaded = chains
 
     async def arrived(self) -> set[int]:
-        """The client ports of the probes that have passed the firewall since `prepare`."""
-        said = json.loads(await _must(f"list set {TABLE} arrived"))["nftables"]
-        return {port for one in said for port in one.get("set", {}).get("elem", ())}
+        """Return the client ports of the UDP probes that have passed the firewall since `prepare`."""
+        listing = json.loads(await _must(f"list set {TABLE} arrived"))["nftables"]
+        return {port for item in listing for port in item.get("set", {}).get("elem", ())}
 
     def _sink(self) -> str:
+        """Return the nftables chains that record a UDP probe's port behind every firewall, and then drop the probe."""
         probe = f"udp sport {self._ports} udp length {8 + len(PAYLOAD)} @th,64,{8 * len(PAYLOAD)} 0x{PAYLOAD.hex()}"
         rule = f"{probe} add @arrived {{ udp sport }} drop"
         return "".join(
@@ -56,12 +60,16 @@ class ProbeRules:
         )
 
     def _quiet(self) -> str:
+        """Return the nftables chain that drops the answers to this host's probes before the kernel logs them as
+        martians.
+        """
         tcp = f"tcp dport {self._ports} tcp ackseq {SEQUENCE + 1} drop"
         dns = f"udp sport {DNS_PORT} udp dport {self._ports} @th,64,16 {SEQUENCE >> 16} drop"
         return f"chain answers {{ type filter hook prerouting priority -400; {tcp}; {dns}; }}\n"
 
 
 async def _nft(text: str) -> CommandEnd:
+    """Run the nft command `text` with JSON output, and return how it ended. Raises KernelError on a timeout."""
     try:
         return await command.run(["nft", "--json", text], "Install nftables", _WITHIN_S)
     except TimeoutError as error:
@@ -69,6 +77,7 @@ async def _nft(text: str) -> CommandEnd:
 
 
 async def _must(text: str) -> str:
+    """Run the nft command `text`, and return its JSON output. Raises KernelError if it fails."""
     end = await _nft(text)
     if end.status:
         raise NFT_FAILED.error(program="nft", table=TABLE, cause=end.failure)

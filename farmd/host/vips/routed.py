@@ -15,24 +15,28 @@ from farmd.model.rules import Address
 
 
 def hops_to(vips: Collection[Address], preferred: Collection[str]) -> dict[Address, FirstHop]:
-    """Return the way that packets would take to each VIP if this host did not have it. Raises OSError.
+    """Return the first hop that packets would take to each of `vips` if this host did not have it. Raises OSError.
 
     The longest prefix wins, and then the `preferred` interfaces. A VIP without any route is left out.
     """
     names = dict(socket.if_nameindex())
     indexes = [index for wanted in preferred for index, name in names.items() if name == wanted]
-    held = [one for one, index in with_networks() if names.get(index) not in (*VIP_HOMES, BGP_SIGNAL)]
-    networks = {one.network for one in held if one.ip not in vips}
+    held = [address for address, index in with_networks() if names.get(index) not in (*VIP_HOMES, BGP_SIGNAL)]
+    networks = {address.network for address in held if address.ip not in vips}
     # A floating IPv6 address is set up with its whole /64, in which this host has no neighbours.
-    own_bits = {one.ip: one.max_prefixlen - one.network.prefixlen for one in held if one.network not in networks}
-    found = {}
+    own_bits = {
+        address.ip: address.max_prefixlen - address.network.prefixlen
+        for address in held
+        if address.network not in networks
+    }
+    best_hops = {}
     for vip in vips:
         # Asked about one interface, the kernel passes over the local route of a VIP that is on another.
         hops = [first_hop(vip, index) for index in indexes]
         hops.append(_hop_beside(vip, own_bits.get(vip, 0)))
         if best := max(filter(None, hops), key=lambda hop: hop.prefix_length, default=None):
-            found[vip] = best
-    return found
+            best_hops[vip] = best
+    return best_hops
 
 
 def _hop_beside(vip: Address, first_bit: int) -> FirstHop | None:

@@ -76,28 +76,30 @@ def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str
         return ()
     work = _Work(config, load(config.run_dir), [])
     _settings(work, interfaces)
-    found = vip_faults(config)
-    talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in found]))
-    filtered = {one.name for one in interfaces if config.filters}
+    faults = vip_faults(config)
+    talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in faults]))
+    filtered = {interface.name for interface in interfaces if config.filters}
     talk("virtual MAC", lambda route: _forget_macs(route, work, filtered))
     talk("promiscuous mode", lambda route: _not_promiscuous(route, work, filtered))
     for facts in interfaces if config.filters else ():
         talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
-    if found:
-        raise next(iter(found.values()))
+    if faults:
+        raise next(iter(faults.values()))
     return tuple(work.changes)
 
 
 def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
-    """What a first `apply` would change, as phrases for people. Changes nothing. Raises KernelError."""
+    """Return what a first `apply` would change, as phrases for an operator. Changes nothing. Raises KernelError."""
     present = places()
     phrases = [f"puts {vip} on {_home(config)}" for vip in config.host_vips if vip not in present]
-    for name, found, wanted in _due_settings(_Work(config, HostChanges(), []), interfaces):
-        phrases.append(f"sets {sysctl.spoken(name)} from {found} to {wanted}")
+    for name, current, wanted in _due_settings(_Work(config, HostChanges(), []), interfaces):
+        phrases.append(f"sets {sysctl.spoken(name)} from {current} to {wanted}")
     if (virtual := config.shared_mac) is not None and config.filters:
         phrases += [
-            f"makes {one.name} promiscuous" if one.kind == "bridge" else f"lets {one.name} accept {virtual.hex(':')}"
-            for one in interfaces
+            f"makes {interface.name} promiscuous"
+            if interface.kind == "bridge"
+            else f"lets {interface.name} accept {virtual.hex(':')}"
+            for interface in interfaces
         ]
     return phrases
 
@@ -112,29 +114,31 @@ def vip_places(config: FarmConfig) -> dict[Address, tuple[str, ...]]:
 
 
 def vip_faults(config: FarmConfig) -> dict[Address, FarmError]:
-    """The VIPs of `config` that this host cannot have as it is now, and why. Changes nothing."""
+    """Return an error for each VIP of `config` that this host cannot have as it is now. Changes nothing."""
     if config.me.role is Role.WITNESS:
         return {}
-    found = {}
+    faults = {}
     holders = vip_places(config)
     for vip in config.host_vips:
-        there = set(holders[vip])
-        if (astray := there - VIP_HOMES) and config.filters:
-            found[vip] = VIP_CONFIGURED_ELSEWHERE.error(address=vip, interface=min(astray))
-        elif vip.version == 6 and not there and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
-            found[vip] = IPV6_OFF_ON_LO.error(address=vip)
-    return found
+        holding = set(holders[vip])
+        if (astray := holding - VIP_HOMES) and config.filters:
+            faults[vip] = VIP_CONFIGURED_ELSEWHERE.error(address=vip, interface=min(astray))
+        elif vip.version == 6 and not holding and sysctl.read("ipv6/conf/lo/disable_ipv6") != 0:
+            faults[vip] = IPV6_OFF_ON_LO.error(address=vip)
+    return faults
 
 
 def prepare(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
-    """Let frames in for the virtual MAC of a configuration that may come into force soon. Raises KernelError."""
+    """Have `interfaces` accept the virtual MAC of `config`, which may come into force soon. Raises KernelError."""
     work = _Work(config, load(config.run_dir), [])
     for facts in interfaces:
         talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
 
 
 def retire(config: FarmConfig) -> None:
-    """Take VIPs that the farm no longer has off lo: before the filter forgets them, or this host would answer for them.
+    """Take the VIPs that `config` no longer has off lo.
+
+    Call this before the filter forgets them, or this host would answer for them.
 
     Raises KernelError.
     """
@@ -143,7 +147,10 @@ def retire(config: FarmConfig) -> None:
 
 
 def renew(config: FarmConfig, vip: Address) -> list[str]:
-    """Put a VIP on lo again if farmd has put it there: then the kernel makes its local route. Raises KernelError."""
+    """Remove `vip` and add it again, so that the kernel restores its local route. Return the repair's text, if any.
+
+    Only a VIP that farmd has added is touched. Raises KernelError.
+    """
     with refusals("VIPs on lo"):
         if str(vip) not in load(config.run_dir).addresses or not announcing.take_off(_home(config), vip):
             return []
@@ -152,7 +159,7 @@ def renew(config: FarmConfig, vip: Address) -> list[str]:
 
 
 def switch_arp_on(name: str) -> list[str]:
-    """Undo `ip link set NAME arp off`. Raises KernelError."""
+    """Switch ARP on for the interface `name`, and return the repair's text in a list. Raises KernelError."""
     talk(f"interface {name}", lambda route: route.link("set", index=number_of(name), flags=0, change=NO_ARP))
     return [f"ARP was switched off on {name}"]
 
@@ -164,6 +171,7 @@ def add_link_local(name: str) -> list[str]:
     """
 
     def add(route: Any) -> list[str]:
+        """Add the link-local address by the pyroute2 `route`, and return the repair's text; [] if it exists."""
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
             mac = mac_of(name, ask)
         address = link_local(mac)
@@ -176,7 +184,7 @@ def add_link_local(name: str) -> list[str]:
 
 
 def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tuple[str, ...]:
-    """Undoes what `apply` is known to have changed; says what was undone.
+    """Undo what `apply` has recorded as changed on this host, and return a phrase for each undone change.
 
     A setting that someone has changed since is left alone. If the record is lost, the VIPs are taken off lo, the
     virtual MAC off `interfaces`, and settings stay.
@@ -190,10 +198,10 @@ def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tup
     talk("interfaces for BGP", announcing.remove_interfaces)
     talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
     talk("promiscuous mode", lambda route: _not_promiscuous(route, work, set()))
-    for name, (found, ours) in work.record.settings.items():
-        if sysctl.read(name) == ours:
-            sysctl.write(name, found)
-            work.changes.append(f"{sysctl.spoken(name)} is {found} again")
+    for name, (original, applied) in work.record.settings.items():
+        if sysctl.read(name) == applied:
+            sysctl.write(name, original)
+            work.changes.append(f"{sysctl.spoken(name)} is {original} again")
     discard(config.run_dir)
     return tuple(work.changes)
 
@@ -207,49 +215,55 @@ class _Work:
     changes: list[str]
 
     def save(self) -> None:
+        """Write the record of host changes to its file."""
         save(self.record, self.config.run_dir)
 
 
 def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
-    for name, found, wanted in _due_settings(work, interfaces):
-        original = work.record.settings.get(name, (found, wanted))[0]
+    """Set the sysctls that the VIPs need on `interfaces`, and record their original values first."""
+    for name, current, wanted in _due_settings(work, interfaces):
+        original = work.record.settings.get(name, (current, wanted))[0]
         work.record.settings[name] = (original, wanted)
         work.save()
         sysctl.write(name, wanted)
-        work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {found}")
+        work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {current}")
 
 
 def _due_settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> Iterator[tuple[str, int, int]]:
-    """Each setting that has to change, with its present value and the wanted one."""
+    """Yield the name, present value and wanted value of each sysctl that has to change."""
     for name, least in _wanted_settings([facts.name for facts in interfaces], work.config.host_vips):
-        if (found := sysctl.read(name)) is not None:
-            wanted = _arp_ignore(work, found) if name == _ARP_IGNORE else max(found, least)
-            if wanted != found:
-                yield name, found, wanted
+        if (current := sysctl.read(name)) is not None:
+            wanted = _arp_ignore(work, current) if name == _ARP_IGNORE else max(current, least)
+            if wanted != current:
+                yield name, current, wanted
 
 
 def _arp_ignore(work: _Work, found: int) -> int:
-    """The value for all interfaces that hides the VIPs, and as little else as possible."""
-    ours = {name: value for name, (_, value) in work.record.settings.items()}
-    is_chosen = found > 0 and ours.get(_ARP_IGNORE) != found
+    """Return the `arp_ignore` for all interfaces that hides the VIPs and as little else as possible.
+
+    `current` is its present value.
+    """
+    applied = {name: value for name, (_, value) in work.record.settings.items()}
+    is_chosen = found > 0 and applied.get(_ARP_IGNORE) != found
     if is_chosen and found != _BY_SCOPE:
         return found
     if _has_wide_scope(work.config.host_vips):
         return _BY_INTERFACE
     names = [f"ipv4/conf/{name}/arp_ignore" for name in ("default", *(name for _, name in socket.if_nameindex()))]
     is_strict = any(
-        (value := sysctl.read(one)) in (_BY_INTERFACE, _BY_SUBNET) and ours.get(one) != value for one in names
+        (value := sysctl.read(setting)) in (_BY_INTERFACE, _BY_SUBNET) and applied.get(setting) != value
+        for setting in names
     )
     return _BY_INTERFACE if is_strict and not is_chosen else _BY_SCOPE
 
 
 def _has_wide_scope(vips: Sequence[Address]) -> bool:
-    """Whether the kernel would answer for a VIP in spite of `arp_ignore=3`."""
+    """Return whether one of the IPv4 `vips` has a scope wider than host, so that `arp_ignore=3` does not hide it."""
     return not beyond_host().isdisjoint(vip for vip in vips if vip.version == 4)
 
 
 def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list[tuple[str, int]]:
-    """The kernel's settings that farmd needs, each with its least value."""
+    """Return the sysctls that farmd needs for `vips` on `interfaces`, each with its least value."""
     if not any(vip.version == 4 for vip in vips):
         return []
     wanted = [(f"ipv4/conf/{name}/{key}", least) for name in ("all", *interfaces) for key, least in QUIET.items()]
@@ -258,20 +272,23 @@ def _wanted_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> list
 
 
 def setting_of(interface: str, key: str) -> int | None:
-    """Return the IPv4 setting that counts for an interface: the higher of `all` and its own."""
+    """Return the effective IPv4 sysctl `key` of `interface`: the higher of `all` and its own; None if unknown."""
     values = [sysctl.read(f"ipv4/conf/{where}/{key}") for where in ("all", interface)]
     return max((value for value in values if value is not None), default=None)
 
 
 def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
-    """Whether the settings of `apply` still hold: the kernel announces no VIP, and `rp_filter` drops no client."""
+    """Return whether the sysctls of `apply` still hold: the kernel announces no VIP, and
+    `rp_filter` drops no client.
+    """
     wanted = _wanted_settings(interfaces, vips)
     if wanted and sysctl.read(_ARP_IGNORE) == _BY_SCOPE and _has_wide_scope(vips):
         return False
-    return all((found := sysctl.read(name)) is None or found >= least for name, least in wanted)
+    return all((current := sysctl.read(name)) is None or current >= least for name, least in wanted)
 
 
 def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
+    """Put the missing `vips` on lo, or on `farmd-vips` with BGP, and remove those that are no longer configured."""
     _drop_addresses(work, _retired(work))
     lo = route.link_lookup(ifname="lo")[0]
     if not route.get_links(lo)[0]["flags"] & _IFF_UP:
@@ -281,11 +298,11 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
         announcing.make_interfaces(route)
     missing = {}
     for vip in vips:
-        there = present.get(vip, ())
-        is_ours = str(vip) in work.record.addresses or BGP_HOME in there
-        former = VIP_HOMES.intersection(there) - {home} if is_ours else frozenset()
+        holding = present.get(vip, ())
+        is_ours = str(vip) in work.record.addresses or BGP_HOME in holding
+        former = VIP_HOMES.intersection(holding) - {home} if is_ours else frozenset()
         # While keepalived hands a floating VIP over, the VIP is on an interface as well.
-        if there and not former and (vip not in work.config.floating_vips or not VIP_HOMES.isdisjoint(there)):
+        if holding and not former and (vip not in work.config.floating_vips or not VIP_HOMES.isdisjoint(holding)):
             continue
         missing[vip] = former
     if new := [text for text in map(str, missing) if text not in work.record.addresses]:
@@ -302,15 +319,18 @@ def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
 
 
 def _home(config: FarmConfig) -> str:
+    """Return the interface on which `config` keeps its VIPs: `farmd-vips` with BGP, else lo."""
     return BGP_HOME if config.bgp else "lo"
 
 
 def _retired(work: _Work) -> list[Address]:
+    """Return the VIPs that farmd has put on this host, and that the configuration no longer has."""
     return [ip_address(text) for text in work.record.addresses if ip_address(text) not in work.config.host_vips]
 
 
 @refusals("VIPs on lo")
 def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
+    """Take the VIPs `addresses` off all of farmd's interfaces, and out of the record."""
     for address in addresses:
         announcing.take_off(BGP_SIGNAL, address)
         for name in sorted(VIP_HOMES):
@@ -322,7 +342,10 @@ def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
 
 
 def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
-    """Puts the virtual MAC into the NIC's filter. Linux itself goes promiscuous on a NIC that has none."""
+    """Have the interface `facts` accept the virtual MAC: by its address filter, or else by promiscuous mode.
+
+    Linux itself goes promiscuous on a NIC that has no such filter.
+    """
     virtual = work.config.shared_mac
     if virtual is None:
         return  # VIPs are at the interface's own address.
@@ -332,12 +355,12 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
     if facts.kind == "bridge":
         _promiscuous(route, work, facts)
         return
-    known = entry in work.record.macs
-    if not known:
+    is_recorded = entry in work.record.macs
+    if not is_recorded:
         work.record.macs.append(entry)
         work.save()
     code = attempt(partial(_filter_entry, route, "add", facts.ifindex, entry[1]), _NO_FILTER | {errno.EEXIST})
-    if code and not known:
+    if code and not is_recorded:
         work.record.macs.remove(entry)
         work.save()
     if code == 0:
@@ -347,6 +370,7 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
 
 
 def _promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
+    """Make the interface `facts` promiscuous unless it is already, and record that."""
     if not route.get_links(facts.ifindex)[0]["flags"] & _IFF_PROMISC:
         work.record.promiscuous.append(facts.name)
         work.save()
@@ -356,11 +380,12 @@ def _promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
 
 
 def _filter_entry(route: Any, verb: str, ifindex: int, mac: str) -> None:
+    """Add or delete (`verb`) the address `mac` in the address filter of the interface `ifindex`."""
     route.fdb(verb, ifindex=ifindex, lladdr=mac, flags=_NTF_SELF, state=_NUD_PERMANENT)
 
 
 def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
-    """Remove the virtual MACs that we added to interfaces other than `interfaces`.
+    """Remove the virtual MACs that farmd has added to interfaces other than `interfaces`.
 
     `interfaces` keep all theirs: neighbours may still use a former virtual MAC, and a new one may come into force.
     """
@@ -375,10 +400,10 @@ def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
 
 
 def _not_promiscuous(route: Any, work: _Work, interfaces: set[str]) -> None:
-    """Undo `_promiscuous` on interfaces other than `interfaces`."""
+    """End the promiscuous mode that farmd has set on interfaces other than `interfaces`."""
     for name in sorted(set(work.record.promiscuous) - interfaces):
         for ifindex in route.link_lookup(ifname=name):
             route.link("set", index=ifindex, flags=0, change=_IFF_PROMISC)
             work.changes.append(f"{name} is no longer promiscuous")
-        work.record.promiscuous = [one for one in work.record.promiscuous if one != name]
+        work.record.promiscuous = [other for other in work.record.promiscuous if other != name]
         work.save()

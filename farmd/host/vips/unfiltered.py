@@ -21,7 +21,7 @@ _UP, _LOOPBACK, _NO_ARP = 0x1, 0x8, 0x80
 
 
 def unfiltered(config: FarmConfig) -> dict[Address, FarmError]:
-    """An error for each VIP whose network is only on cards that `config` gives no filter. Raises KernelError."""
+    """Return an error for each VIP whose network is only on cards that `config` gives no filter. Raises KernelError."""
     if not config.filters or config.me.role is not Role.NODE:
         return {}
     named = config.interfaces or (interface_of(config.me.addresses[0]),)
@@ -32,23 +32,33 @@ def unfiltered(config: FarmConfig) -> dict[Address, FarmError]:
 
 
 def _homes(vips: tuple[Address, ...], named: tuple[str, ...]) -> dict[Address, str]:
-    """For each VIP whose network the cards `named` lack, a card that has that network."""
+    """Map each of `vips` whose network the filtered cards `named` lack to another card that has that network."""
     names = dict(socket.if_nameindex())
-    held = [(one, at) for one, at in with_networks() if at in names and not one.is_link_local and one.ip not in vips]
+    held = [
+        (address, ifindex)
+        for address, ifindex in with_networks()
+        if ifindex in names and not address.is_link_local and address.ip not in vips
+    ]
     filtered = {index for index, name in names.items() if name in named}
     suspects = {}
     for vip in vips:
-        homes = {index for one, index in held if vip in one.network}
+        homes = {index for address, index in held if vip in address.network}
         # A card without an address may be in any network.
-        is_known = {names[index] for one, index in held if one.version == vip.version}.issuperset(named)
+        is_known = {names[index] for address, index in held if address.version == vip.version}.issuperset(named)
         if is_known and homes and homes.isdisjoint(filtered):
             suspects[vip] = homes
     if not suspects:
         return {}
     links = kernel_links()
-    cards = {one.index for one in links if one.flags & (_UP | _LOOPBACK | _NO_ARP) == _UP}  # These have neighbours.
+    cards = {link.index for link in links if link.flags & (_UP | _LOOPBACK | _NO_ARP) == _UP}  # These have neighbours.
     # Pairs of an interface and its bridge, bond or VLAN.
-    stacked = [(one.index, one.master) for one in links if one.master] + [(one.parent, one.index) for one in links]
+    stacked = [(link.index, link.master) for link in links if link.master] + [
+        (link.parent, link.index) for link in links
+    ]
     while above := {upper for lower, upper in stacked if lower in filtered} - filtered:
         filtered |= above
-    return {vip: names[min(at & cards)] for vip, at in suspects.items() if at & cards and at.isdisjoint(filtered)}
+    return {
+        vip: names[min(indexes & cards)]
+        for vip, indexes in suspects.items()
+        if indexes & cards and indexes.isdisjoint(filtered)
+    }

@@ -52,7 +52,7 @@ class HostPicture:
 
     @property
     def serves(self) -> bool:
-        """Whether packets to the VIPs can reach this host and are accepted here."""
+        """Whether packets to the VIPs can reach this host and are accepted by it."""
         return not self.missing and any(ifindex for _, ifindex, _ in self.links)
 
 
@@ -62,7 +62,9 @@ def poll(
     own: Sequence[Address] = (),
     others: Mapping[Address, str] = MappingProxyType({}),
 ) -> HostPicture:
-    """This network namespace now. Raises KernelError; OSError for a lack.
+    """Return the present state of the service `interfaces` and the `vips` on this host.
+
+    Raises KernelError, and OSError if farmd lacks descriptors or memory.
 
     `own`: the addresses at which others know this server. `others`: those of the other members, with their names.
     """
@@ -70,14 +72,14 @@ def poll(
         links = tuple((name, index_of(name, ask), mac_of(name, ask)) for name in interfaces)
         dead = [name for name in interfaces if carrier_of(name, ask) != (True, True)]
         jumbo = frozenset(name for name in interfaces if mtu_of(name, ask) > ONE_BUFFER_MTU)
-    there = places()
-    missing = frozenset(vips) - there.keys()
-    astray = frozenset(vip for vip in vips if not VIP_HOMES.issuperset(there.get(vip, ())))
+    local_addresses = places()
+    missing = frozenset(vips) - local_addresses.keys()
+    astray = frozenset(vip for vip in vips if not VIP_HOMES.issuperset(local_addresses.get(vip, ())))
     remedy = "See `ip address` and `ip link`"
     isolation = f"{listed(dead)} is down, or its cable is out" if dead else ""
-    if lost := set(own) - there.keys():
+    if lost := set(own) - local_addresses.keys():
         isolation = f"this node has no address {listed([str(address) for address in lost])}"
-        if name := next((others[address] for address in there if address in others), ""):
+        if name := next((others[address] for address in local_addresses if address in others), ""):
             isolation += f", but has an address of {name}"
             remedy = f'If it is {name}, write name = "{name}" below [node] in farm.toml here, and restart farmd'
     ports = [(name, top) for name in interfaces if (top := top_of(name)) != name]
@@ -85,7 +87,7 @@ def poll(
 
 
 def subscribe() -> socket.socket:
-    """A socket that becomes readable whenever a link or an address changes; `forget` makes it wait again."""
+    """Open a netlink socket that becomes readable whenever a link or an address changes. `forget` empties it."""
     kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
     news = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
     news.bind((0, _GROUPS))
@@ -93,7 +95,7 @@ def subscribe() -> socket.socket:
 
 
 def forget(news: socket.socket) -> bool:
-    """Throw the news away. Returns whether something has changed; `poll` says what.
+    """Read and discard the messages waiting on the netlink socket `news`, and return whether one was a change.
 
     The addresses on `BGP_SIGNAL` do not count: they are renewed each second.
     """
