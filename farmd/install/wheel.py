@@ -163,16 +163,16 @@ def _copy_libraries(folder: Path) -> None:
             (folder / name).chmod(0o755 if os.access(source, os.X_OK) else 0o644)
 
 
-def _needed(name: str, found: dict[str, metadata.Distribution]) -> dict[str, metadata.Distribution]:
+def _needed(name: str, libraries: dict[str, metadata.Distribution]) -> dict[str, metadata.Distribution]:
     """Add to `libraries` the installed distributions that `name` needs, directly or not, and return that dict."""
     for requirement in metadata.requires(name) or ():
         if "extra ==" not in requirement:
             with contextlib.suppress(metadata.PackageNotFoundError):  # It is for another system.
                 library = metadata.distribution(re.split(r"[^\w.-]", requirement)[0])
-                if library.name not in found:
-                    found[library.name] = library
-                    _needed(library.name, found)
-    return found
+                if library.name not in libraries:
+                    libraries[library.name] = library
+                    _needed(library.name, libraries)
+    return libraries
 
 
 def _run(steps: str, command: str) -> None:

@@ -238,15 +238,15 @@ def _due_settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> Iterator
                 yield name, current, wanted
 
 
-def _arp_ignore(work: _Work, found: int) -> int:
+def _arp_ignore(work: _Work, current: int) -> int:
     """Return the `arp_ignore` for all interfaces that hides the VIPs and as little else as possible.
 
     `current` is its present value.
     """
     applied = {name: value for name, (_, value) in work.record.settings.items()}
-    is_chosen = found > 0 and applied.get(_ARP_IGNORE) != found
-    if is_chosen and found != _BY_SCOPE:
-        return found
+    is_chosen = current > 0 and applied.get(_ARP_IGNORE) != current
+    if is_chosen and current != _BY_SCOPE:
+        return current
     if _has_wide_scope(work.config.host_vips):
         return _BY_INTERFACE
     names = [f"ipv4/conf/{name}/arp_ignore" for name in ("default", *(name for _, name in socket.if_nameindex()))]
