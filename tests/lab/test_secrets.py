@@ -63,7 +63,7 @@ http = "http://probe:SECRET_of_login@{VIP}/?token=SECRET_of_query"
 status = 418
 action = "none"
 [[check]]
-command = "A=SECRET_of_check_line echo SECRET_of_check; false"
+command = "A=SECRET_of_check_line echo SECRET_of_check"
 action = "none"
 [[check]]
 script = "look"
@@ -83,7 +83,7 @@ command = "A=SECRET_of_hook_line; echo SECRET_of_hook; false"
     "agent": '[[ocf]]\nagent = "bin/own"\nparameters = { url = "SECRET_of_agent" }\n',
 }
 SCRIPTS = {
-    "shop/bin/look": "echo SECRET_of_script",
+    "shop/bin/look": "echo SECRET_of_script; exit 1",
     "broken/bin/start_both": 'echo "$PASSWORD"; exit 1',
     "broken/bin/stop_both": "true",
     "agent/bin/own": """case $1 in
