@@ -38,12 +38,12 @@ def kinds_by_code() -> dict[str, list[FindingKind]]:
     from importlib import import_module
     from pkgutil import iter_modules  # Slow to import, and `farmctl status` needs only single files.
 
-    found = {kind.code: [kind] for kind in _RETIRED}
+    by_code = {kind.code: [kind] for kind in _RETIRED}
     for file in iter_modules(__path__):
         for kind in vars(import_module(f"{__name__}.{file.name}")).values():
-            if isinstance(kind, FindingKind) and kind not in found.setdefault(kind.code, []):
-                found[kind.code].append(kind)
-    return dict(sorted(found.items()))
+            if isinstance(kind, FindingKind) and kind not in by_code.setdefault(kind.code, []):
+                by_code[kind.code].append(kind)
+    return dict(sorted(by_code.items()))
 
 
 @cache
