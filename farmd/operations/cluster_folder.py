@@ -28,7 +28,7 @@ from farmd.config.module.source import PACKAGE_SUFFIX, name_of, stage
 from farmd.config.module.template import TEMPLATE_FILE, TemplateFile, load_template
 from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import read_text, tables
-from farmd.findings.catalogue import cluster_folder as found
+from farmd.findings.catalogue import cluster_folder as cluster_folder
 from farmd.findings.catalogue.revisions import OTHER_EDITS
 from farmd.findings.finding import Finding
 from farmd.model.answers import PlanData
@@ -67,9 +67,9 @@ def export(now: InForce, folder: Path, *, replaces: bool) -> list[str]:
     Only the caller can read the files, as on a node. A revision does not know which of them hold secrets.
     """
     if folder.resolve() == now.config.path.resolve().parent:
-        raise found.EXPORT_INTO_CONFIGURATION.error(folder=folder)
+        raise cluster_folder.EXPORT_INTO_CONFIGURATION.error(folder=folder)
     if not replaces and any((folder / name).exists() for name in (FARM_TOML, MODULES)):
-        raise found.EXPORT_OVERWRITES.error(folder=folder)
+        raise cluster_folder.EXPORT_OVERWRITES.error(folder=folder)
     with (
         writing(folder, "Name a folder that you may write to"),
         pinned_folder(folder, make=True) as top,
@@ -102,7 +102,7 @@ class StagedFolder:
 def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *, prunes: bool) -> StagedFolder:
     """Build the cluster's next files in the empty folder `staging`. Raises FarmError, with the place in `folder`."""
     if not ((folder / FARM_TOML).exists() or (folder / MODULES).is_dir()):
-        raise found.NOT_A_CLUSTER_FOLDER.error(folder=folder)
+        raise cluster_folder.NOT_A_CLUSTER_FOLDER.error(folder=folder)
     remarks: list[str] = []
 
     def warn(finding: Finding) -> None:
@@ -170,7 +170,7 @@ def _sources(modules: Path) -> dict[str, Path]:
 def _template_in(source: Path) -> TemplateFile:
     """Load the `template.toml` in the module folder `source`. Raises FarmError if other files lie beside it."""
     if any(path.name != TEMPLATE_FILE for path in source.glob("[!.]*")):
-        raise found.FOLDER_MODULE_TWICE.error(folder=source)
+        raise cluster_folder.FOLDER_MODULE_TWICE.error(folder=source)
     return load_template(source / TEMPLATE_FILE)
 
 
@@ -182,7 +182,7 @@ def _write_planned(
     An `existing` module only gets the settings that it lacks.
     """
     if existing is not None and (key := _differing_key(template, existing)):
-        raise found.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
+        raise cluster_folder.TEMPLATE_DIFFERS.error(file=source / TEMPLATE_FILE, module=existing.name, key=key)
     if existing is not None and existing.pair:
         return []  # A plan assumes a new mirror.
     planned = plan(template.nodes[0] if template.nodes else None, template.template or source.name, template.options)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
-from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue import rolling as rolling
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE
 from farmd.model.rolling import CanaryData, ReleaseOrder
 from farmd.operations.archive import remove_unpacked
@@ -42,9 +42,9 @@ def find_target(cluster: Clients, source: str, target: str | None) -> str:
     if target is None:
         target, *others = shared
         if others or not _resembles(source, target):
-            raise found.DEPLOY_TARGET_NEEDED.error(source=source, known=shared)
+            raise rolling.DEPLOY_TARGET_NEEDED.error(source=source, known=shared)
     if not any(map(Path(target).is_relative_to, shared)):
-        raise found.DEPLOY_TARGET_UNSHARED.error(target=target, known=shared)
+        raise rolling.DEPLOY_TARGET_UNSHARED.error(target=target, known=shared)
     return target
 
 
@@ -120,7 +120,7 @@ class _Rollout:
         if self._owes_canary:
             serving = [node for node in nodes if well_served(self._leases.held[node])]
             if len(serving) < 2:
-                raise found.CANARY_ALONE.error()
+                raise rolling.CANARY_ALONE.error()
             nodes.sort(key=lambda node: node not in serving)
             self._measure()  # It is refused where farmd sees no traffic.
         try:
@@ -132,7 +132,7 @@ class _Rollout:
             if (
                 self._order.action == "publish"
                 and isinstance(error, FarmError)
-                and found.ROLL_CHECK_FAILED.matches(error)
+                and rolling.ROLL_CHECK_FAILED.matches(error)
             ):
                 raise SYNC_UNDONE.error(
                     version=self._release.version, peer=error.values["node"], **error.values
@@ -199,7 +199,7 @@ class _Rollout:
         def watch() -> Steps[bool]:
             """Raise FarmError if the canary's requests or checks fail; otherwise return False to keep waiting."""
             if cause := judge()["failure"]:
-                raise found.CANARY_FAILED.error(node=node, cause=cause)
+                raise rolling.CANARY_FAILED.error(node=node, cause=cause)
             if not well_served(self._leases.state(node)):
                 yield from self._roll.check(node, 0)
             return False
@@ -211,7 +211,7 @@ class _Rollout:
         yield from wait(watch, seconds, what=f"the canary {node}", every_s=_JUDGE_S, ignores=())
         verdict = judge()
         if cause := verdict["failure"] or verdict["slowness"]:
-            raise found.CANARY_FAILED.error(node=node, cause=cause)
+            raise rolling.CANARY_FAILED.error(node=node, cause=cause)
         yield from self._roll.check(node)
         clients = counted(verdict["clients"], "client")
         if verdict["is_conclusive"] and (unseen := verdict.get("without_statuses")):

@@ -21,7 +21,7 @@ from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.client import Client
 from farmd.diagnosis import ClusterDiagnosis, diagnose
-from farmd.findings.catalogue import patching as found
+from farmd.findings.catalogue import patching as patching
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
@@ -49,7 +49,7 @@ _DRAINED = (MemberState.DRAINING, MemberState.DRAINED)
 def patch(cluster: Clients, folder: Path) -> Steps[None]:
     """Run the remaining steps of the patch whose record is in `folder`, and save any failure in the record."""
     if (record := read_record(folder)) is None:
-        raise found.NO_PATCH.error()
+        raise patching.NO_PATCH.error()
     record.failure = ""
     write_record(folder, record)
     try:
@@ -96,7 +96,7 @@ class _Patch:
             try:
                 yield from self._take_turn(node)
             except NodeGone:
-                raise found.PATCH_UNHEALTHY.error(node=node, cause=f"{node} has dropped out") from None
+                raise patching.PATCH_UNHEALTHY.error(node=node, cause=f"{node} has dropped out") from None
             record.finished.append(node)
             record.node, record.job, record.old_boot, record.is_changed = "", "", "", False
             self._save()
@@ -134,18 +134,18 @@ class _Patch:
         """Raise Refused before patching `node`, unless the cluster can spare it and all nodes that follow."""
         may_be_cure = node in self._record.drained  # An earlier patch may have broken it.
         if not may_be_cure and (cause := (yield from self._why_unhealthy(_SETTLE_S))):
-            raise found.PATCH_UNHEALTHY.error(node=node, cause=cause)
+            raise patching.PATCH_UNHEALTHY.error(node=node, cause=cause)
         for name in (name for name in self._members() if name not in self._record.finished):
             try:
                 state = self._retry(self._client(name).patch).data
             except NotFound:
                 raise ROLL_PEER_TOO_OLD.error(nodes=[name], what="patch") from None
             if state["is_running"] and name != self._me:
-                raise found.PATCH_RUNS.error(node=name)
+                raise patching.PATCH_RUNS.error(node=name)
             if self._order.reboot and not state["can_reboot"]:
-                raise found.CANNOT_REBOOT.error(node=name)
+                raise patching.CANNOT_REBOOT.error(node=name)
             if self._order.reboot and name in self._diagnosis().needed_voters:
-                raise found.PATCH_COSTS_QUORUM.error(node=name)
+                raise patching.PATCH_COSTS_QUORUM.error(node=name)
 
     # -- a node's turn ----------------------------------------------------------------------------------------------
 
@@ -243,7 +243,7 @@ class _Patch:
         yield from wait(has_ended, math.inf, every_s=_POLL_S, ignores=())
         record.job = ""
         if job["status"] != 0:
-            kind = found.PATCH_COMMAND_CUT_OFF if job["status"] is None else found.PATCH_COMMAND_FAILED
+            kind = patching.PATCH_COMMAND_CUT_OFF if job["status"] is None else patching.PATCH_COMMAND_FAILED
             raise kind.error(node=node, status=job["status"])
 
     def _reboot(self, node: str) -> Steps[None]:
@@ -253,9 +253,9 @@ class _Patch:
         if record.old_boot in ("", boot):
             # Another node may have failed while the command ran.
             if node in self._diagnosis().needed_voters:
-                raise found.PATCH_COSTS_QUORUM.error(node=node)
+                raise patching.PATCH_COSTS_QUORUM.error(node=node)
             if groups := self._served_by(node):
-                raise found.PATCH_NODE_SERVES.error(node=node, groups=groups)
+                raise patching.PATCH_NODE_SERVES.error(node=node, groups=groups)
             record.old_boot = boot
             self._save()
             later = ". The patch goes on by itself: see `farmctl patch --resume`" if node == self._me else ""
@@ -282,13 +282,13 @@ class _Patch:
         """Wait until `holds` returns True. On a timeout, raise an error that `node` is late with `what`."""
         within_s = self._order.healthy_within_seconds
         if not (yield from wait(holds, within_s, what=f"{node}: {what}", every_s=_POLL_S)):
-            raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what=what, cause="")
+            raise patching.PATCH_NODE_LATE.error(node=node, within_s=within_s, what=what, cause="")
 
     def _await_healthy(self, node: str) -> Steps[None]:
         """Wait until the cluster is healthy. On a timeout, raise an error that names `node` as late."""
         within_s = self._order.healthy_within_seconds
         if cause := (yield from self._why_unhealthy(within_s)):
-            raise found.PATCH_NODE_LATE.error(node=node, within_s=within_s, what="a healthy cluster", cause=cause)
+            raise patching.PATCH_NODE_LATE.error(node=node, within_s=within_s, what="a healthy cluster", cause=cause)
 
     def _why_unhealthy(self, within_s: float) -> Steps[str]:
         """Wait up to `within_s` until all nodes are present and healthy, and all mirrors are in sync.

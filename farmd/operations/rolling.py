@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from farmd.base.phrases import counted, listed
 from farmd.base.terminal import printable
-from farmd.findings.catalogue import rolling as found
+from farmd.findings.catalogue import rolling as rolling
 from farmd.model.rolling import DRAIN_S, START_S, CheckOutcome, RollData, RollStage
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, wait
@@ -87,7 +87,7 @@ class Roll:
     def refuse_older(self) -> None:
         """Raise Refused if a node runs a version of farmd that is too old for rolling operations."""
         if self.leases.older:
-            raise found.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
+            raise rolling.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
 
     def each(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
         """Run `take_turn` for each of `nodes` until one fails, and return the nodes that have finished.
@@ -105,7 +105,7 @@ class Roll:
             except NodeGone:
                 yield Progress("skipped", f"{node} has dropped out of the {self.what}", node, kind="warning")
         if not finished:
-            raise found.ROLL_NO_NODE.error(what=self.what)
+            raise rolling.ROLL_NO_NODE.error(what=self.what)
         return finished
 
     def around(self, node: str, action: Steps[None]) -> Steps[None]:
@@ -156,9 +156,9 @@ class Roll:
         if is_moved and not (yield from wait(is_empty, drain_s, what=f"the requests on {node}", why=left, ignores=())):
             is_moved = yield from wait(has_moved, _MOVE_S, ignores=())
         if groups := stranded():
-            raise found.ROLL_LAST_NODE.error(node=node, groups=groups)
+            raise rolling.ROLL_LAST_NODE.error(node=node, groups=groups)
         if not is_moved:
-            raise found.ROLL_CLIENTS_UNMOVED.error(node=node, moved="left", within_s=_MOVE_S)
+            raise rolling.ROLL_CLIENTS_UNMOVED.error(node=node, moved="left", within_s=_MOVE_S)
         self._enter(node, RollStage.OUT, cuts=cuts)
         if (count := state["connections"]) and cuts:
             text = f"{node}: cut {counted(count, 'connection')} after {drain_s:g} s; --within gives them longer"
@@ -175,7 +175,7 @@ class Roll:
         outcomes = yield from self._probe(node, self._pace.check_s if within_s is None else within_s)
         for bad in _failing(outcomes, excused):
             message = printable(bad["said"])
-            raise found.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=message)
+            raise rolling.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=message)
         return sum(outcome["passes"] for outcome in outcomes)
 
     def recover(self, node: str, excused: Collection[tuple[str, str]] = ()) -> Steps[None]:
@@ -229,7 +229,7 @@ class Roll:
         """Wait until `holds` accepts the state of `node`. Raises FarmError after `_RETURN_S`."""
         what = f"the clients of {node}"
         if not (yield from wait(lambda: holds(self.leases.state(node)), _RETURN_S, what=what, ignores=())):
-            raise found.ROLL_CLIENTS_UNMOVED.error(node=node, moved="returned", within_s=_RETURN_S)
+            raise rolling.ROLL_CLIENTS_UNMOVED.error(node=node, moved="returned", within_s=_RETURN_S)
 
     def _enter(self, node: str, stage: RollStage, **wanted: Any) -> None:
         """Tell `node` to enter the rolling operation's `stage`."""
