@@ -28,7 +28,7 @@ from farmd.config.module.source import PACKAGE_SUFFIX, name_of, stage
 from farmd.config.module.template import TEMPLATE_FILE, TemplateFile, load_template
 from farmd.config.module.values import ModuleConfig
 from farmd.config.toml_text import read_text, tables
-from farmd.findings.catalogue import cluster_folder as cluster_folder
+from farmd.findings.catalogue import cluster_folder
 from farmd.findings.catalogue.revisions import OTHER_EDITS
 from farmd.findings.finding import Finding
 from farmd.model.answers import PlanData

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import counted, listed
-from farmd.findings.catalogue import rolling as rolling
+from farmd.findings.catalogue import rolling
 from farmd.findings.catalogue.sync import NOTHING_IS_SHARED, SYNC_UNDONE
 from farmd.model.rolling import CanaryData, ReleaseOrder
 from farmd.operations.archive import remove_unpacked

@@ -21,7 +21,7 @@ from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.client import Client
 from farmd.diagnosis import ClusterDiagnosis, diagnose
-from farmd.findings.catalogue import patching as patching
+from farmd.findings.catalogue import patching
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData

@@ -15,7 +15,7 @@ from typing import Any, Self
 
 from farmd.base.phrases import counted, listed
 from farmd.base.terminal import printable
-from farmd.findings.catalogue import rolling as rolling
+from farmd.findings.catalogue import rolling
 from farmd.model.rolling import DRAIN_S, START_S, CheckOutcome, RollData, RollStage
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, wait
