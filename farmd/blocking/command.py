@@ -95,6 +95,10 @@ def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplic
 
 
 def _source(body: BlockBody, by: str, node: str) -> BlockSource:
+    """Return the source that a block request acts for: a list, a jail, the allowances or the operator `by`.
+
+    Raises FarmError for contradicting options or a bad name.
+    """
     if (body.name is not None) + (body.jail is not None) + body.allow > 1:
         raise catalogue.TWO_SOURCES.error()
     for kind, name in ((SourceKind.LIST, body.name), (SourceKind.JAIL, body.jail)):
@@ -109,6 +113,7 @@ def _source(body: BlockBody, by: str, node: str) -> BlockSource:
 
 
 def _packed(texts: Sequence[object]) -> set[PackedNetwork]:
+    """Parse `texts` into packed networks. Raises FarmError if one is invalid, or if they are too many."""
     if len(texts) > MAX_BLOCKED:
         raise catalogue.TOO_MANY_BLOCKS.error(count=f"{len(texts):,}", most=f"{MAX_BLOCKED:,}")
     stripped = list(map(str.strip, map(str, texts)))
@@ -156,10 +161,12 @@ def _refuse_very_wide(body: BlockBody, named: set[PackedNetwork], entries: set[P
 
 
 def _left_out_data(overlap: LeftOut) -> LeftOutData:
+    """Return the API's description of a list entry that was left out because it overlaps a spared network."""
     return LeftOutData(entry=network_text(overlap.entry), spared=network_text(overlap.spared), reason=overlap.kind)
 
 
 def _new_state(body: BlockBody) -> str:
+    """Return the words for what the request `body` makes of its networks, such as "unblocked"."""
     if body.remove:
         return "no longer allowed" if body.allow else "unblocked"
     state = "allowed" if body.allow else "blocked"
@@ -167,6 +174,7 @@ def _new_state(body: BlockBody) -> str:
 
 
 def _outcome_of_many(body: BlockBody, source: BlockSource, count: int, dropped: int) -> str:
+    """Return the sentence that reports a request for `count` networks, and how many a replaced list has `dropped`."""
     state = _new_state(body)
     if source.kind in (SourceKind.LIST, SourceKind.JAIL):
         state = f"{'no longer blocked' if body.remove else state} by the {source.kind} {source.name}"

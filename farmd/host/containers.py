@@ -173,6 +173,7 @@ def select_owned(containers: Sequence[Container], owner: ContainerOwner, clues: 
 
 
 def _is_owned(container: Container, owner: ContainerOwner, clues: UnitClues) -> bool:
+    """Return whether `container` belongs to the service `owner`, by process, label, name, port or mounted folder."""
     labels, state = _labels(container), container["State"]
     if state.get("Pid") in clues.pids or state.get("ConmonPid") in clues.pids:
         return True
@@ -211,22 +212,27 @@ def _names_in(command: str) -> list[str]:
 
 
 def _words(command: str) -> list[str]:
+    """Split a `command` line into words, also at `=`, quotes and semicolons."""
     return re.findall(r"[^\s='\";]+", command)
 
 
 def _labels(container: Container) -> Mapping[str, str]:
+    """Return the labels of `container`; {} if it has none."""
     return container["Config"].get("Labels") or {}
 
 
 def _name(container: Container) -> str:
+    """Return the name of `container`, without Docker's leading slash."""
     return str(container["Name"]).removeprefix("/")
 
 
 def _is_inside(path: str, folders: Sequence[str]) -> bool:
+    """Return whether `path` is one of `folders` or lies below one, with symbolic links resolved."""
     return any(Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)) for folder in folders)
 
 
 def _writable_mounts(engine: str, container: Container) -> Iterator[ContainerPlace]:
+    """Yield the writable volumes and bind mounts of `container`, except volumes on a network or in memory."""
     for mount in container.get("Mounts") or ():
         if not mount.get("RW") or mount["Type"] not in ("volume", "bind"):
             continue
@@ -254,6 +260,7 @@ def _is_left_behind(place: ContainerPlace, owner: ContainerOwner) -> bool:
 
 
 def _is_local_path(path_in_container: str, owner: ContainerOwner) -> bool:
+    """Return whether a container's path needs no mirror, because `owner` or farmd declares it local."""
     return writes.matches(path_in_container, [*owner.local, *writes.ALWAYS_LOCAL])
 
 
@@ -279,6 +286,7 @@ def _layer_files(engine: str, container: Container, owner: ContainerOwner) -> li
 
 
 def _is_mount_point(path: str, container: Container) -> bool:
+    """Return whether something is mounted at `path` inside the running `container`."""
     table = MountTable(Path(f"/proc/{container['State']['Pid']}"))
     return any(entry.path == Path(path) for entry in table.entries)
 
@@ -294,6 +302,7 @@ def _list_containers(engine: str) -> list[Container]:
 
 
 def _call(engine: str, *words: str) -> str:
+    """Run the container `engine` with the arguments `words`, and return its output. Raises OSError if it fails."""
     return programs.run([engine, *words], _ANSWER_S).checked()
 
 
@@ -330,7 +339,7 @@ def running_engines() -> list[str]:
 
 
 def main() -> None:
-    """Answer one question."""
+    """Survey the containers of the service that the command line describes, and print the result as JSON."""
     owner = from_json(ContainerOwner, json.loads(sys.argv[1]))
     try:
         json.dump(to_json(survey(owner, read_clues(owner.units), running_engines())), sys.stdout)

@@ -106,6 +106,7 @@ def read_piece(contents: IO[bytes]) -> bytes:
 
 @contextmanager
 def _reporting_damage() -> Iterator[None]:
+    """Turn the errors of reading an archive in the block into a FarmError that calls it cut off or damaged."""
     try:
         yield
     except (*_DAMAGE, ValueError, NotImplementedError) as error:
@@ -125,6 +126,7 @@ class _CountedStream:
         self.data_end = 0
 
     def read(self, size: int) -> bytes:
+        """Read up to `size` bytes, and count them. Raises FarmError once the stream exceeds `MOST_BYTES`."""
         piece = self._unread_head.read(size)
         piece += self._stream.read(size - len(piece))
         if data := piece.rstrip(b"\0"):
@@ -136,6 +138,7 @@ class _CountedStream:
 
 
 def _decompressed(stream: _CountedStream) -> _CountedStream:
+    """Return a stream that decompresses `stream` if it begins like a known compressed format, else `stream`."""
     for magic, decompress in _DECOMPRESSORS.items():
         if re.match(magic, stream.head) and not _is_tar(stream.head):  # A tar archive begins with any file's name.
             return _CountedStream(decompress(cast(IO[bytes], stream)))
@@ -143,7 +146,7 @@ def _decompressed(stream: _CountedStream) -> _CountedStream:
 
 
 def _is_tar(head: bytes) -> bool:
-    """Whether a first block is a tar header, by its checksum, or the end of an empty archive."""
+    """Return whether the first block `head` is a tar header, by its checksum, or the end of an empty archive."""
     with suppress(tarfile.HeaderError):
         tarfile.TarInfo.frombuf(head, "utf-8", "surrogateescape")
         return True
@@ -151,6 +154,7 @@ def _is_tar(head: bytes) -> bool:
 
 
 def _tar_entries(stream: _CountedStream) -> Iterator[ArchiveEntry]:
+    """Yield the entries of the tar archive in `stream`. Raises FarmError if it is damaged or cut off."""
     kinds = {
         tarfile.DIRTYPE: ArchivedKind.FOLDER,
         tarfile.SYMTYPE: ArchivedKind.SYMBOLIC_LINK,
@@ -169,6 +173,7 @@ def _tar_entries(stream: _CountedStream) -> Iterator[ArchiveEntry]:
 
 
 def _zip_entries(stream: _CountedStream, scratch: Path) -> Iterator[ArchiveEntry]:
+    """Copy the zip archive in `stream` to a temporary file in `scratch`, and yield its entries. Raises FarmError."""
     with tempfile.TemporaryFile(dir=scratch) as file:  # A zip has its list of entries at the end.
         listed = 0
         while piece := read_piece(cast(IO[bytes], stream)):
@@ -189,6 +194,7 @@ def _zip_entries(stream: _CountedStream, scratch: Path) -> Iterator[ArchiveEntry
 
 
 def _zip_entry(archive: zipfile.ZipFile, entry: zipfile.ZipInfo) -> Iterator[ArchiveEntry]:
+    """Yield the zip's `entry` as one `ArchiveEntry`. Raises FarmError if it is encrypted or oddly compressed."""
     name = _zip_name(entry)
     mode = entry.external_attr >> 16 if entry.create_system == _ZIP_UNIX else 0
     if entry.flag_bits & _ZIP_ENCRYPTED:

@@ -65,6 +65,7 @@ class AddressProof:
         return _full_logs(unproven[0])[0].target
 
     def _host_of(self, site: VirtualHost) -> str:
+        """Return the Host header for `site`: its name, or else this node's address."""
         return site.name or (f"[{self._address}]" if ":" in self._address else self._address)
 
     def _ask(self, site: VirtualHost, client: IPv6Address) -> str:
@@ -86,25 +87,30 @@ def _made_up_client() -> IPv6Address:
 
 
 def _is_in(logged: bytes, client: IPv6Address) -> bool:
+    """Return whether the log text `logged` contains the address `client` in its short form."""
     return client.compressed.encode() in logged
 
 
 def _full_logs(site: VirtualHost) -> list[SiteLog]:
+    """Return the access logs of `site` that are plain files and get every request."""
     return [log for log in site.logs if _is_file(log.target) and not (log.is_conditional or log.is_compressed)]
 
 
 def _is_file(target: str) -> bool:
+    """Return whether a log's `target` is the absolute path of a regular file outside /dev."""
     path = Path(target)
     return path.is_absolute() and not path.is_relative_to("/dev") and os.path.isfile(path)
 
 
 def _size_of(log: SiteLog) -> int:
+    """Return the size of the file of `log` in bytes; 0 if it cannot be read."""
     with suppress(OSError, ValueError):
         return os.path.getsize(log.target)
     return 0
 
 
 def _written_since(path: str, end: int) -> bytes:
+    """Return the bytes of the log `path` from the offset `end` on; b"" if it cannot be read."""
     if _is_file(path):  # Opening a FIFO would disturb its reader.
         with suppress(OSError), open(path, "rb") as log:
             log.seek(end)

@@ -49,6 +49,7 @@ class NetworkMap:
         self._in_process = networks
 
     def _write_file(self, networks: Set[PackedNetwork]) -> None:
+        """Replace the map's file atomically with one that lists `networks`. Raises OSError."""
         self._site.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         new = self._site.folder / f"{self._name}.new"
         with new.open("w") as file:
@@ -56,6 +57,7 @@ class NetworkMap:
         new.replace(self._site.folder / self._name)
 
     async def _change(self, before: Set[PackedNetwork], after: Set[PackedNetwork]) -> None:
+        """Change the running HAProxy's map from `before` to `after`, entry by entry unless many are removed."""
         removed, added = await asyncio.to_thread(lambda: (before - after, list(_lines(after - before))))
         if len(removed) > _MOST_DELETIONS:
             await self._replace(after)
@@ -72,14 +74,19 @@ class NetworkMap:
         await self._order(f"commit map @{version} {self._name}")
 
     async def _add(self, target: str, lines: list[str]) -> None:
+        """Add `lines` to the map `target` of the running HAProxy, in batches that fit its buffer."""
         for first in range(0, len(lines), _PAYLOAD_LINES):
             await self._order(f"add map {target} <<\n{''.join(lines[first : first + _PAYLOAD_LINES])}")
 
     async def _order(self, command: str) -> None:
+        """Send HAProxy a `command` that has no answer on success. Raises OSError if HAProxy answers anything."""
         if complaint := (await runtime.ask(self._site, [command])).strip():
             raise OSError(f"HAProxy answers: {complaint[:200]}")
 
     async def _answer_part(self, command: str, pattern: str) -> str:
+        """Send HAProxy `command`, and return the first group of `pattern` in its answer. Raises OSError without a
+        match.
+        """
         answer = await runtime.ask(self._site, [command])
         if (match := re.search(pattern, answer, re.MULTILINE)) is None:
             raise OSError(f"HAProxy answers: {answer.strip()[:200]}")
@@ -87,11 +94,13 @@ class NetworkMap:
 
 
 def _whole_map(networks: Iterable[PackedNetwork]) -> Iterator[str]:
+    """Yield all lines of a map of `networks`, beginning with a default entry for IPv4 clients."""
     # Without a match HAProxy tries an IPv4 client as ::ffff:a.b.c.d, which a list's ::/8 would contain.
     yield "0.0.0.0/0 other\n"
     yield from _lines(networks)
 
 
 def _lines(networks: Iterable[PackedNetwork]) -> Iterator[str]:
+    """Yield the line of an HAProxy map for each of `networks`."""
     for network in networks:
         yield f"{network_text(network)} {LISTED}\n"

@@ -104,6 +104,7 @@ def _names_outside(certificate: ProxyCertificate, covered: set[str]) -> list[str
 
 
 def _fingerprint(file: Path) -> tuple[int, ...]:
+    """Return the inode, size and times of `file`, which differ after any change of it. Raises OSError."""
     status = file.stat()
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 

@@ -138,6 +138,7 @@ def set_up_all(wish: TrustWish, record: SettingsRecord) -> list[ServerReport]:
 
 
 def _set_up(server: RunningServer, port: str, wish: TrustWish, record: SettingsRecord) -> ServerReport:
+    """Make the web `server` behind the proxied `port` trust the nodes' forwarded headers, and report the result."""
     report = ServerReport(port, server.program)
     try:
         if os.stat(f"/proc/{server.pid}").st_uid:  # Its user would choose the files that root reads and writes.
