@@ -392,11 +392,13 @@ class Client:
         return self._call("POST", "/v1/patch", "Operation", wanted)
 
     def patch(self, run: str = "", after: int = 0) -> Answer[PatchData]:
-        """The last patch that was begun on this node. If its `run` is still that one, the steps after `after`."""
+        """Return the last patch that was begun on this node. If that is still `run`, only its steps after the first
+        `after`.
+        """
         return self._call("GET", f"/v1/patch?{urlencode({'run': run, 'after': after})}", "Patch")
 
     def steer_patch(self, command: str) -> Answer[Operation]:
-        """Tell this node to `resume` its last patch, to `cancel` it before the next node's turn, or to `forget` it."""
+        """Tell this node to `resume` its last patch, to `cancel` it before the next node, or to `forget` it."""
         return self._call("POST", f"/v1/patch/{quote(command, safe='')}", "Operation", {})
 
     def begin_patch_job(self, job: str, *, command: str = "", reboot: bool = False) -> Answer[Operation]:
@@ -405,7 +407,7 @@ class Client:
         return self._call("PUT", f"/v1/patch/jobs/{quote(job, safe='')}", "Operation", body)
 
     def patch_job(self, job: str, offset: int = 0) -> Answer[PatchJobData]:
-        """How that command stands, and its output from `offset` on."""
+        """Return the state of the patch command `job` on this node, and its output from `offset` on."""
         return self._call("GET", f"/v1/patch/jobs/{quote(job, safe='')}?offset={offset}", "PatchJob")
 
     def users(self) -> Answer[dict[str, Any]]:

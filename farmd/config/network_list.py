@@ -69,6 +69,7 @@ def read_networks(path: Path) -> NetworkList:
 
 
 def _read_lines(text: str, path: Path) -> NetworkList:
+    """Parse a list of addresses that is plain lines or CSV. Raise ConfigError with the first bad lines of `path`."""
     lines = _without_comments(text).split("\n")
     entries: list[str] = []
     problems = []
@@ -111,6 +112,7 @@ def _read_lines(text: str, path: Path) -> NetworkList:
 
 
 def _why_no_network(text: str) -> str:
+    """Return why `text` is no IP address or network, or "" if it is one."""
     try:
         pack_network(text)
     except ValueError as error:
@@ -119,7 +121,7 @@ def _why_no_network(text: str) -> str:
 
 
 def _without_comments(text: str) -> str:
-    """Remove comments, and put each row of a table on its first line. All lines keep their numbers."""
+    """Return `text` without comments, and with each multi-line CSV row joined on its first line. Line numbers stay."""
     if '"' not in text:
         return _COMMENT.sub("", text)
     rows: list[str] = []
@@ -139,7 +141,7 @@ def _without_comments(text: str) -> str:
 
 
 def _cells(line: str) -> list[str]:
-    """Split a line at its first kind of delimiter. Raises ValueError."""
+    """Split `line` into trimmed cells at the first kind of delimiter that it has. Raises ValueError."""
     line = line.strip(" \r\xa0\ufeff\x1a")
     has_quotes = '"' in line
     delimiter = _DELIMITER.search(re.sub(r'"[^"]*"', "", line) if has_quotes else line)
@@ -234,7 +236,10 @@ def _join_cells(values: Sequence[list[str]], is_range: bool) -> list[str]:
 
 
 def _read_json(text: str, path: Path) -> NetworkList:
-    """Take the values of those keys that mostly hold addresses, wherever they stand."""
+    """Parse a list of addresses in JSON: take the values of the keys that mostly hold addresses, at any depth.
+
+    Raises ConfigError.
+    """
     documents = list(_json_documents(text, path))
     records = [
         {key: (value, _networks_of(value.strip())) for key, value in record.items()}
@@ -294,7 +299,10 @@ def _json_documents(text: str, path: Path) -> Iterator[object]:
 
 
 def _text_records(document: object, key: str) -> Iterator[dict[str, str]]:
-    """Yield the texts of each object by their keys. A text in an array, or a key that is an address, stands alone."""
+    """Yield the strings of each object in the JSON `document`, by their keys.
+
+    A string in an array, or a key that is an address, is a record of its own under the enclosing `key`.
+    """
     pending = [(key, document)]
     while pending:
         key, value = pending.pop()
@@ -316,5 +324,6 @@ def _text_records(document: object, key: str) -> Iterator[dict[str, str]]:
 
 
 def _error_at(text: str, position: int, path: Path, cause: str, step: str) -> ConfigError:
+    """Return a ConfigError at the line and column of the offset `position` in `text`, the content of `path`."""
     line, column = text.count("\n", 0, position) + 1, position - text.rfind("\n", 0, position)
     return ConfigError((Problem(str(path), line, column, cause, step),))

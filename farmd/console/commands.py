@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions before a command: each says what the command costs, and shows the servers before and after it. Pure."""
+"""The confirmation pages of the console: each says what a command costs, and shows the nodes before and after. Pure."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ FOR_ADMINS = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class Call:
-    """What the command does: one request to the API."""
+    """One request to farmd's API, as a part of a command."""
 
     method: str
     path: str
@@ -65,7 +65,7 @@ class Call:
 
 @dataclass(frozen=True, slots=True)
 class CommandField:
-    """A value that a person types before the command. With `most` it is a number, up to that."""
+    """A value that the user types before a command. With `most` it is a number up to that limit."""
 
     name: str
     label: str
@@ -77,7 +77,7 @@ class CommandField:
 
 @dataclass(frozen=True, slots=True)
 class Preview:
-    """What farmd is asked to predict. `own` stands in the place of the node's share afterwards."""
+    """A change of a node whose effect farmd is asked to predict. `own` replaces the cell of that node afterwards."""
 
     node: str
     change: MemberChange
@@ -86,13 +86,13 @@ class Preview:
 
     @property
     def path(self) -> str:
-        """Of the API."""
+        """The API path that returns this prediction."""
         return f"/v1/members/{quote(self.node, safe='')}/prediction?after={self.change}&weight={self.weight}"
 
 
 @dataclass(frozen=True, slots=True)
 class CommandQuestion:
-    """Asked before a command. `back` is the page that it came from, and goes to."""
+    """The confirmation page of a command. `back` is the page to which the browser returns afterwards."""
 
     title: str
     detail: str
@@ -114,7 +114,10 @@ class CommandQuestion:
 
 
 def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion:
-    """The question before `what`; `given` says on which node, of which module. Raises BadRequest, NotFound."""
+    """Build the confirmation page for the console command `what`. Raises BadRequest and NotFound.
+
+    `given` has the request's parameters, such as the node and the module.
+    """
     if what in _ABOUT_NODES:
         member = seen.member(given.get("node", ""))
         if member is None:
@@ -136,8 +139,8 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
     if what == "rollback" and given.get("revision", "").isdecimal():
         number = int(given["revision"])
         title, detail = say("config.go_back_title", n=number), say("config.go_back_detail")
-        seen_then = given.get("seen", "")
-        base = {"based_on": int(seen_then)} if seen_then.isdecimal() else {}
+        base_revision = given.get("seen", "")
+        base = {"based_on": int(base_revision)} if base_revision.isdecimal() else {}
         back = Call("POST", "/v1/configuration", {"revision": number, **base})
         return CommandQuestion(title, detail, say("config.go_back"), "/configuration", (back,))
     if what == "remove-module":
@@ -165,18 +168,19 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
 
 
 def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for draining the node `member`."""
     name = member["name"]
-    way = seen.api(name if name in seen.others else seen.asked)  # It knows what it can hand over.
+    api_prefix = seen.api(name if name in seen.others else seen.asked)  # The node itself knows what it can hand over.
     detail = say("command.drain_detail", connections=count("connection", member["connections"] or 0))
     then_off = say("command.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
-    if only_here := [one.name for one in pairs(seen) if one.primary == name and not one.in_sync]:
-        then_off = say("command.drain_only_replica", modules=", ".join(only_here))
+    if unreplicated := [replicas.name for replicas in pairs(seen) if replicas.primary == name and not replicas.in_sync]:
+        then_off = say("command.drain_only_replica", modules=", ".join(unreplicated))
     return CommandQuestion(
         say("command.drain_title", node=name),
         f"{detail} {then_off}",
         say("command.drain"),
         node_href(name),
-        (Call("POST", f"{way}/members/{quote(name, safe='')}/drain"),),
+        (Call("POST", f"{api_prefix}/members/{quote(name, safe='')}/drain"),),
         also=tuple(_moves(seen, name)),
         can_force=True,
         preview=Preview(name, MemberChange.DRAIN, own=Slab("busy", say("state.drains"))),
@@ -184,9 +188,9 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
 
 
 def _moves(seen: Seen, node: str) -> Iterator[str]:
-    """What a drain means for the two replicas of each mirror on `node`."""
+    """Yield a sentence for each effect that draining `node` has on the mirrors that are in sync there."""
     for replicas in pairs(seen):
-        other = next((one for one in replicas.reports if one != node), "")
+        other = next((name for name in replicas.reports if name != node), "")
         if replicas.in_sync and other and node in replicas.reports:
             if replicas.primary == node and not takes_over(seen.module(replicas.name, other)):
                 yield say("command.drain_stays", module=replicas.name)
@@ -197,6 +201,7 @@ def _moves(seen: Seen, node: str) -> Iterator[str]:
 
 
 def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for ending the drain of the node `member`."""
     name = member["name"]
     title, detail = say("command.ready_title", node=name), say("command.ready_detail")
     call = Call("POST", f"/v1/members/{quote(name, safe='')}/ready")
@@ -205,14 +210,18 @@ def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
 
 
 def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for letting the node `member` serve without quorum."""
     name = member["name"]
     title, detail = say("command.alone_title", node=name), say("command.alone_detail")
-    # It has to say so itself.
+    # Only the node itself can take this command.
     call = Call("POST", f"{seen.api(name)}/members/{quote(name, safe='')}/ready", {"alone": True})
     return CommandQuestion(title, detail, say("command.alone"), node_href(name), (call,), can_wait=False)
 
 
 def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for changing the weight of `member`. Raise FarmError if `given`
+    has an invalid one.
+    """
     name = member["name"]
     old = max((part["weight"] for part in member["groups"]), default=100)
     text = given.get("weight", str(old))
@@ -226,6 +235,7 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> Command
 
 
 def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for running the doctor's checks on the node `member`."""
     name = member["name"]
     call = Call("POST", f"{seen.api(name)}/checkup")
     title, detail = say("nodepage.examine_title", node=name), say("nodepage.examine_detail")
@@ -233,23 +243,29 @@ def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQue
 
 
 def _operation_href(node: str, name: str) -> str:
+    """Return the URL of the page that shows the progress of the long operation `name` on `node`."""
     return f"{node_href(node)}/errands/{name}"
 
 
 def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
-    """For good. The first call finds out whether the others could go on without it, before anything ends."""
-    name, others = member["name"], [one for one in seen.status["members"] if one["name"] != member["name"]]
+    """Build the confirmation page for removing `member` from the cluster. Raise FarmError if it serves this console.
+
+    The first API call checks whether the other nodes could go on without it, before anything ends.
+    """
+    name, others = member["name"], [other for other in seen.status["members"] if other["name"] != member["name"]]
     if name == seen.asked:
         raise CONSOLE_CANNOT_REMOVE_ITSELF.error(
-            node=name, others=" or ".join(one["name"] for one in others) or "another node"
+            node=name, others=" or ".join(other["name"] for other in others) or "another node"
         )
     is_gone = member["state"] in SILENT
-    also = [say("removal.copy", module=one.name, node=name) for one in pairs(seen) if name in one.servers]
-    away = [one["name"] for one in others if one["state"] in SILENT]
+    also = [
+        say("removal.copy", module=replicas.name, node=name) for replicas in pairs(seen) if name in replicas.servers
+    ]
+    away = [other["name"] for other in others if other["state"] in SILENT]
     also += [say("removal.away", nodes=", ".join(away))] if away else []
     if alone := is_gone and seen.votes[0] < seen.votes[2]:
         also.append(say("removal.alone", node=name))
-    voters = sum(one["voter"] for one in others)
+    voters = sum(other["voter"] for other in others)
     also.append(say("removal.voters", n=voters) if voters != 2 or seen.tiebreaker else say("removal.two_left"))
     connections = count("connection", member["connections"] or 0)
     detail = say("removal.detail_gone") if is_gone else say("removal.detail", connections=connections)
@@ -271,6 +287,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
 
 
 def _tiebreaker(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
+    """Build the confirmation page for choosing the tiebreaker's store, prefilled from `given` or the current one."""
     place = given.get("store", seen.tiebreaker["store"] if seen.tiebreaker else "").strip()
     call = Call("POST", "/v1/configuration", {"third_vote": place})
     title, detail = say("command.third_title"), say("command.third_detail", node=seen.asked)
@@ -279,20 +296,24 @@ def _tiebreaker(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
 
 
 def is_stopped(seen: Seen, module: str) -> bool:
-    """On all servers that say how it is."""
-    return all(data["state"] == "STOP" for one in seen.nodes if (data := seen.module(module, one["name"])))
+    """Return whether `module` is stopped on every node that reports its state."""
+    return all(data["state"] == "STOP" for member in seen.nodes if (data := seen.module(module, member["name"])))
 
 
 def _module(seen: Seen, what: str, module: str, node: str, then: str) -> CommandQuestion:
-    modules = {one["name"]: data for one in seen.nodes if (data := seen.module(module, one["name"]))}
+    """Build the confirmation page for the command `what` on `module`, on one `node` or on "all".
+
+    `then` is "remove" if the module is stopped in order to be removed. Raises FarmError if the node lacks the module.
+    """
+    modules = {member["name"]: data for member in seen.nodes if (data := seen.module(module, member["name"]))}
     # The primary last: else another server would take the module over.
-    have = sorted(modules, key=lambda name: modules[name]["state"] in ("PRIM", "ALONE"))
-    nodes = have if node == "all" and what in ("start", "stop", "restart") else [node]
-    if not nodes or not set(nodes) <= set(have):
+    module_nodes = sorted(modules, key=lambda name: modules[name]["state"] in ("PRIM", "ALONE"))
+    nodes = module_nodes if node == "all" and what in ("start", "stop", "restart") else [node]
+    if not nodes or not set(nodes) <= set(module_nodes):
         raise NO_MODULE_ON_NODE.error(module=module, node=node)
     path = f"/modules/{quote(module, safe='')}"
     verb, body = ("prim", {"accept": "first"}) if what == "first" else (what, {})
-    calls = tuple(Call("POST", f"{seen.api(one)}{path}/{verb}", body) for one in nodes)
+    calls = tuple(Call("POST", f"{seen.api(target)}{path}/{verb}", body) for target in nodes)
     if node == "all":
         title, detail = say(f"command.{what}_all_title", module=module), say(f"command.{what}_all_detail")
         if what == "restart":
@@ -307,8 +328,11 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
 
 
 def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
-    """The servers before and after `node` and the one that is ready change places."""
-    now = next((slabs(seen, one) for one in services(seen) if one.name == name), {})
+    """Return the nodes' cells for the service `name` before and after `node` swaps roles with the standby.
+
+    Both are empty if no standby is ready.
+    """
+    now = next((slabs(seen, service) for service in services(seen) if service.name == name), {})
     ready = next((other for other, slab in now.items() if slab.state == "ready"), None)
     if ready is None or node not in now:
         return (), ()
@@ -317,7 +341,7 @@ def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[
 
 
 def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
-    """A mirror without a module."""
+    """Build the confirmation page for the command `what` on `node`'s part of `name`, a mirror without a module."""
     path = f"/mirrors/{quote(name, safe='')}"
     if what not in _ON_MIRROR:
         raise NO_COMMAND_OF_BARE_MIRROR.error(verb=what)
@@ -331,7 +355,10 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
 
 
 def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
-    """Whether the two replicas of a mirror are equal; `mend` makes them so."""
+    """Build the confirmation page for comparing the replicas of the mirror `name`, or with `mend` repairing them.
+
+    Raises FarmError unless they are in sync.
+    """
     replicas = pair(seen, name)
     if replicas is None or not replicas.in_sync:
         raise COMPARISON_NOT_IN_SYNC.error(mirror=name)
@@ -345,13 +372,17 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Comm
 
 
 def planned(title: str, calls: Sequence[Call], at: str) -> Call:
-    """The call that has this server give all of them at the time `at`, such as `02:00`."""
-    requests = [{"method": one.method, "path": one.path, "body": dict(one.body)} for one in calls]
+    """Return the API call that makes this node send all `calls` later, at the time `at`, such as `02:00`."""
+    requests = [{"method": call.method, "path": call.path, "body": dict(call.body)} for call in calls]
     return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": requests})
 
 
 def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmError]:
-    """Which loss would have to be accepted (empty: none helps), and the refusal without farmctl's words for that."""
+    """Return the kind of data loss that the user could accept to overcome `error`, and the error worded for the
+    console.
+
+    The kind is "" if accepting a loss would not help.
+    """
     if not error.accept or replicas is None:
         return "", error
     step = remedy_of(error) + say("command.accept_below")
@@ -359,18 +390,20 @@ def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmEr
 
 
 def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:
-    """`asked` with each server's share of clients in the first group, before and after the command."""
+    """Return the question `asked` with each node's share of the first group's clients, before and after the command."""
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
-    now = {one["name"]: part["effective_weight"] for one in seen.living if (part := share(one, group))}
+    now = {member["name"]: part["effective_weight"] for member in seen.living if (part := share(member, group))}
     after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)
-    then = tuple(preview.own if preview.own and one["name"] == preview.node else slab for one, slab in after)
+    then = tuple(preview.own if preview.own and member["name"] == preview.node else slab for member, slab in after)
     return replace(asked, now=_shares(seen, now), then=then)
 
 
 def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
-    each, whole = (weights.get(one["name"]) for one in seen.nodes), sum(weights.values())
+    """Return a cell for each serving node, with its percentage of the total of `weights`."""
+    node_weights, whole = (weights.get(member["name"]) for member in seen.nodes), sum(weights.values())
     return tuple(
-        Slab("serves", f"{100 * one / whole:.0f} %") if one else Slab("", say("state.no_clients")) for one in each
+        Slab("serves", f"{100 * weight / whole:.0f} %") if weight else Slab("", say("state.no_clients"))
+        for weight in node_weights
     )
 
 

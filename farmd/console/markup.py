@@ -26,12 +26,15 @@ class ProseTemplate(Template):
     """A template in whose text `words in backticks` are shown as code, whoever wrote the sentence."""
 
     def render(self, *args: Any, **values: Any) -> str:
-        """The page."""
+        """Render the template to HTML, and turn the words in backticks into `<code>`."""
         html = super().render(*args, **values)
         return _CODE.sub(_as_code, html) if "`" in html else html
 
 
 def _as_code(found: re.Match[str]) -> str:
+    """Return the HTML for a match of `_CODE`: words in backticks become `<code>`, and a link if
+    they name a help topic.
+    """
     if (words := found[3]) is None:
         return found[0].replace("`", "") if found[1] == "title" else found[0]
     href = manual_href(words.removeprefix("farmctl help ")) if words.startswith("farmctl help ") else ""
@@ -40,11 +43,12 @@ def _as_code(found: re.Match[str]) -> str:
 
 @cache
 def _pages() -> dict[str, Path]:
+    """Return the files of the manual's pages, by topic."""
     return topics(manual())
 
 
 def manual_href(name: str) -> str:
-    """Where the console shows the page for a topic or a finding's code; "" if the manual has none."""
+    """Return the console's URL of the manual page for `name`, a topic or a finding's code; "" if there is none."""
     topic = name if name in _pages() else runbook_of(name)
     return f"/manual/{topic}" if topic in _pages() else ""
 
@@ -59,7 +63,7 @@ class ManualPage:
 
 @cache
 def manual_page(topic: str) -> ManualPage:
-    """A page of the shipped manual, with its links leading to the console's pages. Raises KeyError and OSError."""
+    """Render the manual's page `topic` as HTML, with links that lead to the console. Raises KeyError and OSError."""
     from markdown_it import MarkdownIt
 
     page, parser = _pages()[topic], MarkdownIt("commonmark").enable("table")
@@ -85,6 +89,7 @@ def manual_page(topic: str) -> ManualPage:
 
 
 def _href(page: Path, link: str) -> str:
+    """Convert a `link` in the manual's `page` to its URL in the console; "" if its target is not shipped."""
     if "://" in link:
         return link
     topic, (_, mark, heading) = linked_topic(page, link, _pages()), link.partition("#")

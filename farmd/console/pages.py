@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each page shows: from the API to a template and its values. `site` answers browsers with them."""
+"""Builds each page of the console from the API, as a template with its values. `site` serves them."""
 
 from __future__ import annotations
 
@@ -43,9 +43,9 @@ _LATEST, _LATEST_LINES = 5, 20
 _OUTPUT_BYTES = 32768
 _CHART_POINTS = 180
 _OTHERS_S = 2.0
-"""Other servers have so long to say what runs there."""
+"""How long to wait for other nodes' answers."""
 _WATCHED_S = 1.0
-"""So long for what an open page asks another server each second."""
+"""How long to wait for an answer that an open page asks for each second."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +63,7 @@ class Page:
 
 @dataclass(frozen=True, slots=True)
 class PageAddress:
-    """What a browser asks for."""
+    """The parameters in the path and the query of a requested page."""
 
     path: Mapping[str, str]
     query: Mapping[str, str]
@@ -73,7 +73,7 @@ MakePage = Callable[[ClusterPoller, Visit, PageAddress], Awaitable[Page]]
 
 
 async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """The overview."""
+    """Build the overview page: the cluster's health, the board of services and nodes, problems, events and traffic."""
     seen = await poller.poll(visit)
     answers = overview.answers(seen)
     values = {
@@ -85,13 +85,13 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "problems": overview.other_problems(seen),
         "idle_vips": overview.idle_vips(seen),
         "traffic": traffic.by_service(seen, await poller.history(visit, seen, traffic.SPARK_S)),
-        **await _chart(poller, visit, seen, wanted, [one["name"] for one in seen.nodes], seen.stories),
+        **await _chart(poller, visit, seen, wanted, [member["name"] for member in seen.nodes], seen.stories),
     }
     return Page("overview.html", seen.farm, seen, values=values, answers=answers)
 
 
 async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """One server."""
+    """Build the page of the node that `wanted` names. Raise FarmError if there is no such node."""
     seen = await poller.poll(visit)
     member = seen.member(wanted.path["name"])
     if member is None:
@@ -109,34 +109,43 @@ async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page
 
 
 async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """A module, rules without one, or a mirror; with `?client=ADDRESS` also who answers that client."""
+    """Build the page of a module, a group of rules or a mirror. `?client=ADDRESS` adds which node
+    serves that client.
+    """
     seen = await poller.poll(visit)
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
-    one = next((one for one in services(seen) if one.kind is kind and one.name == name), None)
-    if one is None:
+    candidate = next(
+        (
+            shown_service
+            for shown_service in services(seen)
+            if shown_service.kind is kind and shown_service.name == name
+        ),
+        None,
+    )
+    if candidate is None:
         raise NO_PAGE_OF_SERVICE.error(name=name)
-    answers = servicepage.answers(seen, one)
+    answers = servicepage.answers(seen, candidate)
     replicas = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
-    rows, checks = servicepage.rows(seen, one, visit.role), servicepage.checks(seen, one)
-    nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, one)
+    rows, checks = servicepage.rows(seen, candidate, visit.role), servicepage.checks(seen, candidate)
+    nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, candidate)
     took = [(f"{node} {check['resource']}", drawn) for node, check, drawn in checks]
     values: dict[str, Any] = {
-        "service": one,
+        "service": candidate,
         "rows": rows,
-        "traffic": traffic.by_node(seen, one, await poller.history(visit, seen, traffic.SPARK_S)),
+        "traffic": traffic.by_node(seen, candidate, await poller.history(visit, seen, traffic.SPARK_S)),
         **await _chart(poller, visit, seen, wanted, nodes, stories, name),
-        "pair": None if replicas is None else servicepage.halves(seen, one, replicas),
-        "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, one, replicas),
+        "pair": None if replicas is None else servicepage.halves(seen, candidate, replicas),
+        "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, candidate, replicas),
         "rules": rules,
         "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),
         "compared": None if replicas is None else comparison(replicas),
-        "takeovers": servicepage.takeovers(seen, one),
-        "rehearsals": servicepage.rehearsals(seen, one),
+        "takeovers": servicepage.takeovers(seen, candidate),
+        "rehearsals": servicepage.rehearsals(seen, candidate),
         "checks": checks,
         "took": numbers(say("chart.took_ms"), say("chart.checks_ago"), took),
-        "decisions": servicepage.decisions(seen, one),
+        "decisions": servicepage.decisions(seen, candidate),
         "client": client,
         "who": None,
     }
@@ -147,12 +156,12 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
             values["who"] = servicepage.who_answers(seen, explained)
         except FarmError as error:
             values["failure"] = error
-    title = f"{one.title}: {answers[0].says}"
+    title = f"{candidate.title}: {answers[0].says}"
     return Page("service.html", title, seen, values=values, answers=answers)
 
 
 async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """What the last script of a module wrote on a node, as it writes it."""
+    """Build the page that shows the latest output of a module's script on one node."""
     seen = await poller.poll(visit)
     module, place = wanted.path["name"], wanted.path["node"]
     path = f"{seen.api(place)}/modules/{quote(module, safe='')}/output?offset=-{_OUTPUT_BYTES}"
@@ -169,7 +178,9 @@ async def _chart(
     stories: Sequence[StoryData],
     group: str = ALL_SERVICES,
 ) -> dict[str, Any]:
-    """The values for a page's chart, of one `group` or of all. `?show=` chooses the measure, and `?span=` the time.
+    """Return the template values for a page's chart of `nodes`, for one `group` or for all.
+
+    `?show=` chooses the measure, and `?span=` the time.
 
     Open connections and assigned shares come from the heartbeats, so they are known also where no traffic is measured.
     """
@@ -192,38 +203,38 @@ async def _chart(
 
 
 async def events(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """What happened on all nodes; `?find=WORDS`."""
+    """Build the page of all nodes' events, filtered by `?find=WORDS` and `?only=KIND`."""
     seen = await poller.poll(visit)
     find, only = wanted.query.get("find", ""), wanted.query.get("only", "")
     if find or only:
         seen = await with_old_events(seen, visit)
-    found = eventlist.days(eventlist.lines(seen, find, only=only))
-    values = {"days": found, "find": find, "only": only, "kinds": list(eventlist.KINDS)}
+    days = eventlist.days(eventlist.lines(seen, find, only=only))
+    values = {"days": days, "find": find, "only": only, "kinds": list(eventlist.KINDS)}
     return Page("events.html", say("events.title", farm=seen.farm), seen, "events", values)
 
 
 async def story(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Why something failed over."""
+    """Build the page of one story, which tells why something failed over."""
     seen = await poller.poll(visit)
-    found = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
-    answers = storypage.answers(found)
+    story_data = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
+    answers = storypage.answers(story_data)
     values = {
-        "story": storypage.folded(found),
-        "budget": storypage.budget(found["budget"]),
-        "report": storypage.report(found),
+        "story": storypage.folded(story_data),
+        "budget": storypage.budget(story_data["budget"]),
+        "report": storypage.report(story_data),
     }
-    return Page("story.html", found["text"], seen, "events", values, answers)
+    return Page("story.html", story_data["text"], seen, "events", values, answers)
 
 
 async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """The question before a command."""
+    """Build the page that asks for confirmation before a command."""
     seen = await poller.poll(visit)
     asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
     return Page("command.html", asked.title, seen, values={"question": asked, "loss": ""})
 
 
 async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
-    """`asked` with the shares before and after, if farmd can predict them."""
+    """Return the question `asked` with the nodes' shares before and after; unchanged if farmd cannot predict them."""
     if asked.preview is not None:
         with suppress(FarmError):
             return with_prediction(seen, asked, asked.preview, (await visit.get(asked.preview.path)).data)
@@ -231,18 +242,18 @@ async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> Command
 
 
 async def join(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
-    """How to add a server."""
+    """Build the page that explains how to add a node."""
     return Page("join.html", say("join.title"), await poller.poll(visit), values={"invitation": None})
 
 
 async def add_vip(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """The form for a VIP and its ports; `?vip=ADDRESS` fills it in."""
+    """Build the page with the form for a VIP and its ports. `?vip=ADDRESS` fills it in."""
     values = {"given": wanted.query}
     return Page("add-vip.html", say("vip.title"), await poller.poll(visit), "configuration", values)
 
 
 async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """Choose what should never stop; say where clients find it; see what would be written."""
+    """Build the current step of adding a module: choose a template, enter its VIP and options, or review the plan."""
     seen, given = await poller.poll(visit), wanted.query
     ready = given.get("ready", "")
     if not ready:
@@ -277,7 +288,10 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
 
 
 def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None = None, *, data_on: str) -> Page:
-    """What adding a module would write, to be changed and applied. `data_on`: the server that has its data, if any."""
+    """Build the page on which the user reviews and edits the `plan` for the new module `name`.
+
+    `data_on` is the node that has the module's data, if any.
+    """
     values: dict[str, Any] = {
         "name": name,
         "plan": plan,
@@ -290,13 +304,13 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
 
 
 async def _of_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
-    """What each server that answers says at `/v1/WHAT`; this one first. Raises FarmError if this one does not."""
-    own = (await visit.get(f"/v1/{what}")).data
-    return {seen.asked: own} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
+    """Fetch `/v1/WHAT` from every node that answers, by node and this one first. Raise FarmError if this one fails."""
+    local_data = (await visit.get(f"/v1/{what}")).data
+    return {seen.asked: local_data} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
 
 
 async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """farm.toml as it is in force, or with `?module=NAME` the file of a module; and its history."""
+    """Build the editor page for farm.toml, or with `?module=NAME` for a module's file, with the list of revisions."""
     current = (await visit.get("/v1/configuration")).data
     module, modules = wanted.query.get("module", ""), current.get("modules", {})
     if module and module not in modules:
@@ -318,27 +332,29 @@ async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress
 
 
 async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
-    """An earlier revision, and what it changed."""
+    """Fetch the configuration's revision `number` with its changes; None if `number` is not a number."""
     return (await visit.get(f"/v1/configuration/revisions/{number}")).data if number.isdecimal() else None
 
 
 async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """People and programs; with `?name=NAME` one of them to be changed."""
+    """Build the page of accounts. `?name=NAME` selects one for editing."""
     seen = await poller.poll(visit)
-    known = (await visit.get("/v1/users")).data["users"]
-    changes = next((one for one in known if one["name"] == wanted.query.get("name")), None)
-    values = {"users": known, "roles": list(AccessRole)[1:], "changes": changes, "token": ""}
+    accounts = (await visit.get("/v1/users")).data["users"]
+    changes = next((account for account in accounts if account["name"] == wanted.query.get("name")), None)
+    values = {"users": accounts, "roles": list(AccessRole)[1:], "changes": changes, "token": ""}
     values["given"] = changes or {}
     return Page("users.html", say("user.title"), seen, "users", values)
 
 
 async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
-    """Another version of farmd for all servers, and how that goes."""
+    """Build the page for upgrading farmd on all nodes, with the progress of the latest upgrade."""
     seen = await poller.poll(visit)
     values: dict[str, Any] = {"installed": "", "lines": []}
     try:
         answers = await _of_all(seen, visit, "upgrade")
-        last = max(answers.values(), key=lambda one: one.get("of_all_at", ""))  # It may have begun at another server.
+        last = max(
+            answers.values(), key=lambda state: state.get("of_all_at", "")
+        )  # It may have begun at another server.
         values |= {"installed": answers[seen.asked]["version"], "lines": last["of_all"].splitlines()[-_LATEST_LINES:]}
     except FarmError as error:
         values["failure"] = error
@@ -346,7 +362,10 @@ async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
 
 
 async def operation(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
-    """How a command goes that takes long. Anybody may look: while keys change nobody is administrator here."""
+    """Build the page that shows the progress of a long operation on a node.
+
+    Every role may see it: while the cluster's keys change, nobody counts as an administrator.
+    """
     seen, name, node = await poller.poll(visit), wanted.path["errand"], wanted.path["name"]
     text = (await visit.get(f"{seen.api(node)}/errands/{quote(name, safe='')}", within_s=_WATCHED_S)).data["text"]
     values = {"operation": name, "node": node, "text": text}
@@ -371,4 +390,4 @@ PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/upgrade", upgrade, AccessRole.ADMIN),
     ("/nodes/{name}/errands/{errand}", operation, AccessRole.MONITOR),
 )
-"""Path, page, and who may see it."""
+"""Each page's path, the function that builds it, and the least role that may see it."""

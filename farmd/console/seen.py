@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What all nodes of the cluster said when the console last asked them. Pure."""
+"""A snapshot of the statuses and events of all nodes, as the console last fetched them. Pure."""
 
 from __future__ import annotations
 
@@ -28,20 +28,23 @@ LOST = (MemberState.FAILED, MemberState.UNSEEN)
 
 
 def know_longest(statuses: Sequence[FarmStatus]) -> None:
-    """Give all nodes the word of the one that knows a member's state for longest: who has just started knows less."""
-    known: dict[tuple[str, str], str] = {}
+    """Set each member's `since` in all `statuses` to the earliest time that any node reports for that state.
+
+    A node that has just started knows only a later time.
+    """
+    earliest: dict[tuple[str, str], str] = {}
     members = [member for status in statuses for member in status["members"]]
     for member in members:
         if member["since"]:
             key = (member["name"], member["state"])
-            known[key] = min(member["since"], known.get(key, member["since"]))
+            earliest[key] = min(member["since"], earliest.get(key, member["since"]))
     for member in members:
-        member["since"] = known.get((member["name"], member["state"]))
+        member["since"] = earliest.get((member["name"], member["state"]))
 
 
 @dataclass(frozen=True)
 class Seen:
-    """The node that was asked, what it sees, and what every node that answers says of itself."""
+    """A snapshot of the cluster: the status of the node that was asked, and of every other node that answered."""
 
     asked: str
     at: str
@@ -49,7 +52,7 @@ class Seen:
     status: FarmStatus
     others: Mapping[str, FarmStatus] = field(default_factory=dict)
     events: Mapping[str, Sequence[EventData]] = field(default_factory=dict)
-    """The last ones of each node, oldest first."""
+    """The latest events of each node, oldest first."""
 
     @cached_property
     def health(self) -> ClusterDiagnosis:
@@ -58,7 +61,7 @@ class Seen:
 
     @property
     def causes(self) -> Sequence[ProblemCause]:
-        """What is behind the problems, the gravest first."""
+        """The causes of the cluster's problems, the gravest first."""
         return self.health.causes
 
     @cached_property
@@ -68,7 +71,7 @@ class Seen:
 
     @property
     def farm(self) -> str:
-        """The cluster's name; of a server in none, its own."""
+        """The cluster's name, or the server's own name if it is in no cluster."""
         return self.status["farm"] or self.asked
 
     @property
@@ -78,48 +81,57 @@ class Seen:
 
     @property
     def living(self) -> list[MemberData]:
-        """The serving members that are heard."""
+        """The serving members that are not silent."""
         return [member for member in self.nodes if member["state"] not in SILENT]
 
     def member(self, name: str) -> MemberData | None:
-        """The member called `name`."""
+        """Return the member called `name`, or None if there is none."""
         return next((member for member in self.status["members"] if member["name"] == name), None)
 
     def of(self, node: str) -> FarmStatus | None:
-        """What a node says of itself, if it answered."""
+        """Return the status that `node` itself reported, or None if it did not answer."""
         return self.status if node == self.asked else self.others.get(node)
 
     def api(self, node: str) -> str:
-        """Where the paths of a node's API begin, for the one that was asked: it passes on what is for others."""
+        """Return the prefix of the API paths that reach `node` through the node that was asked."""
         return "/v1" if node == self.asked else f"/v1/nodes/{quote(node, safe='')}"
 
     def module(self, name: str, node: str) -> ModuleData | None:
-        """A module as a node has it."""
-        said = self.of(node)
-        return None if said is None else next((one for one in said.get("modules", []) if one["name"] == name), None)
+        """Return the status of the module `name` on `node`; None if that node lacks it or did not answer."""
+        status = self.of(node)
+        return (
+            None
+            if status is None
+            else next((module for module in status.get("modules", []) if module["name"] == name), None)
+        )
 
     def module_names(self) -> list[str]:
-        """The names of all modules that any node has, also if both servers of a mirror module are silent."""
-        names = {one["name"] for said in self.everybody() for one in said.get("modules", [])}
+        """Return the sorted names of all modules on any node, even of a mirror module whose two nodes are silent."""
+        names = {module["name"] for status in self.everybody() for module in status.get("modules", [])}
         return sorted(names.union(self.status.get("pairs", ())))
 
     @property
     def farm_modules(self) -> set[str]:
-        """Those that run on all nodes at the same time."""
-        return {one["name"] for said in self.everybody() for one in said.get("modules", []) if one["mode"] == "farm"}
+        """The names of the modules that run on all nodes at the same time."""
+        return {
+            module["name"]
+            for status in self.everybody()
+            for module in status.get("modules", [])
+            if module["mode"] == "farm"
+        }
 
     def everybody(self) -> Iterator[FarmStatus]:
-        """What every node that answered says of itself."""
+        """Yield the status of every node that answered, beginning with the one that was asked."""
         yield self.status
         yield from self.others.values()
 
     def rules(self, group: str) -> list[RuleData]:
-        """The rules whose clients belong to `group`."""
+        """Return the rules whose clients belong to `group`."""
         return [rule for rule in self.status["rules"] if rule["group"] == group]
 
     @property
     def votes(self) -> tuple[int, int, int]:
-        """Votes that are there, all, and how many a server needs to serve; with the tiebreaker.
+        """The numbers of votes that are present, that exist, and that a node needs to serve, counting the tiebreaker.
 
         The store's vote is there only if each server that answers reaches it: any of them may need it.
         """
@@ -128,58 +140,65 @@ class Seen:
         store = self.tiebreaker
         whole = len(voters) + (store is not None)
         needed = 1 if self.status["profile"] == "available" else whole // 2 + 1
-        is_reached = all(one["answers"] for said in self.everybody() for one in said.get("third_vote", ()))
+        is_reached = all(vote["answers"] for status in self.everybody() for vote in status.get("third_vote", ()))
         return present + (store is not None and is_reached), whole, needed
 
     @property
     def tiebreaker(self) -> ThirdVoteData | None:
-        """The store that decides between two servers, if there is one."""
+        """The status of the tiebreaker's store, or None if the cluster has none."""
         return next(iter(self.status.get("third_vote", ())), None)
 
     @property
     def may_lose_one(self) -> bool:
-        """Whether clients are served on whichever server fails next."""
+        """Whether clients would still be served, whichever node fails next."""
         return len(self.living) > 1 and not self.health.needed_voters
 
     def has_lease(self, node: str) -> bool:
-        """Whether a node may serve at all, by its own word; a node that says nothing may."""
-        said = self.of(node)
-        return said is None or said["lease"]["valid"]
+        """Return whether `node` reports a valid lease, and so may serve. True if it did not answer."""
+        status = self.of(node)
+        return status is None or status["lease"]["valid"]
 
     def sentence(self, text: str, *names: str) -> str:
-        """`text` as a sentence begins; a name keeps its case, also that of a file."""
+        """Capitalize `text` as a sentence, unless it begins with one of `names`, a name in the cluster, or a file's
+        name.
+        """
         first = re.match(r"[\w.-]*", text)
         word = first[0] if first else ""
         known = {*names, "farmd", "farmctl", "systemd", self.asked, *self.module_names(), *self.status["groups"]}
-        for said in self.everybody():
-            known.update(one["name"] for one in (*said["members"], *said["rules"], *said.get("mirrors", ())))
+        for status in self.everybody():
+            known.update(named["name"] for named in (*status["members"], *status["rules"], *status.get("mirrors", ())))
         return text if word in known or not word.isalpha() else text[:1].upper() + text[1:]
 
     @property
     def stories(self) -> list[StoryData]:
         """The newest failovers and switchovers that any node reports, each once."""
-        stories = {story["id"]: story for said in self.everybody() for story in said.get("stories", [])}
+        stories = {story["id"]: story for status in self.everybody() for story in status.get("stories", [])}
         return [story for story in stories.values() if story["about"] != WHOLE_CLUSTER]
 
     @property
     def lost(self) -> list[MemberData]:
-        """Members that fell silent; those that left, too, if without them nobody may serve."""
+        """The members that fell silent. Without quorum, those that left on purpose count too."""
         present, _, needed = self.votes
         return [
             member for member in self.status["members"] if member["state"] in (LOST if present >= needed else SILENT)
         ]
 
     def only_says_lost(self, problem: ProblemData) -> bool:
-        """Whether a problem only says that another server is lost."""
+        """Return whether `problem` is about a lost node, which the console reports separately."""
         return problem.get("node") in {member["name"] for member in self.lost}
 
     def problems(self) -> list[tuple[str, ProblemData]]:
-        """Everything that is wrong, each once, with the first node that says so. Causes come first, then errors."""
+        """Return each problem of the cluster once, with the first node that reports it.
+
+        The causes of outages and risks come first.
+        """
         faults = [cause.problem for cause in self.causes if cause.impact in (Impact.DOWN, Impact.AT_RISK)]
-        problems = sorted(self.health.problems, key=lambda one: faults.index(one) if one in faults else len(faults))
-        return [(one["reported_by"][0] or self.asked, one) for one in problems]
+        problems = sorted(
+            self.health.problems, key=lambda problem: faults.index(problem) if problem in faults else len(faults)
+        )
+        return [(problem["reported_by"][0] or self.asked, problem) for problem in problems]
 
 
 def share(member: MemberData, group: str) -> GroupShare | None:
-    """A member's part of a group."""
-    return next((one for one in member["groups"] if one["group"] == group), None)
+    """Return the weight and share of `member` in `group`, or None if it has no part in that group."""
+    return next((part for part in member["groups"] if part["group"] == group), None)

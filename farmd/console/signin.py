@@ -19,12 +19,12 @@ from farmd.console.visit import AsksFarmd, ask, client_of, form_of, html_respons
 from farmd.findings.catalogue.other_systems import PROVIDER_DENIES_LOGIN
 
 _COOKIE = "__Host-farmd-openid"
-"""Between the way to the provider and back: the browser's secret, and the page that it wants."""
+"""The cookie that lasts for the round trip to the OpenID provider: the browser's secret, and the page that it wants."""
 _AWAY_S = 600
 
 
 class SignIn:
-    """`routes` are open to everybody."""
+    """The console's pages for signing in and out. Its `routes` need no session."""
 
     def __init__(self, farmd: AsksFarmd, templates: Environment) -> None:
         self._farmd = farmd
@@ -36,6 +36,7 @@ class SignIn:
         ]
 
     async def _login(self, request: Request) -> Response:
+        """Handle `/login`: sign in with the posted password or a ticket, or else show the form."""
         to = _own(request.query_params.get("to", "/"))
         body: dict[str, str] = {}
         if request.method == "POST" and is_ours(request):  # Nobody is signed in as somebody else by another site.
@@ -48,13 +49,16 @@ class SignIn:
         return await self._page(request, to)
 
     async def _logout(self, request: Request) -> Response:
+        """Handle `/logout`: clear the session's cookie, unless another site sent the request, and
+        redirect to `/login`.
+        """
         response = RedirectResponse("/login", 303)
         if is_ours(request):
             remember(response, "")
         return response
 
     async def _openid(self, request: Request) -> Response:
-        """To the provider, and back from there."""
+        """Handle `/openid`: redirect the browser to the OpenID provider, or finish the sign-in when it comes back."""
         redirect = f"https://{request.headers.get('host')}/openid"
         given = request.query_params
         verifier, _, to = request.cookies.get(_COOKIE, "").partition(".")
@@ -64,8 +68,8 @@ class SignIn:
             response.delete_cookie(_COOKIE, secure=True, httponly=True, samesite="lax")
             return response
         if "error" in given:
-            said = given.get("error_description") or given["error"]
-            return await self._page(request, "/", PROVIDER_DENIES_LOGIN.error(said=said))
+            description = given.get("error_description") or given["error"]
+            return await self._page(request, "/", PROVIDER_DENIES_LOGIN.error(said=description))
         verifier, to = secrets.token_urlsafe(32), _own(given.get("to", "/"))
         try:
             body = {"verifier": verifier, "redirect": redirect}
@@ -78,6 +82,10 @@ class SignIn:
         return response
 
     async def _enter(self, request: Request, path: str, body: Mapping[str, str], to: str) -> Response:
+        """Post the credentials `body` to the API's `path`, set the session's cookie, and redirect to the page `to`.
+
+        On failure, show the sign-in form with the error.
+        """
         try:
             session = (await self._ask(request, "POST", path, body))["session"]
         except FarmError as error:
@@ -91,9 +99,11 @@ class SignIn:
         return response
 
     async def _ask(self, request: Request, method: str, path: str, body: Mapping[str, str] | None = None) -> Any:
+        """Call farmd's API without a session, on behalf of the client of `request`, and return the answer's data."""
         return (await ask(self._farmd, method, path, body, client=client_of(request))).data
 
     async def _page(self, request: Request, to: str, failure: FarmError | None = None) -> Response:
+        """Render the sign-in form that leads to the page `to`. With a `failure`, show it and answer with status 403."""
         company = ""
         with contextlib.suppress(FarmError):  # Passwords work without it.
             company = (await self._ask(request, "GET", "/v1/openid"))["title"]
@@ -103,5 +113,5 @@ class SignIn:
 
 
 def _own(to: str) -> str:
-    """A page of this console, and never another site."""
+    """Return `to` if it is a path on this console, and else "/", so that no redirect leads to another site."""
     return to if to.startswith("/") and not to.startswith("//") and "\\" not in to else "/"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Answers browsers: pages, commands, and what changes on an open page."""
+"""The console's HTTP handlers: pages, forms, and live updates of open pages."""
 
 from __future__ import annotations
 
@@ -65,18 +65,18 @@ _STATUS = {"not-found": 404, "not-permitted": 403, "refused": 409, "bad-request"
 _EVERY_S = 1.0
 _SESSION_S = 30.0
 _PIECE = 512 << 10
-"""Of a package that is sent on to farmd, in bytes."""
+"""The size in bytes of the pieces in which an uploaded package is sent on to farmd."""
 _CONFIGURATION = "/v1/configuration"
 _PACKAGE = 700 << 10
-"""farmd takes no more for all modules together."""
+"""The size limit of an uploaded module, which is farmd's limit for all modules together."""
 _TRY_S = 120
-"""A changed configuration takes itself back unless somebody keeps it."""
+"""How long a changed configuration lasts unless somebody confirms it."""
 
 _Shown = tuple[str, str, AccessRole]
 
 
 class Console:
-    """Answers all paths of the console (`routes`) with what this server's farmd says."""
+    """Serves all paths of the console (`routes`) with data from this node's farmd."""
 
     def __init__(self, farmd: AsksFarmd) -> None:
         self._farmd = farmd
@@ -84,7 +84,9 @@ class Console:
         self._parts: dict[_Shown, tuple[float, str]] = {}
         """What is sent to open pages, by path, query and role: several browsers may show the same page."""
         self._makes: WeakValueDictionary[_Shown, asyncio.Lock] = WeakValueDictionary()
-        """Held while such parts are made: one lock for all would stop all pages while one waits for a dead server."""
+        """A lock for each page, held while its parts are rendered. One lock for all would stop all pages while one
+        waits for a dead node.
+        """
         self._templates = _templates()
         self._pages = [(self._route(path, self._page), make, least) for path, make, least in PAGES]
 
@@ -112,9 +114,10 @@ class Console:
         ]
 
     def _route(self, path: str, answer: Callable[[Request], Awaitable[Response]], method: str = "GET") -> Route:
-        """Return a route that shows the error page if `answer` raises FarmError."""
+        """Return a route for `path` that calls `answer`, and shows the error page if that raises FarmError."""
 
         async def guarded(request: Request) -> Response:
+            """Call the handler, and turn a FarmError into the error page with a fitting HTTP status."""
             try:
                 return await answer(request)
             except FarmError as error:
@@ -128,13 +131,14 @@ class Console:
     # -- pages ----------------------------------------------------------------------------------------------------
 
     async def _page(self, request: Request) -> Response:
+        """Answer a request for one of `PAGES`, or redirect to the sign-in form if there is no session."""
         visit = await visit_of(self._farmd, request)
         if visit is None:
             return _to_login(request)
         return self._html(await self._make(visit, request.url.path, dict(request.query_params)), visit)
 
     async def _make(self, visit: Visit, path: str, query: Mapping[str, str]) -> Page:
-        """The page at `path` for this person. Raises FarmError."""
+        """Build the page at `path` for the user of `visit`. Raise FarmError if it is unknown or needs a higher role."""
         for route, make, _ in self._pages:
             match, scope = route.matches({"type": "http", "method": "GET", "path": path})
             if match is Match.FULL:
@@ -145,15 +149,18 @@ class Console:
         raise NO_SUCH_PAGE.error(path=path)
 
     def _least(self, path: str) -> AccessRole:
-        """Who may open the page at `path`."""
+        """Return the least role that may open the page at `path`; admin for an unknown path."""
         path = path.partition("?")[0]
         if path.removeprefix("/order/") in FOR_ADMINS:
             return AccessRole.ADMIN
         scope = {"type": "http", "method": "GET", "path": path}
-        found = (least for route, _, least in self._pages if route.matches(scope)[0] is Match.FULL)
-        return next(found, AccessRole.ADMIN)
+        roles = (least for route, _, least in self._pages if route.matches(scope)[0] is Match.FULL)
+        return next(roles, AccessRole.ADMIN)
 
     def _html(self, page: Page, visit: Visit, status: int = 200, **more: Any) -> HTMLResponse:
+        """Render `page` with the extra template values `more` as an HTML response, and renew the session's cookie if
+        due.
+        """
         seen = page.seen
         others = [
             (member["name"], f"https://{at_port(member['address'], PORT)}/")
@@ -171,14 +178,17 @@ class Console:
             version=__version__,
             **{"failure": None, **page.values, **more},
         )
-        # An open page asks them whether they answer, before it goes there. Rules cannot name IPv6 addresses.
+        # An open page probes the other nodes' consoles before it moves there. A security policy cannot name IPv6
+        # addresses.
         rules = " ".join((f"{RULES}; connect-src 'self'", *(url for _, url in others if "[" not in url)))
         response = html_response(html, status, rules)
         remember(response, visit.renewed)
         return response
 
     async def _manual(self, request: Request) -> Response:
-        """A page of the manual, by its topic or a finding's code. It needs no sign-in, so it works without farmd."""
+        """Serve a page of the manual, by its topic or a finding's code. It needs no sign-in, so it
+        works without farmd.
+        """
         asked = str(request.path_params["topic"])
         try:
             page = manual_page(manual_href(asked).rpartition("/")[2])
@@ -187,6 +197,7 @@ class Console:
         return html_response(self._templates.get_template("manual.html").render(manual=page))
 
     async def _static(self, request: Request) -> Response:
+        """Serve a style sheet, script or SVG image from the folder `static`, or status 404."""
         file = _STATIC / str(request.path_params["file"])
         if file.parent != _STATIC or file.suffix not in _KINDS or not file.is_file():
             return Response(status_code=404)
@@ -197,11 +208,13 @@ class Console:
     # -- commands ---------------------------------------------------------------------------------------------------
 
     async def _submitted(self, request: Request) -> tuple[Visit, dict[str, str]]:
-        """Who gives a command, and the form. Raises NotPermitted."""
+        """Return the signed-in user's visit and the posted form of `request`. Raises NotPermitted."""
         return await self._giver(request), await form_of(request)
 
     async def _giver(self, request: Request) -> Visit:
-        """Who gives a command. Raises NotPermitted, also if another site's page sent it."""
+        """Return the visit of the signed-in user. Raise NotPermitted without a session, or if another site sent
+        `request`.
+        """
         if not is_ours(request):
             raise CROSS_SITE_REQUEST.error()
         visit = await visit_of(self._farmd, request)
@@ -210,6 +223,9 @@ class Console:
         return visit
 
     async def _command(self, request: Request) -> Response:
+        """Handle a confirmed command: send or schedule its API calls and redirect, or show its page again with the
+        error.
+        """
         visit, form = await self._submitted(request)
         seen = await self._poller.poll(visit)
         asked = question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
@@ -229,6 +245,7 @@ class Console:
         return RedirectResponse("/" if later else asked.back, 303)
 
     async def _invite(self, request: Request) -> Response:
+        """Handle the form that invites a node: create a token, and show the command to join with."""
         visit, _ = await self._submitted(request)
         invitation = (await visit.command("POST", "/v1/invitations", {})).data
         page = Page("join.html", say("join.title"), await self._poller.poll(visit))
@@ -236,22 +253,27 @@ class Console:
         return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
 
     async def _add_vip(self, request: Request) -> Response:
-        """Show the editor with the new tables in farm.toml, checked and ready to be tried."""
+        """Handle the form for a new VIP: show the editor with the new tables in farm.toml, validated but not yet
+        applied.
+        """
         visit, form = await self._submitted(request)
         page = await self._make(visit, "/configuration", {})
         asking = await self._make(visit, "/add/vip", form)
         taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
         try:
             text = with_ports(page.values["text"], form.get("vip", ""), form.get("ports", ""), taken)
-            said = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
+            comparison = (await visit.command("POST", f"{_CONFIGURATION}/difference", {"farm_toml": text})).data
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
                 error = reworded(error, subject=form.get("vip", ""))
             return self._html(asking, visit, 409, failure=error)
-        return self._html(page, visit, text=text, **_checked(said))
+        return self._html(page, visit, text=text, **_checked(comparison))
 
     async def _add_module(self, request: Request) -> Response:
-        """On all servers at once; it is taken back unless somebody keeps it."""
+        """Handle the form that adds a module to all nodes, now or at a later time.
+
+        A module that is added now is removed again unless somebody confirms the change.
+        """
         visit, form = await self._submitted(request)
         seen = await self._poller.poll(visit)
         text = form.get("text", "").replace("\r\n", "\n")
@@ -274,7 +296,10 @@ class Console:
         return RedirectResponse("/" if later else "/configuration", 303)
 
     async def _add_package(self, request: Request) -> Response:
-        """A packed module: first what it would do and its macros as fields, then as `_add_module`."""
+        """Handle an uploaded module package: first show what it would do, with its macros as fields, and then add it.
+
+        The module is removed again unless somebody confirms the change.
+        """
         visit = await self._giver(request)
         if request.headers.get("content-type", "").startswith("multipart/"):
             file = FormFile(request)
@@ -295,14 +320,14 @@ class Console:
         return RedirectResponse("/configuration", 303)
 
     async def _support(self, request: Request) -> Response:
-        """A file for somebody who helps from afar, with what `farmctl debug support` writes."""
+        """Send the support archive, as `farmctl debug support` writes it, for download."""
         visit, _ = await self._submitted(request)
-        found = (await visit.get("/v1/support")).data
-        headers = {**HEADERS, "Content-Disposition": f'attachment; filename="{found["name"]}"'}
-        return Response(b64decode(found["file"]), media_type="application/gzip", headers=headers)
+        archive = (await visit.get("/v1/support")).data
+        headers = {**HEADERS, "Content-Disposition": f'attachment; filename="{archive["name"]}"'}
+        return Response(b64decode(archive["file"]), media_type="application/gzip", headers=headers)
 
     async def _upgrade(self, request: Request) -> Response:
-        """Install the package that the browser sends on all servers, one after the other."""
+        """Handle an uploaded farmd package: pass it to farmd, which installs it on all nodes, one after the other."""
         visit = await self._giver(request)
         digest, offset = hashlib.sha256(), 0
         async for piece in FormFile(request).pieces(_PIECE):
@@ -314,6 +339,7 @@ class Console:
         return RedirectResponse("/upgrade", 303)
 
     async def _set_user(self, request: Request) -> Response:
+        """Handle the form that adds or changes an account. A new API token is shown on the answering page."""
         visit, form = await self._submitted(request)
         page = await self._make(visit, "/users", request.query_params)
         name, values = form.get("name", "").strip(), page.values
@@ -321,37 +347,43 @@ class Console:
         if "token" in form:
             body["token"] = True
         try:
-            if not values["changes"] and name in {one["name"] for one in values["users"]}:
+            if not values["changes"] and name in {account["name"] for account in values["users"]}:
                 raise ACCOUNT_EXISTS.error(name=name)
-            made = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
+            saved_account = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
         except FarmError as error:
             return self._html(page, visit, 409, failure=error, given=form)
-        return self._html(page, visit, token=made["token"]) if made["token"] else RedirectResponse("/users", 303)
+        return (
+            self._html(page, visit, token=saved_account["token"])
+            if saved_account["token"]
+            else RedirectResponse("/users", 303)
+        )
 
     async def _configure(self, request: Request) -> Response:
-        """Check what was typed, try it for a while, keep it, or put it back."""
+        """Handle the editor's form: check the typed configuration, apply it until confirmed, confirm it, or roll it
+        back.
+        """
         visit, form = await self._submitted(request)
         module = request.query_params.get("module", "")
         page = await self._make(visit, "/configuration", {"module": module})
-        # Browsers send lines as mail does.
+        # Browsers send CRLF line ends.
         text = form.get("text", "").replace("\r\n", "\n")
         shown: dict[str, Any] = {"text": text} if text else {}
-        # What this person saw. Who learns that somebody was faster gets a page with the newest one, and may go on.
+        # The revision that this user saw. If somebody else was faster, the user gets the newest one and may go on.
         base = {"based_on": int(form["revision"])} if form.get("revision", "").isdecimal() else {}
         try:
-            what = form.get("do", "check")
-            if what in ("confirm", "back"):
+            action = form.get("do", "check")
+            if action in ("confirm", "back"):
                 before = max(0, page.values["current"]["number"] - 1)
-                body = {"confirm": True} if what == "confirm" else {"revision": before}
+                body = {"confirm": True} if action == "confirm" else {"revision": before}
                 await visit.command("POST", "/v1/configuration", base | body)
                 return RedirectResponse("/configuration", 303)
-            path = "/v1/configuration" + ("/difference" if what == "check" else "")
+            path = "/v1/configuration" + ("/difference" if action == "check" else "")
             changed = {"module": module, "module_toml": text} if module else {"farm_toml": text}
-            body = base | changed | ({"confirm_s": _TRY_S} if what == "try" else {})
-            said = (await visit.command("POST", path, body)).data
-            if what == "try":
+            body = base | changed | ({"confirm_s": _TRY_S} if action == "try" else {})
+            comparison = (await visit.command("POST", path, body)).data
+            if action == "try":
                 return RedirectResponse("/configuration", 303)
-            return self._html(page, visit, **shown, **_checked(said))
+            return self._html(page, visit, **shown, **_checked(comparison))
         except FarmError as error:
             now = page.values["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
@@ -366,7 +398,7 @@ class Console:
             )
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:
-        """What the revisions after `seen` have changed, as lines of `diff -u`."""
+        """Return the changes of the revisions after `seen` up to `now`, as lines of `diff -u`."""
         lines: list[str] = []
         with suppress(FarmError):  # The refusal is shown all the same.
             for number in range(seen + 1, now + 1):
@@ -376,6 +408,9 @@ class Console:
     # -- what changes on an open page -----------------------------------------------------------------------------
 
     async def _live(self, request: Request) -> Response:
+        """Handle `/live`: stream updates of the page `?at=` as server-sent events, or tell the browser that the session
+        ended.
+        """
         try:
             visit = await visit_of(self._farmd, request)
         except FarmError:  # After an end the browser connects again, after an error status it does not.
@@ -387,7 +422,11 @@ class Console:
         return StreamingResponse(stream, media_type="text/event-stream", headers=HEADERS)
 
     async def _changes(self, request: Request, visit: Visit, path: str, query: Mapping[str, str]) -> AsyncIterator[str]:
-        """What the page's parts are now, whenever that changes; and a sign of life each second."""
+        """Yield a server-sent event each second: the live parts of the page at `path` if they changed, else a
+        keep-alive.
+
+        Also sends tickets for the other nodes' consoles, and ends when the session ends or its role changes.
+        """
         sent, ticket, checked_s = "", "", -math.inf
         while True:
             try:
@@ -411,7 +450,10 @@ class Console:
                 await asyncio.sleep(_EVERY_S)
 
     async def _parts_of(self, visit: Visit, path: str, query: Mapping[str, str]) -> tuple[float, str]:
-        """When they were made, and the parts as JSON: once a second for everybody who looks at them."""
+        """Return when the live parts of the page at `path` were rendered, and those parts as JSON.
+
+        They are rendered once a second for all users with the same role.
+        """
         key = (path, json.dumps(query, sort_keys=True), visit.role)
         async with self._makes.setdefault(key, asyncio.Lock()):
             now_s = time.monotonic()
@@ -426,22 +468,24 @@ class Console:
 
 
 def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
-    """The editor's values for what farmd has `said` of a change."""
+    """Return the editor's template values for farmd's `comparison` of a change: its text, diff and warnings."""
     diff = said.get("diff", said["difference"])  # In release 80bd2e1d the warnings are a part of `difference`.
     return {"said": said["text"], "difference": diff.splitlines(), "prices": said.get("warnings", [])}
 
 
 def _to_login(request: Request) -> Response:
+    """Return a redirect to the sign-in form, which leads back to the requested page afterwards."""
     where = request.url.path + (f"?{request.url.query}" if request.url.query else "")
     return RedirectResponse("/login" if where == "/" else f"/login?to={quote(where, safe='/')}", 303)
 
 
 @cache
 def _templates() -> Environment:
+    """Return the Jinja environment of the console, with all templates read into memory."""
     digest = hashlib.sha256(b"".join(file.read_bytes() for file in sorted(_STATIC.iterdir()))).hexdigest()
     templates = Environment(
         # An upgrade replaces the files while this process goes on.
-        loader=DictLoader({one.name: one.read_text() for one in _STATIC.with_name("templates").iterdir()}),
+        loader=DictLoader({file.name: file.read_text() for file in _STATIC.with_name("templates").iterdir()}),
         autoescape=True,
         trim_blocks=True,
         lstrip_blocks=True,

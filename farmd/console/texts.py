@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that the console says, from one file, so that others can translate it."""
+"""All texts of the console, read from one file so that they can be translated."""
 
 from __future__ import annotations
 
@@ -12,41 +12,44 @@ from farmd.config.toml_text import read_text, tables
 
 _FILE = Path(__file__).with_name("texts.toml")
 _FEW = 3
-"""So many servers are named one by one."""
+"""The most names that a list shows in full."""
 
 
 def _read() -> Mapping[str, str]:
-    found = tables(read_text(_FILE), _FILE)
-    return {f"{table}.{name}": text for table, texts in found.items() for name, text in texts.items()}
+    """Read texts.toml, and return its texts by `table.name`."""
+    by_table = tables(read_text(_FILE), _FILE)
+    return {f"{table}.{name}": text for table, texts in by_table.items() for name, text in texts.items()}
 
 
 TEXTS = _read()
 
 
 def say(key: str, /, **values: object) -> str:
-    """The sentence `table.name` with its values. KeyError if there is none."""
+    """Return the console's text for `key`, as `table.name`, with `values` filled in. Raises
+    KeyError if there is none.
+    """
     return TEXTS[key].format(**values)
 
 
 def ended(text: str) -> str:
-    """`text` with a full stop, unless it has its own end."""
+    """Return `text` with a full stop added, unless it ends in ".", "!" or "?"."""
     return text if text.endswith((".", "!", "?")) else f"{text}."
 
 
 def some(names: Sequence[str]) -> str:
-    """All of them, or of many the first two and how many more there are."""
+    """Join `names` with commas. Of more than three, give the first two and the number of the others."""
     if len(names) <= _FEW:
         return ", ".join(names)
     return say("count.more", names=", ".join(names[:2]), n=len(names) - 2)
 
 
 def count(key: str, number: int) -> str:
-    """One of a pair such as `count.server` and `count.servers`, with the number."""
+    """Return `number` with the singular or plural text for `key`, such as `count.server` or `count.servers`."""
     return say(f"count.{key}" if number == 1 else f"count.{key}s", n=number)
 
 
 def moment(at: str | None, now: str | None = None) -> str:
-    """A time as people here say it: today's by the clock, others with their day."""
+    """Format `at` (RFC 3339) as the local time of day, with the date unless it is on the day of `now`; "" for None."""
     if not at:
         return ""
     then = datetime.fromisoformat(at).astimezone()

@@ -24,18 +24,25 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
     address = _canonical(vip.strip())
     if not address:
         raise TYPED_VIP_INVALID.error(text=vip.strip())
-    wanted = _ports(ports)
+    wanted_ports = _ports(ports)
     file = values_of(farm_toml)
     rules = file.get("rule", [])
-    names = {*taken, *(one.get("name") for one in (*rules, *file.get("group", [])))}
+    names = {*taken, *(table.get("name") for table in (*rules, *file.get("group", [])))}
     added = []
-    if address not in {_canonical(one.get("address")) for one in file.get("vip", [])}:
+    if address not in {_canonical(table.get("address")) for table in file.get("vip", [])}:
         added.append(Append(("vip",), {"address": address}))
-    group = next((one.get("group", "default") for one in rules if _canonical(one.get("vip")) == address), None)
+    group = next(
+        (
+            existing_rule.get("group", "default")
+            for existing_rule in rules
+            if _canonical(existing_rule.get("vip")) == address
+        ),
+        None,
+    )
     if group is None:
         group = _unused("vip-" + re.sub(r"\W+", "-", address).strip("-"), names)
         added.append(Append(("group",), {"name": group}))
-    for port, protocol in wanted:
+    for port, protocol in wanted_ports:
         names.add(name := _unused(f"{protocol}-{port}", names))
         value = int(port) if port.isdecimal() else port
         rule = {"name": name, "vip": address, "protocol": protocol, "port": value, "group": group}
@@ -44,20 +51,27 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
 
 
 def _ports(text: str) -> Sequence[tuple[str, str]]:
-    found = []
+    """Parse a list such as `80, 53/udp 8000-8099` into distinct (ports, protocol) pairs. Raise FarmError if invalid."""
+    ports = []
     for word in text.lower().replace(",", " ").split() or [""]:
         if (match := _PORTS.fullmatch(word)) is None:
             raise TYPED_PORT_INVALID.error(text=word)
-        found.append((match[1], match[2] or "tcp"))
-    return list(dict.fromkeys(found))
+        ports.append((match[1], match[2] or "tcp"))
+    return list(dict.fromkeys(ports))
 
 
 def _canonical(text: object) -> str:
-    """The address as farmd writes it; "" if `text` is none. A zone such as `%eth0` could hold any character."""
+    """Return the IP address `text` in its canonical form, or "" if it is none.
+
+    An address with a zone such as `%eth0` is refused, since a zone could hold any character.
+    """
     with suppress(ValueError):
         return "" if "%" in str(text) else str(ip_address(str(text)))
     return ""
 
 
 def _unused(name: str, taken: Collection[object]) -> str:
-    return next(one for one in chain([name], (f"{name}-{number}" for number in count(2))) if one not in taken)
+    """Return `name`, or if it is `taken`, the first of `name-2`, `name-3`, ... that is not."""
+    return next(
+        candidate for candidate in chain([name], (f"{name}-{number}" for number in count(2))) if candidate not in taken
+    )

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The board of the first page: a row for each service, a column for each server, and in each cell a slab. Pure.
+"""The board of the overview page: a row for each service, a column for each node, and in each cell a `Slab`. Pure.
 
 A slab is filled (the server `serves`), outlined (it is `ready`), dashed (`busy`), outlined in the colour of warnings
 (it `waits`) or of errors (it `fails`), hatched (`gone`), or empty: the service is not on that server.
@@ -23,7 +23,7 @@ from farmd.traffic.rates import percent_text
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One of the three answers at the head of a page. `act` is a label and where it leads."""
+    """One of the three headline statements of a page. `act` is the label and the URL of its button."""
 
     mark: str
     tone: str
@@ -36,17 +36,17 @@ class Statement:
 
 @dataclass(frozen=True, slots=True)
 class Slab:
-    """What one server does for one service: a state, a word and a remark."""
+    """A cell of the board, which shows what one node does for one service: a state, a word and a remark."""
 
     state: str
     word: str = ""
     note: str = ""
     is_by_view: bool = False
-    """It says only what share the node has, and not why."""
+    """The cell shows only the node's share from the view, and not the reason for it."""
 
 
 class ServiceKind(StrEnum):
-    """What stands in a row of the board, and the folder of its pages."""
+    """The kind of service in a row of the board. The value is the first part of its page's URL."""
 
     MODULE = "modules"
     RULES = "rules"
@@ -65,35 +65,36 @@ class Service:
 
     @property
     def href(self) -> str:
-        """Its page."""
+        """The URL of this service's page."""
         return f"/{self.kind}/{quote(self.name, safe='')}"
 
 
 def services(seen: Seen) -> list[Service]:
-    """Modules, then rules without a module, then mirrors without one."""
+    """List the cluster's services: modules, then groups of rules without a module, then mirrors without one."""
     modules = seen.module_names()
-    found = [Service(ServiceKind.MODULE, name, name, reach(seen.rules(name))) for name in modules]
+    all_services = [Service(ServiceKind.MODULE, name, name, reach(seen.rules(name))) for name in modules]
     for group in seen.status["groups"]:
         if group not in modules and (rules := seen.rules(group)):
             title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]
             what = _ports(rules) if {rule["vip"] for rule in rules} == {title} else reach(rules)
-            found.append(Service(ServiceKind.RULES, group, title, what))
-    for name in sorted({one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}):
+            all_services.append(Service(ServiceKind.RULES, group, title, what))
+    for name in sorted({mirror["name"] for status in seen.everybody() for mirror in status.get("mirrors", [])}):
         if name not in modules:
-            directory = next(one["directory"] for _, one in mirrors(seen, name))
-            found.append(Service(ServiceKind.MIRROR, name, name, directory))
-    return found
+            directory = next(mirror["directory"] for _, mirror in mirrors(seen, name))
+            all_services.append(Service(ServiceKind.MIRROR, name, name, directory))
+    return all_services
 
 
 def reach(rules: Sequence[RuleData]) -> str:
-    """The VIPs and the ports of these rules, as a page shows them: a line for each VIP."""
+    """Describe the VIPs and ports of `rules` for a page, with a line for each VIP."""
     by_vip: dict[str, list[RuleData]] = {}
     for rule in rules:
         by_vip.setdefault(rule["vip"], []).append(rule)
-    return "\n".join(say("overview.rule_what", vip=vip, ports=_ports(its)) for vip, its in by_vip.items())
+    return "\n".join(say("overview.rule_what", vip=vip, ports=_ports(vip_rules)) for vip, vip_rules in by_vip.items())
 
 
 def _ports(rules: Sequence[RuleData]) -> str:
+    """Describe the ports of `rules` in one phrase, with the protocol of those that are not TCP."""
     if any(rule["ports"] == "any" for rule in rules):
         return say("overview.any_port")
     ports = (rule["ports"] + ("" if rule["protocol"] == "tcp" else f"/{rule['protocol']}") for rule in rules)
@@ -101,18 +102,21 @@ def _ports(rules: Sequence[RuleData]) -> str:
 
 
 def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
-    """A slab for each serving member, by name and in their order."""
+    """Return the board's cells for `service`: one for each serving member, by name and in their order."""
     cells = {member["name"]: _slab(seen, service, member) for member in seen.nodes}
     for row in seen.rows[service.name].nodes if service.name in seen.rows else ():
         if row.node in cells:
             cells[row.node] = _with_cause(cells[row.node], row)
     if service.name in seen.health.named(ServiceState.DOWN):
-        cells |= {name: Slab("fails", say("state.fails")) for name, one in cells.items() if one.state == "serves"}
+        cells |= {name: Slab("fails", say("state.fails")) for name, cell in cells.items() if cell.state == "serves"}
     return cells
 
 
 def _with_cause(slab: Slab, row: NodeRow) -> Slab:
-    """Mark the node that a problem is about, unless its slab has the reason already."""
+    """Return the cell `slab` marked with the diagnosis of its node's `row`: updating, slow, behind or faulty.
+
+    A cell that shows the reason already is returned unchanged.
+    """
     share = say("state.assigned", share=percent_text(row.assigned_share, " "))
     if row.state is NodeStanding.UPDATING:
         return Slab("busy", say("state.no_clients"), say("state.planned"))
@@ -126,6 +130,7 @@ def _with_cause(slab: Slab, row: NodeRow) -> Slab:
 
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
+    """Return the cell that shows what the node `member` does for `service`."""
     replicas = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
     if replicas is not None and member["name"] not in (*replicas.servers, *replicas.reports):
         return Slab("")
@@ -135,8 +140,8 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
         since = say("state.since", at=moment(member["since"], seen.at)) if member["since"] else ""
         return Slab("gone", say("state.silent"), since)
     if service.kind is ServiceKind.MIRROR and replicas is not None:
-        found = dict(mirrors(seen, service.name)).get(member["name"])
-        return Slab("") if found is None else _of_mirror(found, replicas)
+        mirror = dict(mirrors(seen, service.name)).get(member["name"])
+        return Slab("") if mirror is None else _of_mirror(mirror, replicas)
     if service.kind is ServiceKind.MODULE:
         module = seen.module(service.name, member["name"])
         if module is None:
@@ -146,8 +151,8 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
             return Slab("waits", say("state.no_clients"), say("state.no_majority"))
         if replicas is not None and replicas.is_new:
             return Slab("waits", say("state.waits"), say("data.no_data_yet"))
-        if (own := _of_module(module, replicas)) is not None:
-            return own
+        if (module_cell := _of_module(module, replicas)) is not None:
+            return module_cell
         if share(member, service.name) is None:  # It has no address for clients.
             return Slab("serves", say("state.runs"))
     if not seen.has_lease(member["name"]):
@@ -156,12 +161,13 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
 
 
 def _is_light(seen: Seen, module: str) -> bool:
-    """Whether a module runs on one server at a time. The others do not know whether a silent server had it."""
-    modules = (one for said in seen.everybody() for one in said.get("modules", []))
-    return any(one["name"] == module and one["mode"] == "light" for one in modules)
+    """Return whether `module` is a single instance, for which no node knows whether a silent node ran it."""
+    modules = (data for status in seen.everybody() for data in status.get("modules", []))
+    return any(data["name"] == module and data["mode"] == "light" for data in modules)
 
 
 def _of_share(member: MemberData, group: str) -> Slab:
+    """Return the cell that shows the share of `member` in `group`, or that it drains or has no clients."""
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
         return Slab("busy", say("state.drains"), left)
@@ -176,7 +182,9 @@ def _of_share(member: MemberData, group: str) -> Slab:
 
 
 def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
-    """What its own state says; None if it is healthy and shares clients with others."""
+    """Return the cell for a module's state on one node; None if it is healthy and shares its
+    clients with other nodes.
+    """
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
         return Slab("", say("state.stopped"), module["trouble"])
@@ -197,6 +205,7 @@ def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
 
 
 def _of_mirror(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
+    """Return the cell for one node's role in `mirror`, a mirror without a module."""
     role, in_sync = mirror["role"], mirror["in_sync"]
     if role == "primary":
         if not mirror["serving"]:
@@ -213,7 +222,7 @@ def _of_mirror(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
 
 
 def state_of(member: MemberData, now: str) -> str:
-    """A member's state in words."""
+    """Describe the state of the node `member` in words, with the time since when it holds."""
     at = moment(member["since"], now)
     if member["state"] == MemberState.UP and not at:
         return say("node.up_now")

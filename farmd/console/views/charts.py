@@ -19,7 +19,7 @@ class Curve:
     points: str
     said: str
     values: tuple[float, ...] = ()
-    """The same, oldest first."""
+    """The plotted numbers, oldest first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,16 +34,16 @@ class ChartNumbers:
 
 
 def numbers(title: str, ago: str, curves: Iterable[tuple[str, Curve | None]]) -> ChartNumbers | None:
-    """The table of those that can be drawn, None if there are none."""
-    drawn = [(name, one.values[::-1]) for name, one in curves if one is not None]
+    """Return the values of the named `curves` as a table, newest first; None if all of the curves are None."""
+    drawn = [(name, named_curve.values[::-1]) for name, named_curve in curves if named_curve is not None]
     rows = tuple(enumerate(zip_longest(*(values for _, values in drawn))))
     return ChartNumbers(say("chart.numbers", of=title), ago, tuple(name for name, _ in drawn), rows) if drawn else None
 
 
 def curve(values: Sequence[float]) -> Curve | None:
-    """The chart of how many milliseconds a check took each time, oldest first; None for fewer than two."""
+    """Plot a check's durations `values` in milliseconds, oldest first, as a curve; None for fewer than two."""
     if len(values) < 2:
         return None
     top, step = max(*values, 1), _WIDTH / (len(values) - 1)
-    line = " ".join(f"{at * step:.1f},{_HEIGHT - value * _HEIGHT / top:.1f}" for at, value in enumerate(values))
+    line = " ".join(f"{index * step:.1f},{_HEIGHT - value * _HEIGHT / top:.1f}" for index, value in enumerate(values))
     return Curve(line, say("chart.took", least=min(values), greatest=max(values), last=values[-1]), tuple(values))

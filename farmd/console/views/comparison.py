@@ -15,7 +15,7 @@ _SHOWN = 20
 
 @dataclass(frozen=True, slots=True)
 class ReplicaComparison:
-    """The one that goes on, or else the last one."""
+    """The running comparison of a mirror's replicas, or else the last one, as a page shows it."""
 
     tone: str
     """`good`, `bad`, or `warn` while it goes on."""
@@ -29,7 +29,7 @@ class ReplicaComparison:
 
 
 def comparison(replicas: ReplicaPair) -> ReplicaComparison | None:
-    """What the primary says of it; None if nobody has asked for one since the mirror began to run."""
+    """Return the progress or result of the primary's latest `verify`; None if none was run since the mirror started."""
     report: Mapping[str, Any] = replicas.reports.get(replicas.primary, {})
     job = report.get("job")
     if not job or job["what"] != "verify":
@@ -42,15 +42,17 @@ def comparison(replicas: ReplicaPair) -> ReplicaComparison | None:
     if job["state"] == "failed":
         return ReplicaComparison("bad", say("compare.failed"), f"{result.get('error', '')}.")
     names = tuple(
-        (one["path"], say(f"compare.{one['kind']}", node=replicas.primary, other=replicas.second))
-        for one in result["findings"]
+        (difference["path"], say(f"compare.{difference['kind']}", node=replicas.primary, other=replicas.second))
+        for difference in result["findings"]
     )
-    seen = say("compare.seen", n=f"{result['counters']['files_seen']:,}")
+    compared_text = say("compare.seen", n=f"{result['counters']['files_seen']:,}")
     if result["equal"]:
-        return ReplicaComparison("good", say("compare.equal"), seen)
+        return ReplicaComparison("good", say("compare.equal"), compared_text)
     differing = count("name", result["differences"])
     if result["repaired"] and result["differences"]:
-        return ReplicaComparison("good", say("compare.repaired", names=differing), seen, names=names[:_SHOWN])
+        return ReplicaComparison("good", say("compare.repaired", names=differing), compared_text, names=names[:_SHOWN])
     if not result["differences"]:
-        return ReplicaComparison("warn", say("compare.partly"), seen, names=names[:_SHOWN])
-    return ReplicaComparison("bad", say("compare.differ", names=differing), seen, names=names[:_SHOWN], can_repair=True)
+        return ReplicaComparison("warn", say("compare.partly"), compared_text, names=names[:_SHOWN])
+    return ReplicaComparison(
+        "bad", say("compare.differ", names=differing), compared_text, names=names[:_SHOWN], can_repair=True
+    )

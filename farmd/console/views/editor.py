@@ -14,7 +14,7 @@ _PLACE = re.compile(r"(.*):(\d+):(\d+)")
 
 @dataclass(frozen=True, slots=True)
 class EditorError:
-    """`line` and `column` count from 1; they are 0 if the error has no place in the edited text."""
+    """An error for the editor. `line` and `column` count from 1, and are 0 if it has no place in the edited text."""
 
     subject: str
     cause: str
@@ -26,20 +26,25 @@ class EditorError:
 
 
 def validation_errors(error: FarmError, text: str, module: str = "") -> list[EditorError]:
-    """What `error` says of `text`, which is farm.toml or the module.toml of `module`."""
+    """List the problems in `error`, with their lines in the edited `text`: farm.toml, or the
+    module.toml of `module`.
+    """
     problems = [(error.subject, error.cause, error.next_step)]
     if isinstance(error, ConfigError):
-        problems = [(one.place, one.cause, one.next_step) for one in error.problems]
-    lines, found = text.split("\n"), []
+        problems = [(problem.place, problem.cause, problem.next_step) for problem in error.problems]
+    lines, errors = text.split("\n"), []
     for subject, cause, next_step in problems:
         place = _PLACE.fullmatch(subject)
         if place and _is_edited(PurePath(place[1]), module) and 0 < (line := int(place[2])) <= len(lines):
-            found.append(EditorError(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))
+            errors.append(EditorError(subject, cause, next_step, line, int(place[3]), lines[line - 1].strip()))
         else:
-            found.append(EditorError(subject, cause, next_step))
-    return found
+            errors.append(EditorError(subject, cause, next_step))
+    return errors
 
 
 def _is_edited(file: PurePath, module: str) -> bool:
-    """A change in one file can make a line of another file wrong."""
+    """Return whether `file` is the one in the editor: the module.toml of `module`, or else farm.toml.
+
+    A change in one file can make a line of another file wrong.
+    """
     return (file.name == "module.toml" and file.parent.name in ("", module)) if module else file.name == "farm.toml"

@@ -17,7 +17,7 @@ from farmd.model.answers import EventData
 _SAME_S = 3.0
 """If two nodes report the same within this time, it is one thing that happened."""
 _MEASURED = re.compile(r"(?<![\d.])\d+\.\d+(?![\d.])")
-"""Each node measures for itself."""
+"""Matches a measured number, which differs between the nodes that report one event."""
 _ROUTINE = (
     "clients.answered",
     "config.accepted",
@@ -51,7 +51,7 @@ _ROUTINE = (
     "view.started",
     "weight.changed",
 )
-"""The beginnings of kinds that are steps of something: a command, a change or a story has the whole of it."""
+"""Prefixes of the event types that are only steps of a command, a change or a story, which is reported as a whole."""
 _BAD = ("failed", "lost", "stalled", "trouble", "silent", "rejected", "not-kept")
 _GOOD = ("joined", "regained", "back", "mended", "heard", "ready")
 
@@ -74,11 +74,11 @@ KINDS: Mapping[str, Callable[[EventLine], bool]] = {
     "failures": lambda line: line.mark == "down" or bool(line.why),
     "people": lambda line: bool(line.by),
 }
-"""What people may want to see alone."""
+"""The filters of the events page, by name."""
 
 
 def latest(seen: Seen, limit: int) -> list[EventLine]:
-    """The last ones that change something for people."""
+    """Return the newest `limit` events of all nodes, without routine ones, newest first."""
     events = {
         node: [event for event in log if not event["type"].startswith(_ROUTINE)] for node, log in seen.events.items()
     }
@@ -86,16 +86,23 @@ def latest(seen: Seen, limit: int) -> list[EventLine]:
 
 
 def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[EventLine]:
-    """Events of all nodes, newest first; `find`: words that a line must have; `only`: one of `KINDS`."""
+    """Return the events of all nodes, newest first. An event that several nodes report becomes one line.
+
+    `find` has words that a line must contain, and `only` names a filter in `KINDS`.
+    """
     events, farms = seen.events, seen.farm_modules
     merged: list[tuple[datetime, list[str], EventData]] = []
     recent: dict[tuple[str, str, str], tuple[datetime, list[str], EventData]] = {}
-    every = ((datetime.fromisoformat(event["at"]), node, event) for node, found in events.items() for event in found)
-    for at, node, event in sorted(every, key=lambda one: one[0]):
+    every = (
+        (datetime.fromisoformat(event["at"]), node, event)
+        for node, node_events in events.items()
+        for event in node_events
+    )
+    for at, node, event in sorted(every, key=lambda entry: entry[0]):
         about = event["data"].get("mirror") or event["data"].get("module")
         # What runs on one node at a time may go to the other one soon after.
-        own = node if about and about not in farms else ""
-        key = (event["type"], _what(event), own)
+        node_key = node if about and about not in farms else ""
+        key = (event["type"], _what(event), node_key)
         known = recent.get(key)
         if known is not None and (at - known[0]).total_seconds() <= _SAME_S and node not in known[1]:
             known[1].append(node)
@@ -112,7 +119,10 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
 
 
 def _what(event: EventData) -> str:
-    """What an event reports, without what its node has measured. Only the text says that of an event without a code."""
+    """Return a text that is equal for the same `event` on different nodes: its content without measured numbers.
+
+    That is its code and values, or its text if it has no code.
+    """
     if "code" not in (data := event["data"]):
         return _MEASURED.sub("", event["text"])
     values = data.get("values", {})
@@ -122,7 +132,7 @@ def _what(event: EventData) -> str:
 
 
 def days(found: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
-    """The same under their days."""
+    """Group event lines by their date, and return each date as text with its lines."""
     grouped: dict[str, list[EventLine]] = {}
     for line in found:
         grouped.setdefault(f"{line.at.day} {say(f'month.{line.at.month}')} {line.at.year}", []).append(line)
@@ -130,6 +140,7 @@ def days(found: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
 
 
 def _line(seen: Seen, at: datetime, nodes: list[str], event: EventData) -> EventLine:
+    """Convert `event`, which `nodes` reported at `at`, to a line for the page, marked as bad, good or neutral."""
     last = event["type"].rpartition(".")[2].replace("_", "-")
     mark = "down" if any(word in last for word in _BAD) else "served" if any(word in last for word in _GOOD) else ""
     by, story = str(event["data"].get("by", "")), str(event["data"].get("story", ""))

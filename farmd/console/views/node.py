@@ -26,7 +26,7 @@ from farmd.model.nodes import SILENT, MemberState, Role
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
-    """Does it serve, what if it fails, what to do next."""
+    """Return the headline statements of a node's page: whether it serves, what if it fails, and what to do next."""
     name, words = member["name"], state_of(member, seen.at)
     if member["state"] in SILENT:
         gone = say("nodepage.gone_detail", at=moment(member["since"], seen.at))
@@ -51,7 +51,7 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
 
 
 def role(seen: Seen, member: MemberData) -> str:
-    """What it does for the cluster now."""
+    """Describe what the node `member` does for the cluster now: it serves, votes, idles, is cut off or is away."""
     if member["state"] in SILENT:
         return say("nodepage.role_away")
     if member["role"] == Role.WITNESS:
@@ -62,8 +62,10 @@ def role(seen: Seen, member: MemberData) -> str:
 
 
 def _taken_over(seen: Seen) -> Statement:
-    """Who has the clients of a silent server."""
-    others = [one["name"] for one in seen.living if one["state"] == MemberState.UP and seen.has_lease(one["name"])]
+    """Return the statement on which nodes have taken over a silent node's clients, or which services are down."""
+    others = [
+        member["name"] for member in seen.living if member["state"] == MemberState.UP and seen.has_lease(member["name"])
+    ]
     if not others:
         return Statement("copies1", "bad", say("nodepage.not_taken"))
     if down := titles(seen, ServiceState.DOWN):
@@ -72,16 +74,17 @@ def _taken_over(seen: Seen) -> Statement:
 
 
 def _is_needed(seen: Seen, member: MemberData) -> bool:
-    """Whether the other servers would have too few votes without it."""
-    return member["name"] in seen.health.needed_voters and any(one != member for one in seen.living)
+    """Return whether the other nodes would lose their quorum without `member`."""
+    return member["name"] in seen.health.needed_voters and any(other != member for other in seen.living)
 
 
 def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
+    """Return the statement on what would happen to clients if the node `member` failed."""
     if _is_needed(seen, member):
         return Statement("copies1", "warn", say("nodepage.if_fails_unserved"), no_spare_vote(seen))
     if member["role"] == Role.WITNESS:
         return Statement("copies2", "good", say("nodepage.if_fails_witness"))
-    others = [one["name"] for one in seen.living if one != member and one["state"] == MemberState.UP]
+    others = [other["name"] for other in seen.living if other != member and other["state"] == MemberState.UP]
     if not others:
         return Statement("copies1", "warn", say("nodepage.if_fails_none"))
     if names := at_risk(seen, member["name"]):
@@ -95,22 +98,23 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
 
 
 def _next(seen: Seen, member: MemberData) -> Statement:
+    """Return the statement on what the user should do next about the node `member`."""
     name, state = member["name"], member["state"]
-    said = seen.of(name)
-    if said is None:
+    status = seen.of(name)
+    if status is None:
         return Statement("next", "", say("nodepage.no_answer", node=name))
     if name == seen.asked and not seen.has_lease(name) and (loss := after_a_loss(seen)) is not None:
         return loss
-    about = [one for _, one in seen.problems() if name in one["about"]]
-    for problem in said["problems"] or about:
+    about = [reported for _, reported in seen.problems() if name in reported["about"]]
+    for problem in status["problems"] or about:
         if seen.only_says_lost(problem):
-            continue  # That is said on the other server's page.
+            continue  # The lost node's own page reports that.
         return to_repair(seen, name, problem, node_href(name))
     if _is_needed(seen, member):
         return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
-    here = next((one.name for one in pairs(seen) if one.primary == name), "")
-    if here and state in (MemberState.DRAINED, MemberState.DRAINING):
-        says = say("nodepage.still_primary", module=here)
+    primary_of = next((replicas.name for replicas in pairs(seen) if replicas.primary == name), "")
+    if primary_of and state in (MemberState.DRAINED, MemberState.DRAINING):
+        says = say("nodepage.still_primary", module=primary_of)
         return Statement("next", "", says, say("nodepage.still_primary_detail"))
     if state == MemberState.DRAINED:
         says = say("nodepage.may_switch_off", node=name)
@@ -121,7 +125,7 @@ def _next(seen: Seen, member: MemberData) -> Statement:
 
 
 def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
-    """What the server does for each service."""
+    """List each service that the node `member` takes part in, with its cell and the effect of that node's failure."""
     name = member["name"]
     return [
         {"service": service, "slab": slab, "fails": fate_text(seen.health.of(service.name), name)}
@@ -131,41 +135,53 @@ def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
 
 
 def contact(seen: Seen, member: MemberData) -> list[tuple[str, str, bool]]:
-    """When it heard each other member last, by its own word if it answers; and whether that member is present."""
-    said = seen.of(member["name"])
-    others = [] if said is None else [one for one in said["members"] if one["name"] != member["name"]]
-    return [(one["name"], _ago(one["last_heard_seconds"]), one["state"] not in SILENT) for one in others]
+    """Return (name, when last heard, is present) for each other member, as the node `member` reports it.
+
+    Empty if that node did not answer.
+    """
+    status = seen.of(member["name"])
+    others = [] if status is None else [other for other in status["members"] if other["name"] != member["name"]]
+    return [(other["name"], _ago(other["last_heard_seconds"]), other["state"] not in SILENT) for other in others]
 
 
 def _ago(seconds: float | None) -> str:
+    """Format `seconds` as a time ago, or as "never" for None."""
     return say("nodepage.never") if seconds is None else say("nodepage.ago", s=f"{seconds:.1f}")
 
 
 def _used(used: float, whole: float) -> str:
+    """Describe `used` of `whole` bytes in gigabytes and percent."""
     return say("nodepage.used", used=f"{used / 1e9:.1f}", all=f"{whole / 1e9:.1f}", share=f"{100 * used / whole:.0f}")
 
 
 def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
-    """The server's number, how busy and full it is, its filter and lease."""
-    said = seen.of(member["name"])
-    found = [(say("nodepage.number"), str(member["number"]))]
-    found += [(say("nodepage.address"), member["address"])] if "address" in member else []
-    for machine in [] if said is None else said.get("machine", ()):
-        found += [
+    """Return (label, text) pairs about the node `member`: number, address, load, memory, disk,
+    files, filter and lease.
+    """
+    status = seen.of(member["name"])
+    rows = [(say("nodepage.number"), str(member["number"]))]
+    rows += [(say("nodepage.address"), member["address"])] if "address" in member else []
+    for machine in [] if status is None else status.get("machine", ()):
+        rows += [
             (say("nodepage.up"), moment(machine["up_since"], seen.at)),
             (say("nodepage.load"), say("nodepage.load_of", load=f"{machine['load']:.1f}", cores=machine["cores"])),
             (say("nodepage.memory"), _used(machine["memory_used_bytes"], machine["memory_bytes"])),
             (say("nodepage.disk"), _used(machine["disk_used_share"] * machine["disk_bytes"], machine["disk_bytes"])),
             (say("nodepage.version"), say("nodepage.versions", farmd=machine["version"], kernel=machine["kernel"])),
         ]
-    if said is None or member["role"] == Role.WITNESS:
-        return found
-    for path in (path for each in said.get("sync", ()) for path in each["paths"]):
-        found.append((path["path"], path_state(path)))
-    for one in said["filter"]:
-        found.append((say("nodepage.filter"), say("nodepage.filter_on", interface=one["interface"], mode=one["mode"])))
-    lease = said["lease"]
+    if status is None or member["role"] == Role.WITNESS:
+        return rows
+    for path in (path for sync in status.get("sync", ()) for path in sync["paths"]):
+        rows.append((path["path"], path_state(path)))
+    for attachment in status["filter"]:
+        rows.append(
+            (
+                say("nodepage.filter"),
+                say("nodepage.filter_on", interface=attachment["interface"], mode=attachment["mode"]),
+            )
+        )
+    lease = status["lease"]
     left = (
         say("nodepage.lease_left", s=f"{lease['left_seconds']:.1f}") if lease["valid"] else say("nodepage.lease_none")
     )
-    return [*found, (say("nodepage.lease"), left)]
+    return [*rows, (say("nodepage.lease"), left)]

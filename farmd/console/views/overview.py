@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first page: who serves, is the data safe, what to do next. Pure."""
+"""The overview page: who serves, whether the data are safe, and what to do next. Pure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _CLICKS = {
     "confirm": ("config.keep_it", "/configuration"),
     "third-vote": ("command.third", "/order/third-vote"),
 }
-"""What the commands in problems are in the console: a label and a page."""
+"""For each command that a problem may recommend: the label of its button, and its page."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,7 +36,7 @@ class BrowserTab:
 
 
 def tab(seen: Seen, title: str) -> BrowserTab:
-    """On every page: the verdict of `farmctl status` on the whole cluster, before the page's own `title`."""
+    """Return the browser tab's title and icon for any page: the cluster's verdict before the page's own `title`."""
     if not seen.health.is_healthy:
         return BrowserTab(say("page.unhealthy", title=title), "bad")
     has_warning = any(answer.tone in ("bad", "warn") for answer in answers(seen)) or bool(seen.problems())
@@ -44,7 +44,7 @@ def tab(seen: Seen, title: str) -> BrowserTab:
 
 
 def answers(seen: Seen) -> list[Statement]:
-    """The three answers."""
+    """Return the overview's headline statements: who serves, whether the data are safe, and what to do next."""
     if not seen.status["members"]:
         return [Statement("down", "warn", say("overview.no_cluster"), say("overview.no_cluster_detail"))]
     return [_who_serves(seen), _is_data_safe(seen), _what_next(seen)]
@@ -52,22 +52,23 @@ def answers(seen: Seen) -> list[Statement]:
 
 def titles(seen: Seen, state: ServiceState) -> list[str]:
     """Return the titles of the services with this verdict."""
-    return [one.title for one in services(seen) if one.name in seen.health.named(state)]
+    return [service.title for service in services(seen) if service.name in seen.health.named(state)]
 
 
 def at_risk(seen: Seen, node: str) -> list[str]:
     """Return the titles of the services that the failure of `node` may stop."""
-    fates = ((one.title, seen.health.of(one.name).if_fails.get(node)) for one in services(seen))
-    return [title for title, fate in fates if fate and not fate.goes_on]
+    outcomes = ((service.title, seen.health.of(service.name).if_fails.get(node)) for service in services(seen))
+    return [title for title, outcome in outcomes if outcome and not outcome.goes_on]
 
 
 def fate_text(health: ServiceVerdict, node: str) -> str:
-    """Say what the failure of `node` does to a service; "" if that node neither serves it nor is ready to."""
-    other = next((one for one in health.if_fails if one != node), "")
+    """Describe what the failure of `node` does to the service `health`; "" if it neither serves it nor is ready to."""
+    other = next((name for name in health.if_fails if name != node), "")
     return say(f"nodepage.{health.if_fails[node]}", node=other) if node in health.if_fails else ""
 
 
 def _who_serves(seen: Seen) -> Statement:
+    """Return the overview's first statement: whether all services are served, or what is down, stopped or at risk."""
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return without_quorum(seen)
     if down := titles(seen, ServiceState.DOWN):
@@ -89,36 +90,46 @@ def _who_serves(seen: Seen) -> Statement:
         return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
     if risky:
         detail += f" {say('overview.risky', names=some(risky))}."
-    if slow := {one.node for row in seen.rows.values() for one in row.nodes if one.state is NodeStanding.SLOW}:
+    if slow := {
+        node_row.node for row in seen.rows.values() for node_row in row.nodes if node_row.state is NodeStanding.SLOW
+    }:
         return Statement("served", "warn", say("overview.slow", nodes=some(sorted(slow))), detail)
     return Statement("served", "warn" if risky else "good", say("overview.running"), detail)
 
 
 def without_quorum(seen: Seen) -> Statement:
-    """The server that was asked may not serve."""
+    """Return the statement that the node which was asked has no quorum, and so may not serve."""
     present, whole, needed = seen.votes
     detail = say("overview.no_quorum_detail", present=present, all=whole, needed=needed)
     return Statement("down", "bad", say("overview.no_quorum", node=seen.asked), detail, runbook="no-quorum")
 
 
 def _is_data_safe(seen: Seen) -> Statement:
-    replicas = [one for one in pairs(seen) if not one.is_new]
-    if doubts := [found for one in replicas if (found := doubt(seen, one) or _missing(one)) is not None]:
-        return min(doubts, key=lambda one: one.tone != "bad")
+    """Return the overview's second statement: whether all mirrors are in sync, or without any,
+    whether a node may fail.
+    """
+    replicas = [mirror for mirror in pairs(seen) if not mirror.is_new]
+    if doubts := [
+        statement for mirror in replicas if (statement := doubt(seen, mirror) or _missing(mirror)) is not None
+    ]:
+        return min(doubts, key=lambda candidate: candidate.tone != "bad")
     if not replicas:
         return _may_one_fail(seen)
     if unknown := _unknown_data(seen):
         return unknown
-    if lags := next((one for one in replicas if one.ack == "async"), None):
+    if lags := next((mirror for mirror in replicas if mirror.ack == "async"), None):
         return lagging(lags)
-    detail = "overview.safe_detail" if all(one.ack == "strict" for one in replicas) else "overview.durable_detail"
+    detail = "overview.safe_detail" if all(mirror.ack == "strict" for mirror in replicas) else "overview.durable_detail"
     return Statement(
-        "copies2", "good", say("overview.safe"), say(detail, names=", ".join(one.name for one in replicas))
+        "copies2", "good", say("overview.safe"), say(detail, names=", ".join(mirror.name for mirror in replicas))
     )
 
 
 def doubt(seen: Seen, replicas: ReplicaPair) -> Statement | None:
-    """What speaks against the data of a mirror, besides that a second replica is missing; None if nothing does."""
+    """Return a warning if the data in `replicas` are unreachable, in doubt, differ or are on a failing disk; else None.
+
+    A second replica that is merely missing is no reason.
+    """
     name = replicas.name
     if not replicas.reports:
         detail = say("data.no_answer_detail", nodes=some(replicas.servers))
@@ -146,12 +157,13 @@ def doubt(seen: Seen, replicas: ReplicaPair) -> Statement | None:
 
 
 def lagging(replicas: ReplicaPair) -> Statement:
-    """The replicas are in sync, but writes do not wait for the second one."""
+    """Return the statement that `replicas` are in sync, but writes do not wait for the standby."""
     detail = say("module.data_safe_detail", node=replicas.second, has=replicas.second_has)
     return Statement("copies2", "", say("data.lags", name=replicas.name), detail)
 
 
 def _missing(replicas: ReplicaPair) -> Statement | None:
+    """Return the warning that a mirror's `replicas` are not in sync, or None if they are."""
     if replicas.in_sync:
         return None
     why = f": {replicas.why}" if replicas.why else ""
@@ -160,27 +172,34 @@ def _missing(replicas: ReplicaPair) -> Statement | None:
 
 
 def _unknown_data(seen: Seen) -> Statement | None:
-    """Two servers that do not answer may have a mirror without a module: no other server knows of that."""
-    if len(mute := [member for member in seen.nodes if seen.of(member["name"]) is None]) < 2:
+    """Return a warning that the data's safety is unknown if two or more nodes do not answer; else None.
+
+    Those two may have a mirror without a module, of which no other node knows.
+    """
+    if len(unanswering := [member for member in seen.nodes if seen.of(member["name"]) is None]) < 2:
         return None
-    return Statement("copies1", "warn", say("overview.unknown", nodes=_names(mute)), say("overview.unknown_detail"))
+    return Statement(
+        "copies1", "warn", say("overview.unknown", nodes=_names(unanswering)), say("overview.unknown_detail")
+    )
 
 
 def no_spare_vote(seen: Seen) -> str:
-    """The votes, and what follows if one more is lost."""
+    """Return the sentence that counts the votes, and says that the cluster cannot lose another."""
     present, whole, needed = seen.votes
     return say("overview.none_may_fail_detail", present=present, all=whole, needed=needed)
 
 
 def _may_one_fail(seen: Seen) -> Statement:
-    """The second answer of a cluster without mirrors."""
+    """Return the overview's second statement for a cluster without mirrors: whether it would
+    survive a node's failure.
+    """
     living = seen.living
     if seen.may_lose_one:
         for node in (member["name"] for member in living):
             if names := at_risk(seen, node):
                 says = say("overview.at_risk", node=node, services=some(names))
                 return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
-        if cause := next((one.why for one in seen.health.services if one.why), ""):
+        if cause := next((verdict.why for verdict in seen.health.services if verdict.why), ""):
             return Statement("copies1", "warn", say("overview.no_promise"), ended(seen.sentence(cause)))
         return Statement("copies2", "good", say("overview.any_may_fail"), say("overview.any_may_fail_detail"))
     present, _, needed = seen.votes
@@ -196,7 +215,7 @@ def _may_one_fail(seen: Seen) -> Statement:
 
 
 def after_a_loss(seen: Seen) -> Statement | None:
-    """What to do about the servers that fell silent; None if none did."""
+    """Return the statement on what to do about the nodes that fell silent, or None if none did."""
     if not (lost := seen.lost):
         return None
     name = lost[0]["name"]
@@ -208,17 +227,18 @@ def after_a_loss(seen: Seen) -> Statement | None:
 
 
 def _loss_comes_first(seen: Seen) -> bool:
-    """Whether a server is lost, and no service is down for another reason."""
+    """Return whether a node is lost, and no service is down for another reason."""
     outages = [cause.problem for cause in seen.causes if cause.impact is Impact.DOWN]
     has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent(seen))
     return bool(seen.lost) and not has_other
 
 
 def _what_next(seen: Seen) -> Statement:
+    """Return the overview's third statement: the most urgent thing for the user to do, or that there is nothing."""
     if _loss_comes_first(seen) and (loss := after_a_loss(seen)) is not None:
         return loss
-    if new := next((one for one in pairs(seen) if one.is_new), None):
-        service = next(one for one in services(seen) if one.name == new.name)
+    if new := next((mirror for mirror in pairs(seen) if mirror.is_new), None):
+        service = next(candidate for candidate in services(seen) if candidate.name == new.name)
         act = (say("overview.look_node", node=new.name), service.href)
         return Statement("next", "", say("data.whose", name=new.name), say("data.whose_detail"), act)
     if problems := urgent(seen):
@@ -231,53 +251,63 @@ def _what_next(seen: Seen) -> Statement:
 
 
 def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
-    """The problems that need somebody: not that a server is lost, or that a replica catches up, which answers say."""
-    busy = {one.name for one in pairs(seen) if one.catches_up}
+    """Return the problems that need a person, each with the node that reports it.
+
+    Lost nodes and warnings about a replica that catches up are left out, since the headline statements cover them.
+    """
+    busy = {mirror.name for mirror in pairs(seen) if mirror.catches_up}
     return [
-        (node, one)
-        for node, one in seen.problems()
-        if not seen.only_says_lost(one) and (one["severity"] == "error" or one.get("module") not in busy)
+        (node, problem)
+        for node, problem in seen.problems()
+        if not seen.only_says_lost(problem) and (problem["severity"] == "error" or problem.get("module") not in busy)
     ]
 
 
 def to_repair(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
-    """What `node` says is wrong: one command with one button. The page `here` needs no way to itself."""
+    """Return the statement for a `problem` that `node` reports, with a button to its remedy.
+
+    The button is left out if it would lead to the current page `here`.
+    """
     act = remedy_link(seen, node, problem)
     text = seen.sentence(with_node_name(node, problem["text"]), problem.get("module", ""))
     return Statement("next", "", text, _how(problem), None if act[1] == here else act, problem.get("runbook", ""))
 
 
 def _how(problem: ProblemData) -> str:
-    """What to do besides pressing the button, which is there instead of a command of farmctl."""
+    """Return the next step for `problem` in the console's words, where a button replaces the farmctl command."""
     if problem.get("order") in _CLICKS:
         return say(f"remedy.{problem['order']}")
     return "" if problem.get("order") == "look" else ended(problem["next_step"])
 
 
 def remedy_link(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
-    """The page for the command that helps; else that of the module that the problem speaks of, or of the server."""
+    """Return the label and URL of the button for `problem`: the command that helps, or else its module's or node's
+    page.
+    """
     module = problem.get("module", "")
     if problem.get("order") in _CLICKS:
         label, href = _CLICKS[problem["order"]]
         return say(label), href.format(module=quote(module, safe=""), node=quote(problem.get("node", node), safe=""))
-    modules = (one for one in services(seen) if one.kind is ServiceKind.MODULE)
-    about = next((one for one in modules if one.name == module), None)
+    modules = (service for service in services(seen) if service.kind is ServiceKind.MODULE)
+    about = next((service for service in modules if service.name == module), None)
     node = next(filter(seen.member, problem.get("about", ())), node)
     name, href = (node, node_href(node)) if about is None else (about.title, about.href)
     return say("overview.look_node", node=name), href
 
 
 def other_problems(seen: Seen) -> list[Statement]:
-    """What is wrong besides what the third answer says."""
-    new = {one.name for one in pairs(seen) if one.is_new}
-    problems = [one for one in urgent(seen) if one[1].get("module") not in new]
+    """Return a statement for each urgent problem that the overview's third headline statement does not show."""
+    new = {mirror.name for mirror in pairs(seen) if mirror.is_new}
+    problems = [reported for reported in urgent(seen) if reported[1].get("module") not in new]
     tones = {"error": "bad", "warning": "warn"}
-    found = [replace(to_repair(seen, *one), mark="down", tone=tones[one[1]["severity"]]) for one in problems]
-    return found if _loss_comes_first(seen) or new else found[1:]
+    statements = [
+        replace(to_repair(seen, *reported), mark="down", tone=tones[reported[1]["severity"]]) for reported in problems
+    ]
+    return statements if _loss_comes_first(seen) or new else statements[1:]
 
 
 def board(seen: Seen) -> dict[str, object]:
-    """Modules in rows, servers in columns."""
+    """Return the board's data for the template: a column for each node, and a row of cells for each service."""
     columns = [
         {
             "name": member["name"],
@@ -287,40 +317,41 @@ def board(seen: Seen) -> dict[str, object]:
         }
         for member in seen.nodes
     ]
-    rows = [{"service": one, "slabs": list(slabs(seen, one).values())} for one in services(seen)]
+    rows = [{"service": service, "slabs": list(slabs(seen, service).values())} for service in services(seen)]
     return {"columns": columns, "rows": rows}
 
 
 def planned(seen: Seen) -> list[dict[str, Any]]:
-    """Commands for later, the next one first, with the server that gives each."""
-    statuses = ((node, said) for node in seen.events if (said := seen.of(node)) is not None)
-    commands = [{**one, "node": node} for node, said in statuses for one in said.get("planned", ())]
-    return sorted(commands, key=lambda one: one["at"])
+    """Return the commands that are scheduled on any node, the next one first, each with the node that will send it."""
+    statuses = ((node, status) for node in seen.events if (status := seen.of(node)) is not None)
+    commands = [{**command, "node": node} for node, status in statuses for command in status.get("planned", ())]
+    return sorted(commands, key=lambda command: command["at"])
 
 
 def votes(seen: Seen) -> list[str]:
-    """Witnesses, and how many votes are there."""
+    """Return the sentences that name the cluster's witnesses, and count the votes that are present."""
     witnesses = [member["name"] for member in seen.status["members"] if member["role"] == Role.WITNESS]
-    said = [say("overview.witness", name=", ".join(witnesses))] if witnesses else []
+    sentences = [say("overview.witness", name=", ".join(witnesses))] if witnesses else []
     present, whole, _ = seen.votes
-    return [*said, say("overview.votes", present=present, all=whole)] if whole else said
+    return [*sentences, say("overview.votes", present=present, all=whole)] if whole else sentences
 
 
 def idle_vips(seen: Seen) -> list[str]:
-    """The VIPs that no rule names, so that the board does not show them."""
+    """Return the VIPs that no rule names, which the board therefore does not show."""
     named = {rule["vip"] for rule in seen.status["rules"]}
     return [vip for vip in seen.status["vips"] if vip not in named]
 
 
 def may_choose_tiebreaker(seen: Seen) -> bool:
-    """Whether two servers can have a store that decides between them."""
+    """Return whether the cluster has exactly two voters, and so can use a tiebreaker."""
     return sum(member["voter"] for member in seen.status["members"]) == 2
 
 
 def node_href(name: str) -> str:
-    """A node's page."""
+    """Return the URL of the page of the node `name`."""
     return f"/nodes/{quote(name, safe='')}"
 
 
 def _names(members: list[MemberData]) -> str:
+    """Return the names of `members` as one text, abbreviated if there are many."""
     return some([member["name"] for member in members])

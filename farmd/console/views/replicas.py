@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The two replicas of a mirror, from what the servers that answer say of theirs. Pure."""
+"""The state of a mirror's two replicas, combined from the reports of the nodes that answer. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from farmd.model.nodes import SILENT
 
 @dataclass(frozen=True, slots=True)
 class ReplicaPair:
-    """Which server has which replica. `reports` has what each server that answers says of its own."""
+    """A mirror's two replicas. `reports` has the status that each answering node gives of its own replica."""
 
     name: str
     reports: Mapping[str, Mapping[str, Any]]
@@ -27,7 +27,7 @@ class ReplicaPair:
 
     @property
     def silent(self) -> str:
-        """The servers that are away, for a sentence; empty if there is none."""
+        """The names of the mirror's silent nodes as one text; empty if there are none."""
         return some(self.away)
 
     @property
@@ -38,29 +38,29 @@ class ReplicaPair:
 
     @property
     def second(self) -> str:
-        """The server with the other replica."""
+        """The node with the replica that is not the primary's, even if it is silent; empty if unknown."""
         return next((node for node in self.reports if node != self.primary), self.silent)
 
     @property
     def in_sync(self) -> bool:
-        """Whether the second replica follows the primary. `ack` says how closely."""
+        """Whether the mirror has a primary, and the second replica follows it. `ack` says how closely."""
         return bool(self.primary) and bool(self.reports[self.primary]["in_sync"])
 
     @property
     def ack(self) -> str:
-        """When a write returns: `strict`, `barrier` or `async`. If the servers differ, the one that promises less."""
+        """The mirror's `ack` mode: `strict`, `barrier` or `async`. If the nodes differ, the one that promises less."""
         modes = {replica.get("ack") for replica in self.reports.values()}
         return next((mode for mode in ("async", "barrier") if mode in modes), "strict")
 
     @property
     def second_has(self) -> str:
-        """What can be said of a replica that calls itself in sync, such as `has every write`."""
+        """The phrase for how current the standby's replica is, such as `has every write`."""
         is_left_behind = not self.in_sync and bool(self.primary or self.away)
         return say(f"state.has_{'async' if is_left_behind else self.ack}")
 
     @property
     def differences(self) -> int:
-        """Names that a comparison found to differ, and that nobody has made equal since."""
+        """How many files the last `verify` found to differ; 0 if it repaired them."""
         report = self.reports.get(self.primary, {})
         job = report.get("job") or {}
         result = job.get("result", {}) if job.get("what") == "verify" and job.get("state") == "done" else {}
@@ -68,7 +68,7 @@ class ReplicaPair:
 
     @property
     def is_new(self) -> bool:
-        """Nobody has said yet which server's files count."""
+        """Whether the mirror is new: nobody has chosen yet which node's files it begins with."""
         return len(self.reports) > 1 and all(replica.get("generation") == "0" for replica in self.reports.values())
 
     @property
@@ -91,25 +91,29 @@ class ReplicaPair:
 
     @property
     def speaker(self) -> str:
-        """The server whose word about the mirror counts most; empty if neither answers."""
+        """The node whose report on the mirror counts most: the holder of the newest data, the primary, or any; or
+        empty.
+        """
         return self.holder or self.primary or next(iter(self.reports), "")
 
     @property
     def catches_up(self) -> bool:
-        """Whether one replica gets what it lacks from the other one."""
+        """Whether one replica is the target of a resync."""
         return any(replica["role"] == "target" for replica in self.reports.values())
 
     @property
     def resync(self) -> Mapping[str, Any] | None:
-        """How the other replica catches up, if it does. Replicas that are only compared say the same of themselves."""
+        """The progress of the running resync, or None if there is none. A comparison of replicas in sync does not
+        count.
+        """
         if self.in_sync:
             return None
-        found = (replica.get("resync") for replica in self.reports.values())
-        return next((one for one in found if one and "share" in one), None)
+        resyncs = (replica.get("resync") for replica in self.reports.values())
+        return next((resync for resync in resyncs if resync and "share" in resync), None)
 
     @property
     def why(self) -> str:
-        """Why a replica is missing."""
+        """Why the replicas are not in sync: a resync's progress, a silent node, or the mirror's own reason."""
         if (resync := self.resync) is not None:
             return progress(resync)
         if self.silent:
@@ -118,33 +122,35 @@ class ReplicaPair:
 
 
 def progress(resync: Mapping[str, Any]) -> str:
-    """Such as `71 %, about 2 min left`."""
+    """Describe the progress of `resync`, such as `71 %, about 2 min left`."""
     done = f"{100 * resync['share']:.0f} %"
     left_s = resync.get("eta_s")
     return done if left_s is None else say("data.left", done=done, minutes=max(1, round(left_s / 60)))
 
 
 def mirrors(seen: Seen, name: str) -> Iterator[tuple[str, MirrorData]]:
-    """A mirror as each node that has it says it is."""
+    """Yield (node, its status of the mirror `name`) for each answering node that has that mirror."""
     for member in seen.nodes:
-        if (said := seen.of(member["name"])) is not None:
-            yield from ((member["name"], one) for one in said.get("mirrors", []) if one["name"] == name)
+        if (status := seen.of(member["name"])) is not None:
+            yield from ((member["name"], mirror) for mirror in status.get("mirrors", []) if mirror["name"] == name)
 
 
 def pair(seen: Seen, name: str) -> ReplicaPair | None:
-    """The mirror `name`; None if nobody speaks of one."""
+    """Return the two replicas of the mirror `name`, or None if no node knows such a mirror."""
     reports = {node: cast(Mapping[str, Any], replica) for node, replica in mirrors(seen, name)}
     servers = seen.status.get("pairs", {}).get(name)
     if servers is None:  # Only the two servers of a mirror without a module know each other.
         peers = (str(replica.get("peer", {}).get("address", "")) for replica in reports.values())
         places = {peer.rpartition(":")[0].strip("[]") for peer in peers}
-        servers = [one["name"] for one in seen.nodes if one["name"] in reports or one.get("address") in places]
-    away = (one["name"] for one in seen.nodes if one["state"] in SILENT and one["name"] in servers)
+        servers = [
+            member["name"] for member in seen.nodes if member["name"] in reports or member.get("address") in places
+        ]
+    away = (member["name"] for member in seen.nodes if member["state"] in SILENT and member["name"] in servers)
     return ReplicaPair(name, reports, tuple(servers), tuple(away)) if servers else None
 
 
 def pairs(seen: Seen) -> list[ReplicaPair]:
-    """All mirrors of the cluster, by name."""
-    reported = {one["name"] for said in seen.everybody() for one in said.get("mirrors", [])}
+    """Return the replicas of all mirrors in the cluster, sorted by name."""
+    reported = {mirror["name"] for status in seen.everybody() for mirror in status.get("mirrors", [])}
     names = sorted(reported.union(seen.status.get("pairs", ())))
-    return [found for name in names if (found := pair(seen, name)) is not None]
+    return [replicas for name in names if (replicas := pair(seen, name)) is not None]

@@ -28,7 +28,7 @@ _TAKEOVERS = 5
 
 
 def answers(seen: Seen, service: Service) -> list[Statement]:
-    """Who serves it, is its data safe, what to do next."""
+    """Return the headline statements of a service's page: who serves it, whether its data are safe, what to do next."""
     if (replicas := pair(seen, service.name)) is not None and replicas.is_new:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
@@ -38,6 +38,9 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
 
 
 def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
+    """Return the statement on which nodes serve the service `health`, or why none does. `cells` is its row of the
+    board.
+    """
     if not (serving := health.nodes):
         why = next((f"{name}: {cell.note or cell.word}." for name, cell in cells.items() if cell.word), "")
         return Statement(
@@ -59,15 +62,16 @@ def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statemen
 
 
 def _data(seen: Seen, service: Service) -> Statement:
+    """Return the statement on whether the data of `service` are safe: its mirror, or else the shared paths."""
     if (replicas := pair(seen, service.name)) is None:
         return files_statement(seen)
-    if (found := doubt(seen, replicas)) is not None:
-        return found
+    if (warning := doubt(seen, replicas)) is not None:
+        return warning
     if replicas.in_sync:
         if replicas.ack == "async":
             return lagging(replicas)
         # A problem may say that it has data outside of the mirror.
-        has_problem = any(one.get("module") == service.name for _, one in seen.problems())
+        has_problem = any(problem.get("module") == service.name for _, problem in seen.problems())
         detail = say("module.data_safe_detail", node=replicas.second, has=replicas.second_has)
         return Statement("copies2", "good", say("module.data_mirrored" if has_problem else "module.data_safe"), detail)
     if replicas.resync is not None and replicas.primary:
@@ -81,6 +85,7 @@ def _data(seen: Seen, service: Service) -> Statement:
 
 
 def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
+    """Return the statement on what the user should do next about `service`, or that there is nothing to do."""
     if (replicas := pair(seen, service.name)) is not None and replicas.silent:
         detail = say("module.starts_by_itself" if replicas.newest_away else "nodepage.switch_on_detail")
         if service.kind is ServiceKind.MIRROR and not replicas.primary:
@@ -88,12 +93,12 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
         return Statement("next", "", say("nodepage.switch_on", node=replicas.silent), detail)
     for node, problem in urgent(seen):
         if problem.get("module") == service.name or any(
-            is_about_rule(problem, one) for one in seen.rules(service.name)
+            is_about_rule(problem, rule) for rule in seen.rules(service.name)
         ):
             return to_repair(seen, node, problem, service.href)
     lost = [name for name, cell in slabs(seen, service).items() if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
-    if lost := lost or [one["name"] for one in seen.status["members"] if is_tight and one["state"] in SILENT]:
+    if lost := lost or [member["name"] for member in seen.status["members"] if is_tight and member["state"] in SILENT]:
         detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
         if len(seen.living) == 1:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
@@ -106,14 +111,14 @@ def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
 
 
 def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
-    """What happens next without anybody's help, while the cluster has a vote to spare."""
+    """Describe what will happen to `service` without the user's help, in a cluster that has a vote to spare."""
     if replicas is not None and replicas.catches_up:
         return say("data.catches_up_detail")
     if service.kind is ServiceKind.MIRROR:
         return say("module.by_hand")
     health = seen.health.of(service.name)
-    for node, fate in health.if_fails.items():
-        if not fate.goes_on:
+    for node, outcome in health.if_fails.items():
+        if not outcome.goes_on:
             return say("module.at_risk", node=node, fate=fate_text(health, node))
     if not (serving := health.nodes):
         return ""
@@ -123,7 +128,7 @@ def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
 
 
 def halves(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any]:
-    """The two replicas side by side, the one that serves first, and the link between them."""
+    """Return the data for the diagram of a mirror: its two replicas, the primary first, and the link between them."""
     cells = slabs(seen, service)
     names = sorted({*replicas.reports, *replicas.away}, key=lambda name: (name != replicas.primary, name))
     resync, other = replicas.resync, next((name for name in names if name != replicas.primary), "")
@@ -141,22 +146,24 @@ def halves(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any
 
 
 def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tuple[str, str]]:
-    """What those want to know who look after the data."""
+    """Return (label, text) pairs about a service's mirror: its directories, `ack` mode, states and generation."""
     if not replicas.reports:
         return []
     report = replicas.reports[replicas.speaker]
-    paths = [one["path"] for one in report.get("directories", ())] or [report["directory"]]
-    found = [(say("data.folder"), ", ".join(paths))]
+    paths = [directory["path"] for directory in report.get("directories", ())] or [report["directory"]]
+    facts = [(say("data.folder"), ", ".join(paths))]
     if "ack" in report:
-        found.append((say("data.returns"), say(f"data.ack_{report['ack']}")))
+        facts.append((say("data.returns"), say(f"data.ack_{report['ack']}")))
     states = [(node, seen.module(service.name, node), replica) for node, replica in replicas.reports.items()]
-    said = (f"{node} {state_word(module['state'] if module else replica['role'])}" for node, module, replica in states)
-    found.append((say("data.states"), ", ".join(said)))
-    return [*found, (say("data.generation"), report["generation"])] if "generation" in report else found
+    state_texts = (
+        f"{node} {state_word(module['state'] if module else replica['role'])}" for node, module, replica in states
+    )
+    facts.append((say("data.states"), ", ".join(state_texts)))
+    return [*facts, (say("data.generation"), report["generation"])] if "generation" in report else facts
 
 
 def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
-    """One for each server that has it, with the commands that this person may give there."""
+    """Return a table row for each node that has `service`, with the commands that `role` may give there."""
     least = AccessRole.ADMIN if service.kind is ServiceKind.MIRROR else AccessRole.CONTROL
     return [
         {
@@ -175,6 +182,7 @@ def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]
 
 
 def _checks(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
+    """Return how many checks of the module `service` pass on `node`, and whether all do; None if it has none there."""
     module = seen.module(service.name, node)
     if module is None or not module["checks"]:
         return None
@@ -184,7 +192,9 @@ def _checks(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
 
 
 def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iterator[tuple[str, str]]:
-    """Labels and the commands' names."""
+    """Yield (label, command name) for each main command that `role` may give `service` on `node` in
+    its present state.
+    """
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
             yield say("command.swap"), "swap"
@@ -205,7 +215,7 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
 
 
 def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
-    """The commands that are seldom needed, each with its way back."""
+    """Yield (label, command name) for a module's two toggles on `node`: pause or resume, and start at boot or not."""
     if (module := seen.module(service.name, node)) is not None and "paused" in module:
         what = "resume" if module["paused"] else "pause"
         yield say(f"command.{what}"), what
@@ -214,7 +224,7 @@ def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, st
 
 
 def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
-    """What a person has switched off on a server, so that nobody forgets it."""
+    """Yield a reminder if the module `service` is paused on `node`, and one if it does not start at boot there."""
     if (module := seen.module(service.name, node)) is not None:
         if module.get("paused"):
             yield say("module.paused")
@@ -223,52 +233,60 @@ def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
 
 
 def stories(seen: Seen, service: Service) -> list[StoryData]:
-    """The stories in which it moved. A farm moves when a server is lost."""
+    """Return the stories of failovers that concern `service`. For one on all nodes, those of lost nodes count too."""
     modules = seen.module_names()
     is_farm = bool(seen.rules(service.name)) and (
         service.kind is ServiceKind.RULES or service.name in seen.farm_modules
     )
-    return [one for one in seen.stories if one["about"] == service.name or (is_farm and one["about"] not in modules)]
+    return [
+        failover
+        for failover in seen.stories
+        if failover["about"] == service.name or (is_farm and failover["about"] not in modules)
+    ]
 
 
 def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
-    """When it moved, why, and how long clients waited, newest first."""
+    """Return the latest failovers of `service`, newest first: when, why, and how long clients waited."""
     return [
         {
-            "when": moment(one["at"], seen.at),
-            "cause": one["cause"],
-            "href": story.href(one["id"]),
-            "waited": "" if one["waited_ms"] is None else say("story.seconds", s=f"{one['waited_ms'] / 1000:.2f}"),
-            "budget": story.budget(one["budget"]),
+            "when": moment(failover["at"], seen.at),
+            "cause": failover["cause"],
+            "href": story.href(failover["id"]),
+            "waited": ""
+            if failover["waited_ms"] is None
+            else say("story.seconds", s=f"{failover['waited_ms'] / 1000:.2f}"),
+            "budget": story.budget(failover["budget"]),
         }
-        for one in sorted(stories(seen, service), key=lambda one: one["at"], reverse=True)[:_TAKEOVERS]
+        for failover in sorted(stories(seen, service), key=lambda failover: failover["at"], reverse=True)[:_TAKEOVERS]
     ]
 
 
 def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
-    """The last drill that each node has led, and how the last start on a clone of each replica went; newest first."""
-    drills = [drill for said in seen.everybody() for drill in said.get("drills", [])]
-    found = [
-        (one["at"], "good" if one["good"] else "bad", one["text"]) for one in drills if one["module"] == service.name
+    """Return the rows on the drills and backups of `service`: each node's summaries, then the latest results."""
+    drills = [drill for status in seen.everybody() for drill in status.get("drills", [])]
+    results = [
+        (drill["at"], "good" if drill["good"] else "bad", drill["text"])
+        for drill in drills
+        if drill["module"] == service.name
     ]
     summaries = []
-    for node, module in ((one["name"], seen.module(service.name, one["name"])) for one in seen.nodes):
+    for node, module in ((member["name"], seen.module(service.name, member["name"])) for member in seen.nodes):
         if module is None or (trial := module.get("trial")) is None:
             continue
         tone = "bad" if failure_of(trial) else "good" if trial["good"] and trial["at"] else "warn"
         if trial["at"]:
-            found.append((trial["at"], tone, f"{node}: {trial['text']}"))
+            results.append((trial["at"], tone, f"{node}: {trial['text']}"))
         if summary := drill_summary(module, lambda at: f"({moment(at, seen.at)})"):
             summaries.append(("", tone, f"{node}: {summary}"))
         if summary := backup_summary(module, lambda at: f"({moment(at, seen.at)})"):
             backup = module["backup"]
             summaries.append(("", "bad" if backup["overdue"] else "good" if backup["at"] else "warn", summary))
-    rows = summaries + sorted(found, reverse=True)[:_TAKEOVERS]
+    rows = summaries + sorted(results, reverse=True)[:_TAKEOVERS]
     return [{"when": at and moment(at, seen.at), "tone": tone, "text": seen.sentence(text)} for at, tone, text in rows]
 
 
 def checks(seen: Seen, service: Service) -> list[tuple[str, CheckData, Curve | None]]:
-    """What each node's checks saw last, and how long they took."""
+    """Return (node, last result, curve of its durations) for each check of `service` on each node."""
     return [
         (member["name"], check, curve(check.get("took_ms", [])))
         for member in seen.nodes
@@ -278,19 +296,19 @@ def checks(seen: Seen, service: Service) -> list[tuple[str, CheckData, Curve | N
 
 
 def decisions(seen: Seen, service: Service) -> list[dict[str, str]]:
-    """What was decided on any node, newest first."""
-    found = [
-        {"at": one["at"], "when": moment(one["at"], seen.at), "node": member["name"]}
-        | {"action": one["action"], "cause": one["cause"]}
+    """Return farmd's latest 20 decisions about the module `service` on any node, newest first."""
+    all_decisions = [
+        {"at": decision["at"], "when": moment(decision["at"], seen.at), "node": member["name"]}
+        | {"action": decision["action"], "cause": decision["cause"]}
         for member in seen.nodes
         if (module := seen.module(service.name, member["name"]))
-        for one in module["decisions"]
+        for decision in module["decisions"]
     ]
-    return sorted(found, key=lambda one: one["at"], reverse=True)[:20]
+    return sorted(all_decisions, key=lambda decision: decision["at"], reverse=True)[:20]
 
 
 def who_answers(seen: Seen, explained: Explanation) -> dict[str, Any]:
-    """Which server answers a client, as slabs, and whether the kernel's program agrees."""
+    """Return the node that serves the client in `explained`, a cell for each node, and whether the filter agrees."""
     owner = explained["owner"]
     cells = [
         Slab("serves", say("module.who_answers")) if member["name"] == owner else Slab("", say("module.who_drops"))

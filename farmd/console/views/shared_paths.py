@@ -30,7 +30,7 @@ def path_facts(seen: Seen) -> list[tuple[str, str]]:
 
 
 def files_statement(seen: Seen) -> Statement:
-    """Say whether the nodes that answer have the same files."""
+    """Return the statement on whether the nodes that answer have the same version of the shared paths."""
     paths = [path for _, path in _copies(seen)]
     if not paths:
         return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
@@ -43,6 +43,7 @@ def files_statement(seen: Seen) -> Statement:
 
 
 def _copies(seen: Seen) -> list[tuple[str, SharedPathData]]:
+    """Return (node, its status of a shared path) for each shared path on each node that answered."""
     copies = []
     for member in seen.nodes:
         status = seen.of(member["name"])

@@ -16,7 +16,7 @@ _MOST_COLUMNS = 8
 
 
 def answers(story: Mapping[str, Any]) -> list[Statement]:
-    """What happened, how long clients waited, what is left to do."""
+    """Return the headline statements of a story's page: what happened, how long clients waited, what is left to do."""
     if story["about"] == WHOLE_CLUSTER:
         icon, tone = ("down", "bad") if story["needs_help"] else ("served", "good")
         return [Statement(icon, tone, story["cause"], story["text"])]
@@ -37,7 +37,7 @@ def answers(story: Mapping[str, Any]) -> list[Statement]:
 
 
 def folded(story: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The story with one column for all servers that had the same fate, if there are many."""
+    """Return `story` with the columns of nodes that had the same outcome merged, if it has too many columns."""
     columns, rows = story["columns"], story["rows"]
     if len(columns) <= _MOST_COLUMNS:
         return story
@@ -53,18 +53,20 @@ def folded(story: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def budget(parts: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Where the time went: each part begins where the last one ended. Shares in percent."""
+    """Return the consecutive phases `parts` of a failover, each with its start and its length in
+    percent of the whole.
+    """
     whole = sum(part["ms"] for part in parts) or 1
-    found, at_ms = [], 0
+    phases, at_ms = [], 0
     for part in parts:
         shares = {"from_share": round(100 * at_ms / whole, 1), "share": round(100 * part["ms"] / whole, 1)}
-        found.append({**part, **shares})
+        phases.append({**part, **shares})
         at_ms += part["ms"]
-    return found
+    return phases
 
 
 def report(story: Mapping[str, Any]) -> str:
-    """The story as text, for a report or a mail."""
+    """Format `story` as plain text for a report or a mail: its time, summary, timeline and phases."""
     at = datetime.fromisoformat(story["at"]).astimezone()
     lines = [f"{at:%Y-%m-%d %H:%M:%S %Z}", story["text"], ""]
     lines += [f"{row['at_ms']:>7} ms  {row['who']} {row['what']}".rstrip() for row in story["rows"]]
@@ -75,5 +77,5 @@ def report(story: Mapping[str, Any]) -> str:
 
 
 def href(story: str) -> str:
-    """A story's page."""
+    """Return the URL of the page of the story with the id `story`."""
     return f"/stories/{quote(story, safe='')}"

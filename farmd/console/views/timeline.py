@@ -43,7 +43,7 @@ class ChartLine:
 
 @dataclass(frozen=True, slots=True)
 class ChartMark:
-    """Something at a moment. `x` is in percent of the chart's width."""
+    """A labelled moment on a chart's time axis. `x` is in percent of the chart's width."""
 
     x: float
     label: str
@@ -62,7 +62,7 @@ class ChartGap:
 
 @dataclass(frozen=True, slots=True)
 class TimeChart:
-    """The right edge is now, and the left edge is the whole span ago."""
+    """A chart over time, ready to draw. Its right edge is now, and its left edge is the whole span ago."""
 
     title: str
     unit: str
@@ -78,37 +78,45 @@ class TimeChart:
 def chart(
     title: str, history: NodeHistory, nodes: Sequence[str], now: str, stories: Sequence[StoryData], *, unit: str = ""
 ) -> TimeChart | None:
-    """The chart of `nodes` until `now` (RFC 3339); None while there is nothing to draw."""
+    """Lay out the `history` of `nodes` until `now` (RFC 3339), with a mark for each of `stories` within its span.
+
+    Returns None while no node has two points.
+    """
     end = datetime.fromisoformat(now).astimezone()
     points = history.points[-1 - int(history.span_s // history.step_s) :]
-    known = {name: found for name in nodes if len(found := [one[name] for one in points if name in one]) > 1}
-    if not known:
+    values_by_node = {
+        name: values for name in nodes if len(values := [point[name] for point in points if name in point]) > 1
+    }
+    if not values_by_node:
         return None
-    busiest = sorted(known, key=lambda name: -max(known[name]))[:MOST_LINES]
-    names = [name for name in known if name in busiest]
-    top = _round_up(max(known[busiest[0]]))
-    ages_s = [(len(points) - 1 - at) * history.step_s for at in range(len(points))]
+    busiest = sorted(values_by_node, key=lambda name: -max(values_by_node[name]))[:MOST_LINES]
+    names = [name for name in values_by_node if name in busiest]
+    top = _round_up(max(values_by_node[busiest[0]]))
+    ages_s = [(len(points) - 1 - index) * history.step_s for index in range(len(points))]
 
     def x(age_s: float) -> float:
+        """Return the horizontal position, in percent, of the moment `age_s` seconds ago."""
         return round(100 * (1 - age_s / history.span_s), 2)
 
     def line(colour: int, name: str) -> ChartLine:
-        runs = groupby(zip(ages_s, points, strict=True), key=lambda one: name in one[1])
+        """Return the line of the node `name`, with a gap wherever its value is unknown."""
+        runs = groupby(zip(ages_s, points, strict=True), key=lambda dated_point: name in dated_point[1])
         drawn = (
-            "M" + " ".join(f"{x(age_s):g},{100 - 100 * one[name] / top:.1f}" for age_s, one in run)
+            "M" + " ".join(f"{x(age_s):g},{100 - 100 * point[name] / top:.1f}" for age_s, point in run)
             for is_known, run in runs
             if is_known
         )
         return ChartLine(name, colour, "".join(drawn), points[-1].get(name))
 
     def clock(age_s: float, form: str = "%H:%M") -> str:
+        """Format the moment `age_s` seconds before the chart's end as a local time of day."""
         return (end - timedelta(seconds=age_s)).astimezone().strftime(form)
 
-    newest = sorted(stories, key=lambda one: one["at"], reverse=True)
-    dated = (((end - datetime.fromisoformat(one["at"])).total_seconds(), one) for one in newest)
+    newest = sorted(stories, key=lambda story: story["at"], reverse=True)
+    dated = (((end - datetime.fromisoformat(story["at"])).total_seconds(), story) for story in newest)
     failovers = (
-        ChartMark(x(max(age_s, 0)), clock(age_s), _what(one), storypage.href(one["id"]))
-        for age_s, one in dated
+        ChartMark(x(max(age_s, 0)), clock(age_s), _what(story), storypage.href(story["id"]))
+        for age_s, story in dated
         if age_s <= history.span_s
     )
     width = -(-len(points) // _TABLE_ROWS)
@@ -126,7 +134,7 @@ def chart(
         unit,
         top,
         tuple(line(colour, name) for colour, name in enumerate(names)),
-        len(known) - len(names),
+        len(values_by_node) - len(names),
         tuple(ChartMark(x(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
         tuple(failovers),
         ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
@@ -135,23 +143,27 @@ def chart(
 
 
 def _what(story: StoryData) -> str:
+    """Return the label of a story's mark on a chart: a switchover, a failover, or an incident that may have moved
+    nothing.
+    """
     if story["waited_ms"] is None and not story["ordered"]:  # As after a refused takeover, nothing may have moved.
         return say("chart.incident", about=story["about"])
     return say("chart.switchover" if story["ordered"] else "chart.failover", about=story["about"])
 
 
 def _greatest(points: Sequence[Mapping[str, float]], names: Sequence[str]) -> tuple[float | None, ...]:
-    return tuple(max((one[name] for one in points if name in one), default=None) for name in names)
+    """Return the highest value in `points` for each of the nodes `names`; None for a node without any."""
+    return tuple(max((point[name] for point in points if name in point), default=None) for name in names)
 
 
 def _round_up(value: float) -> int:
-    """The end of a scale for `value`: a round number whose half is whole."""
+    """Return the top of a scale for `value`: the next of 2, 4, 6, 8 or 10 times a power of ten."""
     tops = (int(step * 10**power) for power in count() for step in (2, 4, 6, 8, 10))
     return next(top for top in tops if top >= value)
 
 
 def _tick_ages(end: datetime, span_s: int) -> Iterator[float]:
-    """How long before `end` the clock showed a round time, oldest first."""
+    """Yield, for each tick of the time axis, how many seconds before `end` its round time was, oldest first."""
     every_s = span_s // _TICKS
     newest_s = (end.hour * 3600 + end.minute * 60 + end.second) % every_s
     return (newest_s + tick * every_s for tick in reversed(range(_TICKS)))

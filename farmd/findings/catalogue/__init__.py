@@ -34,7 +34,7 @@ _RETIRED = (
 
 @cache
 def kinds_by_code() -> dict[str, list[FindingKind]]:
-    """The whole catalogue, sorted by code: each kind, followed by its variants."""
+    """Return the whole catalogue of findings, sorted by code: for each code its kind, followed by the variants."""
     from importlib import import_module
     from pkgutil import iter_modules  # Slow to import, and `farmctl status` needs only single files.
 
@@ -48,5 +48,5 @@ def kinds_by_code() -> dict[str, list[FindingKind]]:
 
 @cache
 def codes_by_event() -> dict[str, str]:
-    """The code that each type of event gets, if it tells of a finding."""
+    """Return the finding's code for each type of event that reports a finding."""
     return {event: code for code, kinds in kinds_by_code().items() for event in kinds[0].events}
