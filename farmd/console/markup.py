@@ -31,12 +31,12 @@ class ProseTemplate(Template):
         return _CODE.sub(_as_code, html) if "`" in html else html
 
 
-def _as_code(found: re.Match[str]) -> str:
+def _as_code(match: re.Match[str]) -> str:
     """Return the HTML for a match of `_CODE`: words in backticks become `<code>`, and a link if
     they name a help topic.
     """
-    if (words := found[3]) is None:
-        return found[0].replace("`", "") if found[1] == "title" else found[0]
+    if (words := match[3]) is None:
+        return match[0].replace("`", "") if match[1] == "title" else match[0]
     href = manual_href(words.removeprefix("farmctl help ")) if words.startswith("farmctl help ") else ""
     return f'<a href="{href}"><code>{words}</code></a>' if href else f"<code>{words}</code>"
 

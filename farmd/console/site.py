@@ -467,10 +467,12 @@ class Console:
             return self._parts[key]
 
 
-def _checked(said: Mapping[str, Any]) -> dict[str, Any]:
+def _checked(comparison: Mapping[str, Any]) -> dict[str, Any]:
     """Return the editor's template values for farmd's `comparison` of a change: its text, diff and warnings."""
-    diff = said.get("diff", said["difference"])  # In release 80bd2e1d the warnings are a part of `difference`.
-    return {"said": said["text"], "difference": diff.splitlines(), "prices": said.get("warnings", [])}
+    diff = comparison.get(
+        "diff", comparison["difference"]
+    )  # In release 80bd2e1d the warnings are a part of `difference`.
+    return {"said": comparison["text"], "difference": diff.splitlines(), "prices": comparison.get("warnings", [])}
 
 
 def _to_login(request: Request) -> Response:

@@ -131,10 +131,10 @@ def _what(event: EventData) -> str:
     )
 
 
-def days(found: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
+def days(day_lines: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
     """Group event lines by their date, and return each date as text with its lines."""
     grouped: dict[str, list[EventLine]] = {}
-    for line in found:
+    for line in day_lines:
         grouped.setdefault(f"{line.at.day} {say(f'month.{line.at.month}')} {line.at.year}", []).append(line)
     return list(grouped.items())
 

@@ -94,7 +94,7 @@ def chart(
     top = _round_up(max(values_by_node[busiest[0]]))
     ages_s = [(len(points) - 1 - index) * history.step_s for index in range(len(points))]
 
-    def x(age_s: float) -> float:
+    def x_percent(age_s: float) -> float:
         """Return the horizontal position, in percent, of the moment `age_s` seconds ago."""
         return round(100 * (1 - age_s / history.span_s), 2)
 
@@ -102,7 +102,7 @@ def chart(
         """Return the line of the node `name`, with a gap wherever its value is unknown."""
         runs = groupby(zip(ages_s, points, strict=True), key=lambda dated_point: name in dated_point[1])
         drawn = (
-            "M" + " ".join(f"{x(age_s):g},{100 - 100 * point[name] / top:.1f}" for age_s, point in run)
+            "M" + " ".join(f"{x_percent(age_s):g},{100 - 100 * point[name] / top:.1f}" for age_s, point in run)
             for is_known, run in runs
             if is_known
         )
@@ -115,7 +115,7 @@ def chart(
     newest = sorted(stories, key=lambda story: story["at"], reverse=True)
     dated = (((end - datetime.fromisoformat(story["at"])).total_seconds(), story) for story in newest)
     failovers = (
-        ChartMark(x(max(age_s, 0)), clock(age_s), _what(story), storypage.href(story["id"]))
+        ChartMark(x_percent(max(age_s, 0)), clock(age_s), _what(story), storypage.href(story["id"]))
         for age_s, story in dated
         if age_s <= history.span_s
     )
@@ -128,14 +128,14 @@ def chart(
     for node, ages in history.unknown.items():
         start_s, end_s = min(ages.stop * history.step_s, history.span_s), ages.start * history.step_s
         text = say("chart.gap", node=node, start=clock(start_s), end=clock(end_s))
-        gaps.append(ChartGap(x(start_s), round(x(end_s) - x(start_s), 2), text))
+        gaps.append(ChartGap(x_percent(start_s), round(x_percent(end_s) - x_percent(start_s), 2), text))
     return TimeChart(
         title,
         unit,
         top,
         tuple(line(colour, name) for colour, name in enumerate(names)),
         len(values_by_node) - len(names),
-        tuple(ChartMark(x(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
+        tuple(ChartMark(x_percent(age_s), clock(age_s)) for age_s in _tick_ages(end, history.span_s)),
         tuple(failovers),
         ChartNumbers(say("chart.numbers", of=title), say("events.time"), tuple(names), rows),
         tuple(gaps),
