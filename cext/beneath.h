@@ -15,6 +15,7 @@
 #include <linux/openat2.h>
 #include "scoped.h"
 
+// Opens `path` below `dir` with a single openat2(2). Returns a descriptor, or -1 and errno.
 static inline int open_in_one_step(int dir, const char *path, int flags, uint64_t mounts)
 {
 	struct open_how how = {
@@ -32,8 +33,9 @@ static inline int open_in_one_step(int dir, const char *path, int flags, uint64_
 	return (int)fd;
 }
 
-// `mounts`: 0, or RESOLVE_NO_XDEV to enter no other mount. Returns a descriptor, or -1 and errno. The kernel takes no
-// path of PATH_MAX bytes, but a tree may be deeper: then this goes down in steps.
+// Opens `path` below `dir`, through no symlink. `mounts`: 0, or RESOLVE_NO_XDEV to enter no other mount. Returns a
+// descriptor, or -1 and errno. The kernel takes no path of PATH_MAX bytes, but a tree may be deeper: then this goes
+// down in steps.
 static inline int open_beneath(int dir, const char *path, int flags, uint64_t mounts)
 {
 	char first[PATH_MAX];
@@ -50,7 +52,7 @@ static inline int open_beneath(int dir, const char *path, int flags, uint64_t mo
 	return from < 0 ? -1 : open_beneath(from, path + length + 1, flags, mounts);
 }
 
-// Whether a name, which may come from a peer, can be an entry of a directory.
+// Returns whether a name, which may come from a peer, can be an entry of a directory.
 static inline bool name_is_good(const char *name, size_t length)
 {
 	if (length == 0 || length > NAME_MAX || memchr(name, '/', length) || memchr(name, 0, length))

@@ -5,7 +5,7 @@
 
 #define EACH_BYTE 0x0101010101010101ull // a factor that copies a byte into all eight
 
-// Eight bits as eight bytes of 0 or 1, the lowest bit first in memory.
+// Spreads eight bits into eight bytes of 0 or 1, the lowest bit first in memory.
 static uint64_t bytes_of_bits(uint8_t bits)
 {
 	uint64_t one_in_each = bits * EACH_BYTE & 0x8040201008040201;

@@ -13,7 +13,7 @@
 
 #define PAGE ((size_t)4096)
 
-// Room for `size` bytes, for free(). NULL if there is no memory.
+// Allocates `size` bytes that begin on a page; free() releases them. NULL if there is no memory.
 static inline char *bulk_alloc(size_t size)
 {
 	return aligned_alloc(PAGE, (size + PAGE - 1) / PAGE * PAGE);
@@ -38,7 +38,7 @@ static inline ssize_t read_fully(int fd, void *data, size_t want, uint64_t offse
 	return (ssize_t)(have < want ? have : want);
 }
 
-// Returns how many bytes it wrote. If these are fewer than `size`, errno says why.
+// Writes all of `data` at `offset`. Returns how many bytes it wrote. If these are fewer than `size`, errno says why.
 static inline size_t write_fully(int fd, const void *data, size_t size, uint64_t offset)
 {
 	size_t done = 0;

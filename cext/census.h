@@ -26,6 +26,7 @@ struct farm_census {
 	uint32_t in_own, in_held, unclaimed;
 };
 
+// Returns a socket's address as IPv6; an IPv4 address becomes ::ffff:a.b.c.d.
 static struct in6_addr census_address(uint8_t family, const __be32 words[4])
 {
 	struct in6_addr address = {.s6_addr32 = {0, 0, htonl(0xffff), words[0]}};
@@ -35,6 +36,7 @@ static struct in6_addr census_address(uint8_t family, const __be32 words[4])
 	return address;
 }
 
+// Compares a socket's local address and port with a rule, for bsearch().
 static int census_compare(const void *wanted, const void *candidate)
 {
 	const struct sockaddr_in6 *local = wanted;
@@ -45,7 +47,7 @@ static int census_compare(const void *wanted, const void *candidate)
 	return order ? order : (port > rule->last_port) - (port < rule->first_port);
 }
 
-// As bucket_of() in ebpf/table.h.
+// Returns a client's bucket under `rule`, as bucket_of() in ebpf/table.h does.
 static uint32_t census_bucket(const struct farm_hash *hash, const struct farm_census_rule *rule,
 			      const struct in6_addr *client, __be16 port)
 {
@@ -58,11 +60,12 @@ static uint32_t census_bucket(const struct farm_hash *hash, const struct farm_ce
 	return farm_bucket_ipv6(hash, words, extra);
 }
 
-static void census_add(struct farm_census *census, const struct inet_diag_msg *found)
+// Counts one socket by its bucket's state, and marks the bucket as used. Skips a socket that matches no rule.
+static void census_add(struct farm_census *census, const struct inet_diag_msg *socket_info)
 {
-	struct in6_addr vip = census_address(found->idiag_family, found->id.idiag_src);
-	struct in6_addr client = census_address(found->idiag_family, found->id.idiag_dst);
-	struct sockaddr_in6 local = {.sin6_addr = vip, .sin6_port = found->id.idiag_sport};
+	struct in6_addr vip = census_address(socket_info->idiag_family, socket_info->id.idiag_src);
+	struct in6_addr client = census_address(socket_info->idiag_family, socket_info->id.idiag_dst);
+	struct sockaddr_in6 local = {.sin6_addr = vip, .sin6_port = socket_info->id.idiag_sport};
 	const struct farm_census_rule *rule;
 	uint32_t place;
 	uint8_t bit;
@@ -70,7 +73,7 @@ static void census_add(struct farm_census *census, const struct inet_diag_msg *f
 	rule = bsearch(&local, census->rules, census->rule_count, sizeof(*rule), census_compare);
 	if (!rule || (rule->skips_own && IN6_ARE_ADDR_EQUAL(&client, &vip)))
 		return;
-	place = rule->group * FARM_BUCKETS + census_bucket(census->hash, rule, &client, found->id.idiag_dport);
+	place = rule->group * FARM_BUCKETS + census_bucket(census->hash, rule, &client, socket_info->id.idiag_dport);
 	bit = 1 << place % 8;
 	census->used[place / 8] |= bit;
 	if (census->own[place / 8] & bit)

@@ -14,11 +14,12 @@
 
 #define EXCLUDE_PATH_BYTES 32768 // as long as the checksum engine takes (PATH_BYTES)
 
-// Whether a `[...]` matches one byte; `*end` is then behind the bracket. An unclosed `[` is an ordinary character.
+// Returns whether a `[...]` matches one byte; `*end` is then behind the bracket. An unclosed `[` is an ordinary
+// character.
 static inline bool exclude_bracket(const char *at, const char *stop, unsigned char byte, const char **end)
 {
 	const char *p = at + 1;
-	bool negated = p < stop && (*p == '!' || *p == '^'), found = false;
+	bool negated = p < stop && (*p == '!' || *p == '^'), matches = false;
 
 	p += negated;
 	for (const char *first = p; p < stop && (*p != ']' || p == first);) {
@@ -28,16 +29,17 @@ static inline bool exclude_bracket(const char *at, const char *stop, unsigned ch
 			high = (unsigned char)p[1];
 			p += 2;
 		}
-		found |= low <= byte && byte <= high;
+		matches |= low <= byte && byte <= high;
 	}
 	if (p >= stop) {
 		*end = at + 1;
 		return byte == '[';
 	}
 	*end = p + 1;
-	return found != negated && byte != '/';
+	return matches != negated && byte != '/';
 }
 
+// Returns whether the pattern's element at `*at` matches `byte`, and moves `*at` past that element.
 static inline bool exclude_one(const char **at, const char *stop, unsigned char byte)
 {
 	const char *p = *at;
@@ -56,8 +58,8 @@ static inline bool exclude_one(const char **at, const char *stop, unsigned char 
 	return (unsigned char)*p == byte;
 }
 
-// Whether the pattern [p, stop) matches the whole `text`. After a mismatch it is enough to go back to the last star: no
-// star matches a slash, so each name in `text` has its own part of the pattern.
+// Returns whether the pattern [p, stop) matches the whole `text`. After a mismatch it is enough to go back to the last
+// star: no star matches a slash, so each name in `text` has its own part of the pattern.
 static inline bool exclude_glob(const char *p, const char *stop, const char *text)
 {
 	const char *star = NULL, *held = NULL;
@@ -79,6 +81,7 @@ static inline bool exclude_glob(const char *p, const char *stop, const char *tex
 	}
 }
 
+// Returns the last name of `path`.
 static inline const char *exclude_last(const char *path)
 {
 	const char *slash = strrchr(path, '/');
@@ -86,7 +89,8 @@ static inline const char *exclude_last(const char *path)
 	return slash ? slash + 1 : path;
 }
 
-// What of `path` the pattern must match, or NULL if it does not count here. Moves `*line` behind `//NAME/`.
+// Returns the part of `path` that a pattern must match, or NULL if the pattern is for another directory. Moves `*line`
+// behind `//NAME/`.
 static inline const char *exclude_scope(const char **line, const char *stop, const char *path)
 {
 	const char *name = *line + 2, *end;
@@ -100,7 +104,7 @@ static inline const char *exclude_scope(const char **line, const char *stop, con
 	return path + (end - name) + 1;
 }
 
-// Whether a pattern names the entry at `path`, given without a slash at its beginning.
+// Returns whether a pattern names the entry at `path`, given without a slash at its beginning.
 static inline bool exclude_entry(const char *patterns, const char *path)
 {
 	const char *name = exclude_last(path);
@@ -118,7 +122,8 @@ static inline bool exclude_entry(const char *patterns, const char *path)
 	return false;
 }
 
-// Whether a pattern names, by its path, something below the directory at `path`: a move would change what is excluded.
+// Returns whether a pattern names, by its path, something below the directory at `path`: a move would change what is
+// excluded.
 static inline bool exclude_moves(const char *patterns, const char *path)
 {
 	for (const char *line = patterns, *stop; *line; line = stop + (*stop == '\n')) {
@@ -142,7 +147,7 @@ static inline bool exclude_moves(const char *patterns, const char *path)
 	return false;
 }
 
-// Whether the entry at `path`, or a directory that it is in, is excluded.
+// Returns whether the entry at `path`, or a directory that it is in, is excluded.
 static inline bool exclude_path(const char *patterns, const char *path)
 {
 	char above[EXCLUDE_PATH_BYTES];
@@ -160,8 +165,8 @@ static inline bool exclude_path(const char *patterns, const char *path)
 	return exclude_entry(patterns, above);
 }
 
-// Whether `name` in `folder` is excluded. The caller knows that `folder` is not excluded.
-// "" is the replicated directory.
+// Returns whether `name` in `folder` is excluded. The caller knows that `folder` is not excluded. "" is the replicated
+// directory.
 static inline bool exclude_child(const char *patterns, const char *folder, const char *name)
 {
 	char path[EXCLUDE_PATH_BYTES];

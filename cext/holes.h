@@ -8,7 +8,7 @@
 #include <sys/stat.h>
 #include "bulk.h"
 
-// How many bytes of `data` are whole pages of zeros, counted from its beginning.
+// Returns how many bytes of `data` are whole pages of zeros, counted from its beginning.
 static inline size_t leading_zero_pages(const char *data, size_t size)
 {
 	size_t length = 0;
@@ -18,7 +18,7 @@ static inline size_t leading_zero_pages(const char *data, size_t size)
 	return length;
 }
 
-// Whether the range lies within the file, and has no data. Moves the file's position.
+// Returns whether the range lies within the file, and has no data. Moves the file's position.
 static inline int is_in_a_hole(int fd, uint64_t offset, size_t length)
 {
 	off_t data = lseek(fd, (off_t)offset, SEEK_DATA);

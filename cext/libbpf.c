@@ -34,6 +34,7 @@ enum {
 	LOG_LINE_BYTES = 4096
 };
 
+// Appends a message of libbpf to `log_text`, and drops the older half when that is full.
 static int keep_log(enum libbpf_print_level level, const char *format, va_list arguments)
 {
 	AUTO_FREE char *whole = NULL;
@@ -62,6 +63,7 @@ static int keep_log(enum libbpf_print_level level, const char *format, va_list a
 	return length;
 }
 
+// Empties the log, and starts to capture libbpf's messages.
 static void farm_log_start(void)
 {
 	log_used = 0;
@@ -69,11 +71,13 @@ static void farm_log_start(void)
 	libbpf_set_print(keep_log);
 }
 
+// Returns libbpf's messages since farm_log_start().
 static const char *farm_log(void)
 {
 	return log_text;
 }
 
+// Fills `info` with the kernel's description of a BPF object. Returns 0 or -errno.
 static int info_of(int fd, void *info, uint32_t size)
 {
 	memset(info, 0, size);
@@ -90,7 +94,7 @@ static int farm_program_info(int fd, struct bpf_prog_info *info)
 	return info_of(fd, info, sizeof(*info));
 }
 
-// Needs CAP_SYS_ADMIN, which farmd and its engine lack.
+// Opens the BPF program `id`. Returns a descriptor, or -errno. Needs CAP_SYS_ADMIN, which farmd and its engine lack.
 static int farm_program_by_id(uint32_t id)
 {
 	int fd = bpf_prog_get_fd_by_id(id);
@@ -106,7 +110,8 @@ enum {
 	TCX_BEFORE = 1 << 3 // BPF_F_BEFORE
 };
 
-// The program runs before all that are there, and before the qdisc's filters. -EINVAL: the kernel has no tcx.
+// Attaches a program to an interface by tcx. Returns the link's descriptor, or -errno. The program runs before all that
+// are there, and before the qdisc's filters. -EINVAL: the kernel has no tcx.
 static int farm_tcx_link_create(int program_fd, int ifindex, int side)
 {
 	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = TCX_BEFORE);
@@ -115,6 +120,7 @@ static int farm_tcx_link_create(int program_fd, int ifindex, int side)
 	return fd < 0 ? -errno : fd;
 }
 
+// Attaches an XDP program to an interface. Returns the link's descriptor, or -errno.
 static int farm_link_create(int program_fd, int ifindex, uint32_t flags)
 {
 	LIBBPF_OPTS(bpf_link_create_opts, options, .flags = flags);
@@ -123,7 +129,8 @@ static int farm_link_create(int program_fd, int ifindex, uint32_t flags)
 	return fd < 0 ? -errno : fd;
 }
 
-// `ifindex` becomes 0 if the interface of the link is gone.
+// Reads the program and the interface of a link. Returns 0 or -errno. `ifindex` becomes 0 if the interface of the link
+// is gone.
 static int farm_link_info(int fd, uint32_t *program_id, uint32_t *ifindex)
 {
 	struct bpf_link_info info;
@@ -137,16 +144,17 @@ static int farm_link_info(int fd, uint32_t *program_id, uint32_t *ifindex)
 	return 0;
 }
 
+// Reads the ids of an interface's XDP programs, one for each mode. Returns 0 or -errno.
 static int farm_xdp_query(int ifindex, uint32_t *native_id, uint32_t *generic_id, uint32_t *offloaded_id)
 {
-	LIBBPF_OPTS(bpf_xdp_query_opts, found);
-	int error = bpf_xdp_query(ifindex, 0, &found);
+	LIBBPF_OPTS(bpf_xdp_query_opts, attached);
+	int error = bpf_xdp_query(ifindex, 0, &attached);
 
 	if (error)
 		return error < 0 ? error : -errno;
-	*native_id = found.drv_prog_id;
-	*generic_id = found.skb_prog_id;
-	*offloaded_id = found.hw_prog_id;
+	*native_id = attached.drv_prog_id;
+	*generic_id = attached.skb_prog_id;
+	*offloaded_id = attached.hw_prog_id;
 	return 0;
 }
 
@@ -156,7 +164,7 @@ enum {
 	FENCE_PRIORITY = 4804
 };
 
-// Whether a fence is in the qdisc at this point. `ingress` shows its one list of filters at both points.
+// Returns whether a fence is in the qdisc at this point. `ingress` shows its one list of filters at both points.
 static int is_in_qdisc(int ifindex, enum bpf_tc_attach_point point)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = point);
@@ -194,7 +202,7 @@ static int farm_fence_attach(int program_fd, int ifindex, int *made_qdisc)
 	return 0;
 }
 
-// Whether a fence in the qdisc sees what leaves the interface.
+// Returns whether a fence in the qdisc sees what leaves the interface.
 static int farm_fence_acts(int ifindex)
 {
 	return is_in_qdisc(ifindex, BPF_TC_EGRESS) && !is_in_qdisc(ifindex, BPF_TC_INGRESS);
@@ -220,7 +228,7 @@ static int farm_ingress_attach(int program_fd, int ifindex, int *made_qdisc)
 	return bpf_tc_attach(&hook, &options);
 }
 
-// The number of the program in that place; 0 if there is none.
+// Returns the id of the program at our handle in the interface's ingress qdisc; 0 if there is none.
 static uint32_t farm_ingress_program(int ifindex)
 {
 	LIBBPF_OPTS(bpf_tc_hook, hook, .ifindex = ifindex, .attach_point = BPF_TC_INGRESS);
@@ -271,6 +279,7 @@ static int farm_run_xdp(int program_fd, uint32_t ifindex, const void *frame, uin
 	return 0;
 }
 
+// Runs a BPF program of the type `syscall` on `context`. Returns 0 or -errno.
 static int farm_run_syscall(int program_fd, void *context, uint32_t size, uint32_t *result)
 {
 	LIBBPF_OPTS(bpf_test_run_opts, options, .ctx_in = context, .ctx_size_in = size);
@@ -288,11 +297,11 @@ static int farm_mount_bpffs(const char *path)
 
 static int farm_is_bpffs(const char *path)
 {
-	struct statfs found;
+	struct statfs fs;
 
-	if (statfs(path, &found))
+	if (statfs(path, &fs))
 		return -errno;
-	return found.f_type == BPF_FS_MAGIC;
+	return fs.f_type == BPF_FS_MAGIC;
 }
 
 // Waits until every run of an XDP program that has begun already has ended: the kernel defines this command as an RCU
@@ -302,7 +311,7 @@ static int farm_rcu_barrier(void)
 	return syscall(SYS_membarrier, MEMBARRIER_CMD_GLOBAL, 0, 0) ? -errno : 0;
 }
 
-// The processor's time-stamp counter; 0 where there is none. See farmd/cluster/engine/pauses.py.
+// Returns the processor's time-stamp counter; 0 where there is none. See farmd/cluster/engine/pauses.py.
 static uint64_t farm_cycles(void)
 {
 #ifdef __x86_64__
@@ -330,20 +339,20 @@ static int farm_sessions_since(int map_fd, uint64_t since_ns, uint32_t *places)
 	AUTO_FREE struct farm_session_ends *ends = calloc(BATCH, sizeof(*ends));
 	AUTO_FREE struct farm_session *sessions = calloc(BATCH, sizeof(*sessions));
 	uint32_t at = 0, following = 0, count;
-	int found = ends && sessions ? 0 : -ENOMEM, error = 0;
+	int listed = ends && sessions ? 0 : -ENOMEM, error = 0;
 
-	for (int first = 1; found >= 0 && !error; first = 0, at = following) {
+	for (int first = 1; listed >= 0 && !error; first = 0, at = following) {
 		count = BATCH;
 		error = bpf_map_lookup_batch(map_fd, first ? NULL : &at, &following, ends, sessions, &count, NULL);
 		if (error && errno != ENOENT) // ENOENT: this was the last batch
 			return -errno;
-		for (uint32_t i = 0; i < count && found < FARM_SESSIONS; i++) {
+		for (uint32_t i = 0; i < count && listed < FARM_SESSIONS; i++) {
 			if (sessions[i].here && sessions[i].here != FARM_ELSEWHERE && ends[i].client_port &&
 			    sessions[i].seen_ns >= since_ns)
-				places[found++] = sessions[i].place;
+				places[listed++] = sessions[i].place;
 		}
 	}
-	return found;
+	return listed;
 }
 
 static void farm_prepare_hash(const uint64_t key[2], struct farm_hash *hash)
@@ -353,7 +362,7 @@ static void farm_prepare_hash(const uint64_t key[2], struct farm_hash *hash)
 	*hash = farm_hash_of(words);
 }
 
-// `address` and `extra` (a port or an identification) as they lie in a packet.
+// Returns an IPv4 client's bucket. Takes `address` and `extra` (a port or an identification) as they lie in a packet.
 static uint32_t farm_bucket_of_ipv4(const struct farm_hash *hash, uint32_t address, uint16_t extra)
 {
 	return farm_bucket_ipv4(hash, address, extra);

@@ -27,13 +27,13 @@ static int farm_list_change(int map_fd, uint32_t list, const void *networks, uin
 // Copies at most `most` networks of a list, and returns how many it has.
 static uint32_t farm_list_read(int map_fd, uint32_t list, void *networks, uint32_t most)
 {
-	struct packed_network *found = networks;
+	struct packed_network *out = networks;
 	struct farm_network key;
 	uint32_t count = 0;
 
 	for (void *last = NULL; !bpf_map_get_next_key(map_fd, last, &key); last = &key) {
 		if (key.list >> 1 == list && count++ < most)
-			*found++ = (struct packed_network){key.address, key.prefix_bits - LIST_BITS};
+			*out++ = (struct packed_network){key.address, key.prefix_bits - LIST_BITS};
 	}
 	return count;
 }

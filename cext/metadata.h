@@ -21,7 +21,7 @@
 #define XATTRS_MAX	    (256u << 10)
 #define XATTR_LENGTHS_BYTES (sizeof(uint16_t) + sizeof(uint32_t))
 
-// Not for a symbolic link, which has no mode of its own.
+// Sets the mode of `fd`, which must not be a symbolic link: a link has no mode of its own.
 static inline int give_mode(int fd, mode_t mode)
 {
 	int done = (int)syscall(SYS_fchmodat2, fd, "", mode & 07777, AT_EMPTY_PATH);

@@ -5,12 +5,13 @@
 
 #include "waits.h"
 
+// Reads a wait's key atomically.
 static union farm_wait_key key_of(const struct farm_wait *wait)
 {
 	return (union farm_wait_key){.word = __atomic_load_n(&wait->key.word, __ATOMIC_ACQUIRE)};
 }
 
-// A wait may have begun after the caller read the clock.
+// Returns how long a wait has lasted; 0 if it began after the caller read the clock.
 static uint32_t age_us(union farm_wait_key key, uint64_t now_us)
 {
 	uint32_t age = (uint32_t)now_us - key.since_us;
@@ -50,6 +51,7 @@ static int mark_late(struct farm_meter *meter, struct farm_wait *wait, uint64_t 
 	return waited_us < FARM_WATCHED_US;
 }
 
+// Clears `flag` atomically, and returns whether it was set.
 static int take_flag(uint8_t *flag)
 {
 	return __atomic_load_n(flag, __ATOMIC_RELAXED) && __atomic_exchange_n(flag, 0, __ATOMIC_SEQ_CST);
@@ -58,7 +60,7 @@ static int take_flag(uint8_t *flag)
 // Begins a sample. Lists the groups that have outcomes in `groups`, and returns their number.
 static int farm_meter_scan(struct farm_meter *meter, uint64_t now_us, uint8_t *groups)
 {
-	int found = 0;
+	int count = 0;
 
 	memset(meter->overdue, 0, sizeof(meter->overdue));
 	meter->is_due[meter->samples++ % FARM_STRIPES] = 1; // each in its turn, so that old waits expire
@@ -75,24 +77,24 @@ static int farm_meter_scan(struct farm_meter *meter, uint64_t now_us, uint8_t *g
 	meter->sampled_us = now_us;
 	for (int group = 0; group < FARM_GROUPS; group++) {
 		if (take_flag(&meter->has_outcomes[group]))
-			groups[found++] = group;
+			groups[count++] = group;
 	}
-	return found;
+	return count;
 }
 
 // Lists the groups whose clients have connected or sent data since the previous call, and returns their number.
 static int farm_meter_active(struct farm_meter *meter, uint8_t *groups)
 {
-	int found = 0;
+	int count = 0;
 
 	for (int group = 0; group < FARM_GROUPS; group++) {
 		if (take_flag(&meter->is_active[group]))
-			groups[found++] = group;
+			groups[count++] = group;
 	}
-	return found;
+	return count;
 }
 
-// A connection's slot; NULL if it has none. Ports are in host order.
+// Returns a connection's slot; NULL if it has none. Ports are in host order.
 static struct farm_wait *farm_meter_find(struct farm_meter *meter, const struct farm_hash *key,
 					 const struct farm_address *client, uint16_t client_port,
 					 const struct farm_address *vip, uint16_t vip_port)
@@ -142,24 +144,24 @@ static void farm_meter_waiting(const struct farm_meter *meter, uint64_t now_us, 
 // Adds up the counters of `cpus` processors.
 static struct farm_traffic farm_meter_sum(const void *by_cpu, uint32_t cpus)
 {
-	const struct farm_traffic *one = by_cpu;
+	const struct farm_traffic *traffic = by_cpu;
 	struct farm_traffic sum = {};
 
-	for (; cpus--; one++) {
-		sum.connections += one->connections;
-		sum.bytes_in += one->bytes_in;
-		sum.bytes_out += one->bytes_out;
-		sum.resets += one->resets;
-		sum.statuses += one->statuses;
-		sum.errors += one->errors;
-		sum.waited_us += one->waited_us;
+	for (; cpus--; traffic++) {
+		sum.connections += traffic->connections;
+		sum.bytes_in += traffic->bytes_in;
+		sum.bytes_out += traffic->bytes_out;
+		sum.resets += traffic->resets;
+		sum.statuses += traffic->statuses;
+		sum.errors += traffic->errors;
+		sum.waited_us += traffic->waited_us;
 		for (int step = 0; step < FARM_WAIT_STEPS; step++)
-			sum.answers[step] += one->answers[step];
+			sum.answers[step] += traffic->answers[step];
 	}
 	return sum;
 }
 
-// Forgets all waits at a change: their answers pass unseen while the meter is off.
+// Turns the meter on or off. Forgets all waits at a change: their answers pass unseen while the meter is off.
 static void farm_meter_switch(struct farm_meter *meter, int is_on)
 {
 	if (is_on && !meter->is_off)

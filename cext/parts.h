@@ -32,6 +32,7 @@ struct parts {
 	} of[1 + PARTS_MAX]; // of[0]: the root; then the parts, sorted by name
 };
 
+// Returns whether `root` is the root of a mirror of several directories: a read-only tmpfs.
 static inline bool has_parts(int root)
 {
 	struct statfs fs;
@@ -45,12 +46,13 @@ static inline int part_open(int root, const char *name)
 	return open_beneath(root, name, O_RDONLY | O_DIRECTORY | O_NOFOLLOW, 0);
 }
 
+// Opens `path` below `root` without entering another mount; "" is `root` itself. -1 and errno.
 static inline int open_in_mount(int root, const char *path, int flags)
 {
 	return open_beneath(root, *path ? path : ".", flags, RESOLVE_NO_XDEV);
 }
 
-// From the root of several directories the first step enters the mount of one of them.
+// Opens `path` below the root of several directories. Only its first name, the part, may enter a mount.
 static inline int open_in_part(int root, const char *path, int flags)
 {
 	const char *rest = strchr(path, '/');
@@ -94,6 +96,7 @@ static inline int parts_by_name(const void *a, const void *b)
 	return strcmp(((const struct part *)a)->name, ((const struct part *)b)->name);
 }
 
+// Opens the part `name` and appends it to `parts`. Returns 0 or -errno.
 static inline int part_add(struct parts *parts, const char *name)
 {
 	struct part *part = &parts->of[parts->count + 1];
@@ -142,7 +145,7 @@ static inline int parts_open(struct parts *parts, int root)
 	return error;
 }
 
-// The part in which the entry `name` of a directory is. `part` is the directory's own, 0: the root.
+// Returns the index of the part that holds the entry `name` of a directory. `part` is the directory's own, 0: the root.
 static inline int part_below(const struct parts *parts, int part, const char *name)
 {
 	for (int i = 1; !part && name && i <= parts->count; i++)

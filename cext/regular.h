@@ -21,16 +21,16 @@ static inline int open_regular(int dir, const char *name, int flags)
 	}
 	if (flags & O_CREAT && mknodat(dir, name, S_IFREG | 0600, 0) && errno != EEXIST)
 		return -1;
-	AUTO_CLOSE int found = openat(dir, name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
+	AUTO_CLOSE int path_fd = openat(dir, name, O_PATH | O_NOFOLLOW | O_CLOEXEC);
 
-	if (found < 0 || statx(found, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE, &st))
+	if (path_fd < 0 || statx(path_fd, "", AT_EMPTY_PATH | AT_STATX_DONT_SYNC, STATX_TYPE, &st))
 		return -1;
 	if (st.stx_attributes & STATX_ATTR_MOUNT_ROOT) {
 		errno = EXDEV;
 		return -1;
 	}
 	if (S_ISREG(st.stx_mode))
-		return open(proc_path(found).text, (flags & ~O_CREAT) | O_CLOEXEC);
+		return open(proc_path(path_fd).text, (flags & ~O_CREAT) | O_CLOEXEC);
 	errno = EINVAL;
 	return -1;
 }

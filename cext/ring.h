@@ -12,6 +12,7 @@ struct farm_ring {
 	uint32_t taken;
 };
 
+// Appends one record to `ring->out`. libbpf calls this for each record.
 static int take_record(void *context, void *data, size_t size)
 {
 	struct farm_ring *ring = context;
@@ -23,7 +24,7 @@ static int take_record(void *context, void *data, size_t size)
 	return 0;
 }
 
-// NULL, with errno set, if the map is not a ring buffer.
+// Opens a ring buffer for reading; NULL, with errno set, if that fails.
 static struct farm_ring *farm_ring_open(int map_fd, uint32_t record_size, uint32_t most_records)
 {
 	struct farm_ring *ring = calloc(1, sizeof(*ring));

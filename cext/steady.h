@@ -15,7 +15,7 @@ static inline uint64_t steady_ns(void)
 	return (uint64_t)now.tv_sec * 1000000000u + (uint64_t)now.tv_nsec;
 }
 
-// For pthread_cond_timedwait() with a time from steady_in().
+// Initialises a condition for pthread_cond_timedwait() with a time from steady_in().
 static inline void steady_cond_init(pthread_cond_t *cond)
 {
 	pthread_condattr_t steady;
@@ -26,6 +26,7 @@ static inline void steady_cond_init(pthread_cond_t *cond)
 	pthread_condattr_destroy(&steady);
 }
 
+// Returns the time by CLOCK_MONOTONIC that is `ms` from now.
 static inline struct timespec steady_in(uint32_t ms)
 {
 	uint64_t then = steady_ns() + ms * 1000000ull;

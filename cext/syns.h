@@ -7,6 +7,7 @@ struct farm_programs {
 	int filter, explain, replay; // descriptors of the programs with these names
 };
 
+// Adds `bytes` at `at` to an Internet checksum, as big-endian 16-bit words.
 static uint64_t add_words(uint64_t sum, const uint8_t *at, uint32_t bytes)
 {
 	for (; bytes > 1; bytes -= 2, at += 2)
@@ -14,6 +15,7 @@ static uint64_t add_words(uint64_t sum, const uint8_t *at, uint32_t bytes)
 	return bytes ? sum + ((uint32_t)at[0] << 8) : sum;
 }
 
+// Folds the carries of an Internet checksum into 16 bits.
 static uint16_t fold(uint64_t sum)
 {
 	while (sum >> 16)
@@ -79,7 +81,7 @@ static int copy_syn(struct farm_syn *syn, const struct farm_syn *slot)
 	return at_ns && __atomic_load_n(&slot->at_ns, __ATOMIC_RELAXED) == at_ns;
 }
 
-// The number, for farm_replay_syns(), of the oldest SYN that came at `since_ns` (CLOCK_BOOTTIME) or later.
+// Returns the number, for farm_replay_syns(), of the oldest SYN that came at `since_ns` (CLOCK_BOOTTIME) or later.
 static uint64_t farm_first_syn(const void *memory, uint64_t since_ns)
 {
 	const struct farm_syns *syns = memory;
@@ -93,7 +95,7 @@ static uint64_t farm_first_syn(const void *memory, uint64_t since_ns)
 	return at;
 }
 
-// Runs one of the filter's programs on a SYN. The one that explains tells why the SYN goes where it goes.
+// Runs one of the filter's programs on a SYN. For farm_explain(), returns the enum farm_reason.
 static int classify_syn(int program_fd, struct farm_syn *syn)
 {
 	struct xdp_md context = {.data_end = syn->length, .ingress_ifindex = syn->ifindex};

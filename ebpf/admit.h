@@ -5,7 +5,8 @@
 
 #include "client_limits.h"
 
-// What the long way has found out, in one number: a __noinline function can return no struct.
+// The result of farm_classify_ip() (the long way), packed into one number: a __noinline function cannot return a
+// struct.
 union classified {
 	__u64 word;
 	struct {
@@ -16,7 +17,8 @@ union classified {
 	};
 };
 
-// Returns the reason to refuse the packet, or 0. `whose`: see struct farm_wait.
+// Checks a TCP segment against blocks and limits, and meters it. Returns the reason to refuse it, or 0. `whose` packs
+// rule, group and bucket, as in struct farm_wait.
 static __always_inline enum farm_reason admit_tcp(frame_context *ctx, const struct packet *p, const struct tcphdr *tcp,
 						  __u32 whose, __u32 act)
 {
@@ -49,6 +51,7 @@ static __always_inline enum farm_reason admit_tcp(frame_context *ctx, const stru
 	return 0;
 }
 
+// Counts a datagram's bytes in the meter. Always returns 0: UDP has no limits.
 static __always_inline enum farm_reason admit_udp(const struct udphdr *udp, __u32 whose, __u32 act)
 {
 	__u32 bytes = bpf_ntohs(udp->len); // of all fragments
@@ -58,14 +61,14 @@ static __always_inline enum farm_reason admit_udp(const struct udphdr *udp, __u3
 	return 0;
 }
 
-// For the long way, which has looked for a block. It comes after farm_classify_ip(), which fills the stack of
-// Linux 6.1.
+// Applies limits and meter to a packet that farm_classify_ip() has accepted; `word` is its result. Returns the reason
+// to refuse the packet, or 0. A separate call, because farm_classify_ip() fills the stack of Linux 6.1.
 __noinline int farm_admit_classified(frame_context *ctx, __u64 word, __u32 act)
 {
 	void *frame = (void *)(long)ctx->data, *end = (void *)(long)ctx->data_end;
-	union classified found = {.word = word};
-	__u32 whose = (found.outcome >> 16) * FARM_PLACES + found.place, told;
-	struct packet p = {.transport_at = found.transport_at};
+	union classified classified = {.word = word};
+	__u32 whose = (classified.outcome >> 16) * FARM_PLACES + classified.place, length_field;
+	struct packet p = {.transport_at = classified.transport_at};
 	struct cursor c = cursor_at(ctx, p.transport_at);
 	const void *transport;
 	__be16 type = 0;
@@ -73,7 +76,7 @@ __noinline int farm_admit_classified(frame_context *ctx, __u64 word, __u32 act)
 	const struct ipv6hdr *ipv6 = at;
 	const struct iphdr *ipv4 = at;
 
-	if (found.is_udp) {
+	if (classified.is_udp) {
 		transport = take(&c, sizeof(struct udphdr));
 		return transport ? admit_udp(transport, whose, act) : 0;
 	}
@@ -82,17 +85,19 @@ __noinline int farm_admit_classified(frame_context *ctx, __u64 word, __u32 act)
 	if (type == bpf_htons(ETH_P_IP)) {
 		p.client = address_of_ipv4(ipv4->saddr);
 		p.vip_address = address_of_ipv4(ipv4->daddr);
-		told = bpf_ntohs(ipv4->tot_len);
+		length_field = bpf_ntohs(ipv4->tot_len);
 	} else {
 		p.client = address_of_ipv6(&ipv6->saddr);
 		p.vip_address = address_of_ipv6(&ipv6->daddr);
-		told = ipv6->payload_len ? bpf_ntohs(ipv6->payload_len) + sizeof(*ipv6) : 0;
+		length_field = ipv6->payload_len ? bpf_ntohs(ipv6->payload_len) + sizeof(*ipv6) : 0;
 	}
-	p.bytes = (told ? offset_in(frame, at) + told : untagged_length(ctx)) - p.transport_at; // BIG TCP tells 0
+	p.bytes = (length_field ? offset_in(frame, at) + length_field : untagged_length(ctx)) -
+		  p.transport_at; // BIG TCP tells 0
 	transport = take(&c, sizeof(struct tcphdr));
 	return transport ? admit_tcp(ctx, &p, transport, whose, act) : 0;
 }
 
+// Applies blocks, limits and meter to a packet of the fast lane. Returns the reason to refuse it, or 0.
 static __always_inline enum farm_reason admit_plain(frame_context *ctx, const struct packet *p, const void *transport,
 						    __u32 whose, __u32 act)
 {
@@ -101,7 +106,8 @@ static __always_inline enum farm_reason admit_plain(frame_context *ctx, const st
 	return admit_tcp(ctx, p, transport, whose, act);
 }
 
-// For the fast lane, which has checked the headers at `ip_at`. Not inline: the long way needs the stack.
+// Runs admit_plain() on an IPv4 packet whose headers at `ip_at` the fast lane has checked. Not inline: the long way
+// needs the stack.
 __noinline int farm_admit_ipv4(frame_context *ctx, __u32 ip_at, __u32 whose, __u32 act)
 {
 	struct cursor c = cursor_at(ctx, ip_at);
@@ -117,6 +123,7 @@ __noinline int farm_admit_ipv4(frame_context *ctx, __u32 ip_at, __u32 whose, __u
 	return admit_plain(ctx, &p, ip + 1, whose, act);
 }
 
+// Runs admit_plain() on an IPv6 packet whose headers at `ip_at` the fast lane has checked.
 __noinline int farm_admit_ipv6(frame_context *ctx, __u32 ip_at, __u32 whose, __u32 act)
 {
 	struct cursor c = cursor_at(ctx, ip_at);

@@ -35,31 +35,37 @@ union tracked {
 	};
 };
 
+// Returns the per-client limit of a rule in the active table. Its `id` is 0 if the rule has none.
 static __always_inline const struct farm_client_limit *limit_of(__u32 rule)
 {
 	return &farm_limits.by_rule[*(volatile __u32 *)&farm_in_use.generation & 1][rule & (FARM_RULE_ROOM - 1)];
 }
 
+// Returns the monotonic time in ticks of about a second.
 static __always_inline __u32 tick_now(void)
 {
 	return bpf_ktime_get_coarse_ns() >> FARM_TICK_SHIFT;
 }
 
+// Returns the counting period (137 s) that contains `tick`.
 static __always_inline __u32 period_of(__u32 tick)
 {
 	return tick >> FARM_PERIOD_SHIFT;
 }
 
+// Returns the 24 bits of a connection's hash that identify it in a slot; never 0.
 static __always_inline __u32 tracked_tag(__u64 hash)
 {
 	return hash >> 40 | 1;
 }
 
+// Reads a tracked connection's slot in one load.
 static __always_inline union tracked tracked_at(const __u64 *slot)
 {
 	return (union tracked){.word = *(volatile const __u64 *)slot};
 }
 
+// Returns the slot that tracks the connection with this hash, or NULL.
 static __always_inline __u64 *find_tracked(__u64 hash)
 {
 	__u64 *home = &farm_limits.tracked[hash & TRACKED_MASK];
@@ -71,7 +77,8 @@ static __always_inline __u64 *find_tracked(__u64 hash)
 	return NULL;
 }
 
-// A slot for another connection. A flood of SYNs can push out handshakes, but no connection that counts.
+// Returns a slot in which to track a new connection, or NULL if all are taken. A flood of SYNs can push out handshakes,
+// but no connection that counts.
 static __always_inline __u64 *spare_tracked(__u64 hash, __u32 tick)
 {
 	__u64 *home = &farm_limits.tracked[hash & TRACKED_MASK], *handshake = NULL;
@@ -88,13 +95,14 @@ static __always_inline __u64 *spare_tracked(__u64 hash, __u32 tick)
 	return handshake;
 }
 
-// Whether this processor was the one to change the slot.
+// Replaces `before` by `after` in `slot` atomically. Returns 0 if another processor changed the slot first.
 static __always_inline int replace_word(__u64 *slot, __u64 before, __u64 after)
 {
 	return __sync_val_compare_and_swap(slot, before, after) == before;
 }
 
-// Counts lapse with their period. So a connection that ends without a packet cannot lock its client out.
+// Returns a client's open connections, as counted in this period and the last. Older counts lapse, so a connection that
+// ends without a packet cannot lock its client out.
 static __always_inline __u32 open_connections(const struct farm_client *client, __u32 tick)
 {
 	__u32 open = 0;
@@ -108,7 +116,8 @@ static __always_inline __u32 open_connections(const struct farm_client *client, 
 	return open;
 }
 
-// The index of the segment's client; FARM_CLIENTS if it has none. With `may_add` it gets an idle client's.
+// Returns the index in farm_limits.clients of the segment's client; FARM_CLIENTS if it has no entry. With `may_add`, a
+// new client takes over the entry of an idle one.
 __noinline __u32 farm_find_client(const struct metered *m, __u32 may_add)
 {
 	__u64 now_ns = bpf_ktime_get_coarse_ns(), address, key, home;
@@ -138,6 +147,7 @@ __noinline __u32 farm_find_client(const struct metered *m, __u32 may_add)
 	return FARM_CLIENTS;
 }
 
+// Returns the entry that farm_find_client() finds for the segment's client, or NULL.
 static __always_inline struct farm_client *find_client(const struct metered *m, int may_add)
 {
 	__u64 index = farm_find_client(m, may_add);
@@ -154,7 +164,8 @@ __noinline int farm_is_exempt(const struct metered *m)
 		     is_listed(&farm_exempt, FARM_LIST_NODES, m->client));
 }
 
-// Moves a connection from the count that it is in to the one that it belongs to now. Both are a union tracked.
+// Updates a client's open connections and rate after one connection has changed state. `word_before` and `word_after`
+// are that connection's union tracked.
 __noinline int farm_recount(const struct metered *m, __u64 word_before, __u64 word_after)
 {
 	union tracked before = {.word = word_before}, after = {.word = word_after};
@@ -181,6 +192,7 @@ __noinline int farm_recount(const struct metered *m, __u64 word_before, __u64 wo
 	return 0;
 }
 
+// Puts a tracked connection into `state` and recounts its client, unless `slot` no longer holds `before`.
 static __always_inline void change_tracked(const struct metered *m, __u64 *slot, union tracked before,
 					   enum tracked_state state)
 {
@@ -198,7 +210,7 @@ static __always_inline void change_tracked(const struct metered *m, __u64 *slot,
 		farm_recount(m, before.word, after.word);
 }
 
-// Whether one more connection would be too many. `act`: counts that.
+// Returns whether one more connection would exceed the client's limit. With `act`, counts the excess.
 __noinline int farm_is_over_limit(const struct metered *m, __u32 act)
 {
 	struct farm_client *client = find_client(m, 0);
@@ -223,10 +235,10 @@ __noinline int farm_is_over_limit(const struct metered *m, __u32 act)
 	return 1;
 }
 
-// Follows a segment from a client. Returns whether to drop it.
+// Tracks a client's segment for the connection limits. Returns whether to drop it.
 __noinline int farm_limit_client(const struct metered *m, __u32 act)
 {
-	union tracked known;
+	union tracked connection;
 	int is_dry_run;
 	__u64 *slot;
 
@@ -238,21 +250,22 @@ __noinline int farm_limit_client(const struct metered *m, __u32 act)
 	slot = find_tracked(m->hash);
 	if (!slot)
 		return 0;
-	known = tracked_at(slot);
+	connection = tracked_at(slot);
 	if (m->flags & TCP_RST) {
-		if (act && known.state == COUNTED)
-			change_tracked(m, slot, known, WITHDRAWN);
-	} else if (known.state == OFFERED && known.expected_ack == m->server_sequence) {
+		if (act && connection.state == COUNTED)
+			change_tracked(m, slot, connection, WITHDRAWN);
+	} else if (connection.state == OFFERED && connection.expected_ack == m->server_sequence) {
 		// Of many SYNs at once all have passed, because none counted yet.
 		if (farm_is_over_limit(m, act) && !is_dry_run)
 			return 1;
 		if (act)
-			change_tracked(m, slot, known, COUNTED);
+			change_tracked(m, slot, connection, COUNTED);
 	}
 	return 0;
 }
 
-// Compares tag and state at once. The processor can predict that none matches, but not which slot has the tag.
+// Returns whether the connection with this hash awaits the ACK of its handshake. Compares tag and state at once. The
+// processor can predict that none matches, but not which slot has the tag.
 static __always_inline int is_offered(__u64 hash)
 {
 	const __u64 *home = &farm_limits.tracked[hash & TRACKED_MASK];
@@ -265,7 +278,7 @@ static __always_inline int is_offered(__u64 hash)
 	return 0;
 }
 
-// As farm_limit_client(), without a call for the segments within a connection.
+// Returns whether a limit refuses a client's segment. Calls farm_limit_client() only for a handshake or a reset.
 static __always_inline int is_refused_by_limit(const struct metered *m, __u32 rule, __u32 act)
 {
 	if (likely(!limit_of(rule)->id))
@@ -275,12 +288,12 @@ static __always_inline int is_refused_by_limit(const struct metered *m, __u32 ru
 
 #ifndef FARM_TC
 
-// Follows a segment from the server. Its data proves a connection whose handshake was not seen.
+// Tracks a server's segment for the connection limits. Its data proves a connection whose handshake was not seen.
 __noinline int farm_limit_server(const struct metered *m)
 {
 	enum tracked_state state = COUNTED;
 	__u32 tick = tick_now();
-	union tracked known;
+	union tracked connection;
 	__u64 *slot;
 
 	if (!m)
@@ -292,19 +305,19 @@ __noinline int farm_limit_server(const struct metered *m)
 		slot = spare_tracked(m->hash, tick);
 	if (!slot)
 		return 0;
-	known = tracked_at(slot);
-	if (known.tag == tracked_tag(m->hash)) {
+	connection = tracked_at(slot);
+	if (connection.tag == tracked_tag(m->hash)) {
 		// The stack resets a wrong ACK, and still waits for the right one.
-		if (known.state == OFFERED && m->flags & TCP_RST)
+		if (connection.state == OFFERED && m->flags & TCP_RST)
 			return 0;
-		if (state == COUNTED && known.state == COUNTED && period_of(known.tick) == period_of(tick))
+		if (state == COUNTED && connection.state == COUNTED && period_of(connection.tick) == period_of(tick))
 			return 0;
-		if (state == COUNTED && known.state != COUNTED && (known.state == IGNORED || !m->data.bytes))
+		if (state == COUNTED && connection.state != COUNTED && (connection.state == IGNORED || !m->data.bytes))
 			return 0;
-		if (state == COUNTED && known.state == WITHDRAWN && tick - known.tick < CROSSING_TICKS)
+		if (state == COUNTED && connection.state == WITHDRAWN && tick - connection.tick < CROSSING_TICKS)
 			return 0;
 	}
-	change_tracked(m, slot, known, state);
+	change_tracked(m, slot, connection, state);
 	return 0;
 }
 

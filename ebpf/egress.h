@@ -14,6 +14,7 @@ enum tcp_option {
 	TIMESTAMPS_BYTES = 12,
 };
 
+// Returns whether a TCP header has a SACK option where Linux puts it: first, or behind the timestamps.
 static __always_inline int has_sack(struct __sk_buff *skb, __u32 tcp_at, __u32 data_at)
 {
 	__u32 at = tcp_at + sizeof(struct tcphdr);
@@ -30,7 +31,7 @@ static __always_inline __u32 read_leaving(struct __sk_buff *skb, struct packet *
 {
 	void *frame = (void *)(long)skb->data, *end = (void *)(long)skb->data_end;
 	const struct farm_table *t = active_table();
-	__u32 ip_end, told, data_at;
+	__u32 ip_end, length_field, data_at;
 	struct tcphdr *tcp;
 	__be16 type;
 	void *at = after_ethernet(frame, end, &type);
@@ -45,27 +46,27 @@ static __always_inline __u32 read_leaving(struct __sk_buff *skb, struct packet *
 		p->client = address_of_ipv4(ipv4->daddr);
 		p->vip_address = address_of_ipv4(ipv4->saddr);
 		p->protocol = ipv4->protocol;
-		told = bpf_ntohs(ipv4->tot_len);
-		ip_end = offset_in(frame, at) + told;
+		length_field = bpf_ntohs(ipv4->tot_len);
+		ip_end = offset_in(frame, at) + length_field;
 	} else {
 		p->client = address_of_ipv6(&ipv6->daddr);
 		p->vip_address = address_of_ipv6(&ipv6->saddr);
 		p->vip = find_ipv6_vip(t, p->vip_address);
 		p->protocol = ipv6->nexthdr;
-		told = bpf_ntohs(ipv6->payload_len);
-		ip_end = offset_in(frame, tcp) + told;
+		length_field = bpf_ntohs(ipv6->payload_len);
+		ip_end = offset_in(frame, tcp) + length_field;
 	}
 	if (!p->vip)
 		return 0;
-	if (!told) // BIG TCP. Otherwise the frame's length is of no use: it includes padding
+	if (!length_field) // BIG TCP. Otherwise the frame's length is of no use: it includes padding
 		ip_end = skb->len;
 	p->transport_at = offset_in(frame, tcp);
 	p->client_port = tcp->dest;
 	p->vip_port = tcp->source;
 	if (p->protocol == IPPROTO_UDP && (void *)tcp + sizeof(struct udphdr) <= end) {
-		told = bpf_ntohs(((struct udphdr *)tcp)->len); // of all fragments
-		m->data.bytes = told - sizeof(struct udphdr);
-		return told >= sizeof(struct udphdr) ? p->transport_at + sizeof(struct udphdr) : 0;
+		length_field = bpf_ntohs(((struct udphdr *)tcp)->len); // of all fragments
+		m->data.bytes = length_field - sizeof(struct udphdr);
+		return length_field >= sizeof(struct udphdr) ? p->transport_at + sizeof(struct udphdr) : 0;
 	}
 	if (p->protocol != IPPROTO_TCP || (void *)(tcp + 1) > end)
 		return 0;
@@ -77,7 +78,7 @@ static __always_inline __u32 read_leaving(struct __sk_buff *skb, struct packet *
 	return ip_end >= data_at ? data_at : 0;
 }
 
-// Shows the limits and the meter a frame that leaves a service interface.
+// Feeds a frame that leaves a service interface to the connection limits and the meter.
 __noinline int farm_follow_leaving(struct __sk_buff *skb)
 {
 	const struct farm_rule *rule;
@@ -111,6 +112,7 @@ __noinline int farm_follow_leaving(struct __sk_buff *skb)
 	return farm_follow_server(&m, traffic, !m.data.bytes && has_sack(skb, p.transport_at, data_at));
 }
 
+// Decides on each outgoing frame: drops what the fence stops, meters the rest, and serves guests.
 SEC("tc")
 int farm_fence(struct __sk_buff *skb)
 {

@@ -19,7 +19,7 @@
 #include "egress.h"
 #endif
 
-// The decision, for a packet whose bucket has this state:
+// Decides whether to accept a packet, by its kind and its bucket's `state`:
 //
 //   packet            own       own + fresh                      held                             none
 //   opening           accept    accept, unless a holder answered drop, unless a socket claims it  drop
@@ -75,8 +75,9 @@ static __always_inline enum farm_reason decide(frame_context *ctx, __u8 state, c
 	return FARM_DROP_HELD_NEW;
 }
 
-// Decides by the state of the bucket. In directed delivery this node sends on what another node serves, even after its
-// own lease: neighbours may know only this node's MAC, and the other node asks its own lease.
+// Classifies a packet by its bucket's state, the lease and the block list. In directed delivery this node sends on what
+// another node serves, even after its own lease: neighbours may know only this node's MAC, and the other node asks its
+// own lease.
 static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, const struct farm_table *t,
 							   const struct packet *p, __u32 group, __u32 bucket,
 							   __u32 rule, enum entry entry)
@@ -103,10 +104,10 @@ static __always_inline struct farm_outcome classify_bucket(frame_context *ctx, c
 	return result;
 }
 
-// Finds the rule and the bucket, and decides.
+// Finds a packet's rule and bucket, and classifies it. Fills in `classified` for farm_admit_classified().
 static __always_inline struct farm_outcome classify_packet(frame_context *ctx, const struct farm_table *t,
 							   const struct packet *p, enum entry entry,
-							   union classified *found)
+							   union classified *classified)
 {
 	const struct farm_rule *rule; // none: by client-ip, in group 0
 	__u32 bucket;
@@ -123,10 +124,10 @@ static __always_inline struct farm_outcome classify_packet(frame_context *ctx, c
 			return outcome(FARM_DROP_NO_RULE, 0);
 	}
 	bucket = bucket_of(t, p, rule->affinity);
-	found->place = place_of(rule->group, bucket);
-	found->is_udp = p->protocol == IPPROTO_UDP;
-	if (p->segment == OPENING || p->segment == FOLLOWING || (p->segment == DATAGRAM && found->is_udp))
-		found->transport_at = p->transport_at;
+	classified->place = place_of(rule->group, bucket);
+	classified->is_udp = p->protocol == IPPROTO_UDP;
+	if (p->segment == OPENING || p->segment == FOLLOWING || (p->segment == DATAGRAM && classified->is_udp))
+		classified->transport_at = p->transport_at;
 	return classify_bucket(ctx, t, p, rule->group, bucket, rule->number, entry);
 }
 
@@ -138,7 +139,7 @@ __noinline __u64 farm_classify_ip(frame_context *ctx, __u32 entry)
 	struct packet p = {};
 	struct farm_outcome *first, result;
 	struct farm_fragment datagram;
-	union classified found = {};
+	union classified classified = {};
 	enum farm_reason fault;
 	enum fragment fragment;
 	struct cursor c;
@@ -166,13 +167,13 @@ __noinline __u64 farm_classify_ip(frame_context *ctx, __u32 entry)
 			return pack(forward(ctx, *first));
 	}
 	fault = read_transport(ctx, &c, &p);
-	result = fault == FARM_UNDECIDED ? classify_packet(ctx, t, &p, entry, &found) : outcome(fault, 0);
+	result = fault == FARM_UNDECIDED ? classify_packet(ctx, t, &p, entry, &classified) : outcome(fault, 0);
 	if (fragment == FIRST_FRAGMENT)
 		bpf_map_update_elem(&farm_fragments, &datagram, &result, BPF_ANY);
 	if (result.reason >= FARM_FIRST_ANSWER || !result.rule || !interface_mac(t, ctx))
 		return pack(forward(ctx, result));
-	found.outcome = pack(result);
-	return found.word;
+	classified.outcome = pack(result);
+	return classified.word;
 }
 
 // Answers Neighbour Discovery. Not a part of farm_classify_ip(): both together need more stack than Linux 6.1 allows.
@@ -244,15 +245,17 @@ __noinline int farm_classify_hidden(frame_context *ctx)
 	return FARM_NOT_VIP;
 }
 
+// Classifies a packet that the fast lane cannot, and applies limits and meter. Returns a packed outcome.
 static __always_inline __u32 take_long_way(frame_context *ctx, enum entry entry)
 {
-	union classified found = {.word = farm_classify_ip(ctx, entry)};
+	union classified classified = {.word = farm_classify_ip(ctx, entry)};
 
-	if (found.transport_at && farm_admit_classified(ctx, found.word, entry == ACT))
-		return pack(outcome(FARM_DROP_OVER_LIMIT, found.outcome >> 16));
-	return found.outcome;
+	if (classified.transport_at && farm_admit_classified(ctx, classified.word, entry == ACT))
+		return pack(outcome(FARM_DROP_OVER_LIMIT, classified.outcome >> 16));
+	return classified.outcome;
 }
 
+// Classifies any incoming frame, and returns its XDP verdict: see end().
 static __always_inline int classify(frame_context *ctx, enum entry entry)
 {
 	void *data, *frame_end, *at;
@@ -286,15 +289,15 @@ static __always_inline int classify(frame_context *ctx, enum entry entry)
 	return end_packed(ctx, entry, verdict == FARM_UNDECIDED ? take_long_way(ctx, entry) : (__u32)verdict);
 }
 
-// The program that is attached.
+// Filters each incoming frame. This is the program that farmd attaches.
 SEC(FILTER_SECTION)
 int farm_filter(frame_context *ctx)
 {
 	return hook_verdict(ctx, unlikely(is_abandoned()) ? XDP_PASS : classify(ctx, ACT));
 }
 
-// Its twin for BPF_PROG_TEST_RUN, never attached: counts nothing, and tells the reason (bits 8..15) and the rule
-// (from bit 16) beside the verdict.
+// Classifies a frame as farm_filter() does, but counts nothing. Returns the reason (bits 8..15) and the rule (from bit
+// 16) beside the verdict. For BPF_PROG_TEST_RUN; never attached.
 SEC(FILTER_SECTION)
 int farm_explain(frame_context *ctx)
 {

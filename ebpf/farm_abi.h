@@ -26,8 +26,8 @@ enum farm_limit {
 	FARM_VIP_SHIFT = 54, // homes are the top bits of a 64-bit product: 1024, for IPv4 and for IPv6
 	FARM_VIP_SLOTS = 1027,
 	FARM_RULE_ROOM = 1024, // a power of two above FARM_RULES
-	// The ports of a VIP and protocol are a book of 512 pages of 128 ports. Pages that are alike are one; a rule
-	// makes three at most: where its ports begin, where they end, and all between.
+	// A two-level table maps the ports of a VIP and protocol to rules: 512 pages of 128 ports. Equal pages are
+	// shared; a rule adds three at most: where its ports begin, where they end, and all between.
 	FARM_SERVICES = 512, // VIP and protocol
 	FARM_PAGES = 512,
 	FARM_PAGE_PORTS = 128,
@@ -342,7 +342,7 @@ enum farm_meter_limit {
 	FARM_WAIT_STEPS = 15,
 	FARM_DEADLINES = 7,
 	FARM_FIRST_DEADLINE_US = 32000,
-	FARM_PAUSE_US = 900000,	   // whoever speaks again after such a pause does not take turns
+	FARM_PAUSE_US = 900000,	   // a client that sends again after so long without an answer is streaming
 	FARM_WATCHED_US = 2300000, // the last deadline, and time for a sample to see it pass
 	FARM_EXPIRY_US = 600000000,
 };

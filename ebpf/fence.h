@@ -25,7 +25,8 @@ enum fence_constant {
 	PROBE_SEQUENCE = 0x6661726d, // of the SYN of each probe: farmd/host/frames/client_probe.py
 };
 
-// The ends of a connection as one number: exact for IPv4, a hash for IPv6.
+// Returns the frame's connection as one number: the client's address and both ports, hashed for IPv6. Returns 0 if the
+// ports cannot be read.
 static __always_inline __u64 flow_of(frame_context *ctx)
 {
 	void *end = (void *)(long)ctx->data_end;
@@ -43,7 +44,7 @@ static __always_inline __u64 flow_of(frame_context *ctx)
 	return (client[0] * 0x9e3779b97f4a7c15ULL ^ client[1]) * 0xbf58476d1ce4e5b9ULL + load_32(tcp);
 }
 
-// The slot of a connection: the one that it has, or a free one, or one whose connection is then forgotten.
+// Returns the slot for a connection: its own, else a free one, else one whose connection is then forgotten.
 static __always_inline struct farm_connection *connection_slot(__u64 flow)
 {
 	__u64 home = flow * 0x9e3779b97f4a7c15ULL >> 40;
@@ -113,15 +114,16 @@ __noinline int farm_note_connection(frame_context *ctx, __u32 kind)
 	return 0;
 }
 
-// The same for a group without a fence. A client that only receives would not notice that its node has failed. It has
-// sent bare ACKs, so requests need not be looked at.
+// Remembers a connection of an unfenced group that another node serves. A client that only receives would not notice
+// that its node has failed. It has sent bare ACKs, so requests need not be looked at.
 static __always_inline void watch_receiver(frame_context *ctx, const struct tcphdr *tcp)
 {
 	if (tcp_flags(tcp) != (TCP_ACK | TCP_PSH))
 		farm_note_connection(ctx, FARM_SHARED_CONNECTION);
 }
 
-// Not inline: the verifier then walks this loop once, and not once for each level.
+// Returns whether the control group `id` is fenced. Not inline: the verifier then walks this loop once, and not once
+// for each level.
 __noinline int farm_is_fenced_cgroup(__u64 id)
 {
 	for (int i = 0; i < FARM_FENCED_CGROUPS; i++) {
@@ -133,7 +135,7 @@ __noinline int farm_is_fenced_cgroup(__u64 id)
 	return 0;
 }
 
-// Whether the packet's socket belongs to a fenced control group, to the group `also`, or to one below them.
+// Returns whether the packet's socket belongs to a fenced control group, to the group `also`, or to one below them.
 static __always_inline int is_of_fenced_application(struct __sk_buff *skb, __u64 also)
 {
 	for (int level = 1; level <= CGROUP_LEVELS; level++) {
@@ -147,7 +149,8 @@ static __always_inline int is_of_fenced_application(struct __sk_buff *skb, __u64
 	return 0;
 }
 
-// Whether `p` may pass: an answer that leaves the server, or (`is_local`) a question from one of its own programs.
+// Returns whether `p` may pass: an answer that leaves the server, or (`is_local`) a question from one of its own
+// programs.
 static __always_inline int may_pass(struct __sk_buff *skb, const struct farm_table *t, const struct packet *p,
 				    int is_local)
 {
@@ -165,14 +168,15 @@ static __always_inline int may_pass(struct __sk_buff *skb, const struct farm_tab
 	return bpf_skb_cgroup_id(skb) == farm_fenced.daemon || is_of_fenced_application(skb, farm_fenced.checks[group]);
 }
 
-// Whether this is the reset with which a standby answers a peer's probe. It shows that clients would reach this node.
+// Returns whether a segment is the reset with which a standby answers a peer's probe. That reset shows that clients
+// would reach this node.
 static __always_inline int refuses_probe(const struct tcphdr *tcp, const void *end)
 {
 	return (const void *)(tcp + 1) <= end && tcp_flags(tcp) & TCP_RST &&
 	       load_32(&tcp->ack_seq) == bpf_htonl(PROBE_SEQUENCE + 1);
 }
 
-// Whether a packet may not leave.
+// Returns whether the fence drops an outgoing packet.
 static __always_inline int fence_stops(struct __sk_buff *skb, const struct farm_table *t)
 {
 	void *end = (void *)(long)skb->data_end;

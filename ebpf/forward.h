@@ -42,6 +42,7 @@ enum trail_ttl {
 static const __u64 MAC_BITS = (1ULL << 48) - 1;
 static const __u64 READS_TTL = 1ULL << 48; // the node has said that it finds a trail in the TTL
 
+// Builds an outcome that names no node to send the frame to.
 static __always_inline struct farm_outcome outcome(enum farm_reason reason, __u32 rule)
 {
 	struct farm_outcome result = {.reason = reason, .node = FARM_NOBODY, .rule = rule};
@@ -49,14 +50,14 @@ static __always_inline struct farm_outcome outcome(enum farm_reason reason, __u3
 	return result;
 }
 
-// What we know of a node on our interface `place`: its MAC address and READS_TTL. 0: nothing.
+// Returns the MAC address and READS_TTL bit of `node` on our interface `place`; 0 if they are unknown.
 static __always_inline __u64 neighbour_at(__u32 place, __u64 node)
 {
 	asm volatile("%0 &= %1" : "+r"(node) : "i"(NODES_MASK)); // in assembly, as in cursor_at()
 	return *(volatile __u64 *)&farm_neighbours.mac[bounded_place(place)][node];
 }
 
-// Whether this is the MAC address of a node of the farm on our interface `place`.
+// Returns whether `wanted` is the MAC address of a node of the farm on our interface `place`.
 static __always_inline int is_node_at(__u32 place, __u64 wanted)
 {
 	if (!wanted)
@@ -68,20 +69,21 @@ static __always_inline int is_node_at(__u32 place, __u64 wanted)
 	return 0;
 }
 
-// The same for the interface on which the frame came in.
+// Returns whether `mac` is the address of a node of the farm on the frame's arrival interface.
 static __always_inline int is_node_mac(const struct farm_table *t, const frame_context *ctx, const void *mac)
 {
 	return is_node_at(interface_slot(t, ctx), mac_number(mac));
 }
 
-// The last byte of a marked source address; 0 if the address is not marked.
+// Returns the trail from a source address that begins with the farm's marker; 0 for any other address.
 static __always_inline __u8 marked_trail(const struct farm_table *t, const struct ethernet *eth)
 {
 	return load_32(eth->from) == t->marker ? eth->from[5] : 0;
 }
 
-// The trail of an IP packet; 0 if it comes from a client. Hops count whoever sent the frame, so a loop also ends if a
-// bond has changed its source. TRAIL_SEARCH counts only from a node: a client's packet must get to the owner.
+// Returns an IP packet's trail (enum trail): how often nodes have sent it on, and why; 0 if it comes from a client.
+// Hops count whoever sent the frame, so a loop also ends if a bond has changed its source. TRAIL_SEARCH counts only
+// from a node: a client's packet must get to the owner.
 __noinline __u32 farm_trail_of(frame_context *ctx)
 {
 	const struct farm_table *t = active_table();
@@ -141,8 +143,8 @@ static __always_inline __u32 make_ttl_word(void *frame, const void *end, __u32 t
 	return offset_in(frame, ip) + __builtin_offsetof(struct iphdr, ttl);
 }
 
-// Fills in both addresses of a frame for a neighbour_at() our interface `place`. If that one READS_TTL, they lack the
-// trail.
+// Fills in both MAC addresses of a frame for `neighbour`, a result of neighbour_at(). The source address carries the
+// trail unless the neighbour READS_TTL.
 static __always_inline void make_addresses(const struct farm_table *t, __u32 place, __u64 neighbour, __u32 trail,
 					   struct ethernet *eth)
 {
@@ -155,7 +157,8 @@ static __always_inline void make_addresses(const struct farm_table *t, __u32 pla
 		copy_mac(eth->from, marked);
 }
 
-// A datagram that is on its way from holder to holder belongs to a session: others are not sent that way.
+// Returns whether a packet is part of an existing connection or session. A datagram that is on its way from holder to
+// holder belongs to a session: others are not sent that way.
 static __always_inline int belongs_to_connection(__u8 segment, __u8 trail)
 {
 	return segment == FOLLOWING || segment == ICMP_ERROR || (segment == DATAGRAM && trail & TRAIL_SEARCH);

@@ -15,13 +15,13 @@ enum guard_constant {
 	RULE_MASK = FARM_RULE_ROOM - 1,
 };
 
-// What farm_guard.listened says after a server was found in this jiffy.
+// Returns the value for farm_guard.listened that means "a listener was found in this jiffy"; never 0.
 static __always_inline __u8 found_now(void)
 {
 	return (bpf_jiffies64() & 127) << 1 | 1;
 }
 
-// Whether the filter looks for a listener at this packet.
+// Returns whether to look for a listener at this packet: at each SYN, and for UDP until one is found in this jiffy.
 static __always_inline int needs_listener(const struct tcphdr *tcp, __u8 protocol, __u32 rule)
 {
 	if (protocol == IPPROTO_TCP)
@@ -29,9 +29,9 @@ static __always_inline int needs_listener(const struct tcphdr *tcp, __u8 protoco
 	return farm_guard.listened[rule & RULE_MASK] != found_now();
 }
 
-// Fills in where a packet goes. A SYN gets port 0 in place of the client's: no connection has that port, so only
-// listeners are found. A UDP server may have a socket for each client. Returns the tuple's size, or 0 if the headers
-// are not plain.
+// Fills in the tuple with which to look up a packet's listener. A SYN gets port 0 in place of the client's: no
+// connection has that port, so only listeners are found. A UDP server may have a socket for each client. Returns the
+// tuple's size, or 0 if the headers are not plain.
 static __always_inline __u32 listener_tuple(frame_context *ctx, struct bpf_sock_tuple *tuple, __u32 protocol)
 {
 	void *end = (void *)(long)ctx->data_end;
@@ -60,7 +60,7 @@ static __always_inline __u32 listener_tuple(frame_context *ctx, struct bpf_sock_
 	return sizeof(tuple->ipv6);
 }
 
-// Tells the engine, once until it asks again.
+// Tells the engine that nobody listens behind `rule`, once until the engine sets FARM_GUARD_TELL again.
 static __always_inline void raise_alarm(__u32 rule)
 {
 	struct farm_alarm *alarm = bpf_ringbuf_reserve(&farm_alarms, sizeof(*alarm), 0);
@@ -72,6 +72,7 @@ static __always_inline void raise_alarm(__u32 rule)
 	bpf_ringbuf_submit(alarm, 0);
 }
 
+// Looks up the TCP or UDP socket for `tuple`. The caller must release it.
 static __always_inline struct bpf_sock *find_listener(frame_context *ctx, struct bpf_sock_tuple *tuple, __u32 size,
 						      __u32 protocol)
 {
@@ -80,7 +81,8 @@ static __always_inline struct bpf_sock *find_listener(frame_context *ctx, struct
 	return bpf_sk_lookup_udp(ctx, tuple, size, BPF_F_CURRENT_NETNS, 0);
 }
 
-// Whether the stack may have this packet. 0: it would refuse the client, and another node can serve it.
+// Returns whether the stack may have this packet. Returns 0 if the listener is gone and another node can serve the
+// client. With `act`, records a listener or raises the alarm.
 __noinline int farm_may_deliver(frame_context *ctx, __u32 rule, __u32 protocol, __u32 act)
 {
 	struct bpf_sock_tuple tuple = {};

@@ -76,17 +76,18 @@ static __always_inline int read_head(struct __sk_buff *skb, struct head *h)
 	return 1;
 }
 
+// Records the MAC address of the guest with this IP `address`, and when that guest last sent.
 static __always_inline void note_guest(const struct head *h, struct farm_address address)
 {
 	__u64 mac = mac_number(h->eth.from), now_ns = bpf_ktime_get_boot_ns();
 	__u64 *seen_ns = bpf_map_lookup_elem(&guest_times, &mac);
-	__u64 *known = bpf_map_lookup_elem(&guest_macs, &address);
+	__u64 *stored_mac = bpf_map_lookup_elem(&guest_macs, &address);
 
 	if (seen_ns)
 		*seen_ns = now_ns;
 	else
 		bpf_map_update_elem(&guest_times, &mac, &now_ns, BPF_ANY);
-	if (!known || *known != mac)
+	if (!stored_mac || *stored_mac != mac)
 		bpf_map_update_elem(&guest_macs, &address, &mac, BPF_ANY);
 	if (!has_guests)
 		has_guests = 1;
@@ -109,7 +110,7 @@ static __always_inline int send_inward(struct __sk_buff *skb, const struct farm_
 	return bpf_redirect(skb->ifindex, BPF_F_INGRESS);
 }
 
-// The same for a copy. The frame itself goes on as it was.
+// Turns a copy of the frame around, as if it had come in for `to`. The frame itself goes on as it was.
 static __always_inline void copy_inward(struct __sk_buff *skb, const struct farm_table *t, const struct head *h,
 					const void *to)
 {
@@ -124,31 +125,32 @@ __noinline int farm_to_guest(struct __sk_buff *skb)
 	const struct farm_table *t = active_table();
 	struct farm_address asked;
 	struct head h = {};
-	__u64 *found, to;
+	__u64 *entry, to;
 
 	if (!read_head(skb, &h))
 		return TC_ACT_UNSPEC;
 	if (h.eth.type == bpf_htons(ETH_P_ARP) || h.question.icmp.type == ICMP6_SOLICITATION) {
 		asked = h.question.icmp.type ? address_of_ipv6(&h.question.target)
 					     : address_of_ipv4(load_ipv4(h.arp.target));
-		found = bpf_map_lookup_elem(&guest_macs, &asked);
-		if (found)
-			copy_inward(skb, t, &h, found);
+		entry = bpf_map_lookup_elem(&guest_macs, &asked);
+		if (entry)
+			copy_inward(skb, t, &h, entry);
 		return TC_ACT_UNSPEC;
 	}
 	if (h.eth.type == bpf_htons(ETH_P_IP) ? !find_ipv4_vip(t, h.ipv4.saddr)
 					      : !find_ipv6_vip(t, address_of_ipv6(&h.ipv6.saddr)))
 		return TC_ACT_UNSPEC;
 	to = mac_number(h.eth.to);
-	found = bpf_map_lookup_elem(&guest_times, &to);
-	if (found && (__s64)(bpf_ktime_get_boot_ns() - *found) < GUEST_IS_HERE_NS)
+	entry = bpf_map_lookup_elem(&guest_times, &to);
+	if (entry && (__s64)(bpf_ktime_get_boot_ns() - *entry) < GUEST_IS_HERE_NS)
 		return send_inward(skb, t, h.eth.to);
-	if (found)
+	if (entry)
 		copy_inward(skb, t, &h, h.eth.to);
 	return TC_ACT_UNSPEC;
 }
 
-// Without a lease this node leaves a question to the other nodes.
+// Answers a guest's ARP request for a VIP, and returns the verdict. Without a lease this node leaves a question to the
+// other nodes.
 static __always_inline int answer_guests_arp(struct __sk_buff *skb, const struct farm_table *t, const struct head *h,
 					     const __u8 *announced)
 {
@@ -168,7 +170,8 @@ static __always_inline int answer_guests_arp(struct __sk_buff *skb, const struct
 	return send_inward(skb, t, h->eth.from);
 }
 
-// A question that names the asker's MAC address is just as long as its answer. Others are left to the other nodes.
+// Answers a guest's Neighbour Solicitation for a VIP, and returns the verdict. A question that names the asker's MAC
+// address is just as long as its answer. Others are left to the other nodes.
 static __always_inline int answer_guests_nd(struct __sk_buff *skb, const struct farm_table *t, const struct head *h,
 					    const __u8 *announced)
 {
@@ -214,7 +217,7 @@ static __always_inline void read_guests_ip(struct __sk_buff *skb, const struct f
 	}
 }
 
-// Whether a TCP connection lives here: as a socket, or as one that NAT passes on.
+// Returns whether a TCP connection lives here: as a socket, or as one that NAT passes on.
 __noinline int farm_has_connection(struct __sk_buff *skb, const struct packet *p, __u32 flags)
 {
 	struct farm_session_ends ends = {};
@@ -235,8 +238,8 @@ __noinline int farm_has_connection(struct __sk_buff *skb, const struct packet *p
 	return noted && noted->here && noted->here != FARM_ELSEWHERE;
 }
 
-// Lets a packet that this node does not serve reach the node that does. A guest hears no announcement of a VIP, so the
-// address that it knows may be outdated.
+// Readdresses a guest's packet that this node does not serve, so that it reaches the node that does. A guest hears no
+// announcement of a VIP, so the address that it knows may be outdated.
 static __always_inline void steer(struct __sk_buff *skb, const struct farm_table *t, __u32 place, __u32 group,
 				  __u32 bucket)
 {
@@ -293,7 +296,7 @@ __noinline int farm_classify_guests_packet(struct __sk_buff *skb, const struct h
 	return TC_ACT_UNSPEC;
 }
 
-// Whether a frame is sent to the farm. One that a guest sends to its router must pass that router's firewall.
+// Returns whether a frame is sent to the farm. One that a guest sends to its router must pass that router's firewall.
 __noinline int farm_is_farms_mac(__u64 mac, __u32 place)
 {
 	const struct farm_table *t = active_table();
@@ -335,7 +338,7 @@ __noinline int farm_from_guest(struct __sk_buff *skb, __u32 place)
 	return farm_classify_guests_packet(skb, &h, &p, place);
 }
 
-// The verdict on a frame that the fence lets leave.
+// Turns around an outgoing frame between this host and a guest, if it needs that. Returns the tc verdict.
 static __always_inline int serve_guests(struct __sk_buff *skb, const struct farm_table *t)
 {
 	const struct ethernet *eth = (void *)(long)skb->data;

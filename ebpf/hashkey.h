@@ -6,8 +6,7 @@
 
 #include "siphash.h"
 
-// What can be computed before there is a message: the state under `key`, and the part of the first round that the
-// message does not touch.
+// Returns SipHash's state under `key`, advanced by the part of the first round that needs no message.
 static __always_inline struct farm_hash siphash_prepare(const __u64 key[2])
 {
 	__u64 v0 = key[0] ^ 0x736f6d6570736575ULL;
@@ -21,6 +20,7 @@ static __always_inline struct farm_hash siphash_prepare(const __u64 key[2])
 	return hash;
 }
 
+// Mixes one word of the message into SipHash's state.
 static __always_inline void siphash_word(struct siphash *s, __u64 word)
 {
 	s->v3 ^= word;
@@ -28,7 +28,7 @@ static __always_inline void siphash_word(struct siphash *s, __u64 word)
 	s->v0 ^= word;
 }
 
-// A factor of shorten_ipv6(): SipHash-1-3 of the 8 bytes "address" and its number, a message that no client makes.
+// Returns factor `number` of shorten_ipv6(): SipHash-1-3 of "address" and the number, 8 bytes that no client makes.
 static __always_inline __u64 farm_factor(const struct farm_hash *hash, __u32 number)
 {
 	struct siphash s = siphash_start(hash, (__u64)number << 56 | 0x73736572646461ULL);
@@ -37,7 +37,7 @@ static __always_inline __u64 farm_factor(const struct farm_hash *hash, __u32 num
 	return siphash_end(&s);
 }
 
-// Everything that is computed once from the cluster's key.
+// Derives SipHash's state and the IPv6 factors from the cluster's key.
 static __always_inline struct farm_hash farm_hash_of(const __u64 key[2])
 {
 	struct farm_hash hash = siphash_prepare(key);

@@ -51,10 +51,11 @@ static __always_inline __u32 untagged_length(const frame_context *ctx)
 	return ctx->len;
 }
 
-// Segments that GRO has joined beyond 64 KiB (BIG TCP) have 0 as their length.
-static __always_inline __u32 ip_length(const frame_context *ctx, __be16 told)
+// Returns the value of an IP header's length field. Segments that GRO has joined beyond 64 KiB (BIG TCP) have 0 as
+// their length.
+static __always_inline __u32 ip_length(const frame_context *ctx, __be16 length_field)
 {
-	return !told && ctx->len > LARGEST_IP_LENGTH ? LARGEST_IP_LENGTH : bpf_ntohs(told);
+	return !length_field && ctx->len > LARGEST_IP_LENGTH ? LARGEST_IP_LENGTH : bpf_ntohs(length_field);
 }
 
 static __always_inline long read_frame(frame_context *ctx, __u32 offset, void *to, __u32 bytes)
@@ -62,7 +63,7 @@ static __always_inline long read_frame(frame_context *ctx, __u32 offset, void *t
 	return bpf_skb_load_bytes(ctx, offset, to, bytes);
 }
 
-// Linux has moved the outer VLAN tag out of the frame. The copy has it in its place again.
+// Copies the frame's first `bytes`, and puts back the outer VLAN tag that Linux has moved out of the frame.
 static __always_inline long copy_frame(frame_context *ctx, __u8 *to, __u64 bytes)
 {
 	__be16 tag[2] = {ctx->vlan_proto, bpf_htons(ctx->vlan_tci)};
@@ -82,7 +83,7 @@ static __always_inline long write_ethernet(frame_context *ctx, __u32 offset, con
 	return bpf_skb_store_bytes(ctx, offset, from, bytes, 0);
 }
 
-// A card may have summed up all that follows the Ethernet header.
+// Writes behind the Ethernet header, and updates the checksum that a card may have computed over those bytes.
 static __always_inline long write_frame(frame_context *ctx, __u64 offset, const void *from, __u32 bytes)
 {
 	return bpf_skb_store_bytes(ctx, offset, from, bytes, BPF_F_RECOMPUTE_CSUM);
@@ -93,7 +94,7 @@ static __always_inline long resize_frame(frame_context *ctx, __u32 bytes)
 	return bytes == ctx->len ? 0 : bpf_skb_change_tail(ctx, bytes, 0);
 }
 
-// Linux has decided by the old address already whether the frame is for this host.
+// Addresses the frame to this host's `mac`. Also sets the packet type, which Linux has derived from the old address.
 static __always_inline long address_to_host(frame_context *ctx, const void *mac)
 {
 	if (ctx->pkt_type != PACKET_HOST)
@@ -101,6 +102,7 @@ static __always_inline long address_to_host(frame_context *ctx, const void *mac)
 	return write_ethernet(ctx, 0, mac, ETH_ALEN);
 }
 
+// Pulls up to `bytes` into the frame's first buffer, if that has fewer than `needed`. Returns 0 on success.
 static __always_inline long pull(frame_context *ctx, __u32 needed, __u32 bytes)
 {
 	void *data = (void *)(long)ctx->data, *end = (void *)(long)ctx->data_end;
@@ -112,7 +114,8 @@ static __always_inline long pull(frame_context *ctx, __u32 needed, __u32 bytes)
 	return end - data < length ? bpf_skb_pull_data(ctx, length < bytes ? length : bytes) : 0;
 }
 
-// The first buffer of a large segment often ends with its headers, and a pull would copy. So it asks for no more.
+// Makes the fast lane's headers readable, and asks for no more: the first buffer of a large segment often ends with its
+// headers, and a pull would copy.
 static __always_inline long pull_headers(frame_context *ctx)
 {
 	if (likely(ctx->protocol == bpf_htons(ETH_P_IP)))
@@ -122,12 +125,13 @@ static __always_inline long pull_headers(frame_context *ctx)
 	return pull(ctx, PULLED_BYTES, PULLED_BYTES);
 }
 
+// Makes all headers readable that the long way may parse.
 static __always_inline long pull_all_headers(frame_context *ctx)
 {
 	return pull(ctx, LONG_WAY_BYTES, LONG_WAY_BYTES);
 }
 
-// A frame that passes goes on to the interface's other tc filters.
+// Translates an XDP verdict for tc. A frame that passes goes on to the interface's other tc filters.
 static __always_inline int hook_verdict(frame_context *ctx, enum xdp_action verdict)
 {
 	if (likely(verdict == XDP_PASS))
@@ -140,32 +144,32 @@ static __always_inline int hook_verdict(frame_context *ctx, enum xdp_action verd
 #define FILTER_SECTION "xdp.frags"
 typedef struct xdp_md frame_context;
 
-// The interface on which the frame came in.
+// Returns the index of the interface on which the frame came in.
 static __always_inline __u32 arrival_ifindex(const frame_context *ctx)
 {
 	return ctx->ingress_ifindex;
 }
 
-// Without what lies in further buffers of a jumbo frame.
+// Returns the frame's length, without the further buffers of a jumbo frame.
 static __always_inline __u32 frame_length(const frame_context *ctx)
 {
 	return ctx->data_end - ctx->data;
 }
 
-// The same without a VLAN tag that Linux has moved out of the frame.
+// Returns frame_length() without a VLAN tag that Linux has moved out of the frame. In XDP there is no such tag.
 static __always_inline __u32 untagged_length(const frame_context *ctx)
 {
 	return frame_length(ctx);
 }
 
-// What the length field of an IP header means.
-static __always_inline __u32 ip_length(const frame_context *ctx, __be16 told)
+// Returns the value of an IP header's length field.
+static __always_inline __u32 ip_length(const frame_context *ctx, __be16 length_field)
 {
 	(void)ctx;
-	return bpf_ntohs(told);
+	return bpf_ntohs(length_field);
 }
 
-// This one and all that follow return 0 if they could do it.
+// Copies `bytes` at `offset` out of the frame. Returns 0 on success, as do the copy, write and pull functions below.
 static __always_inline long read_frame(frame_context *ctx, __u32 offset, void *to, __u32 bytes)
 {
 	return bpf_xdp_load_bytes(ctx, offset, to, bytes);
@@ -209,7 +213,7 @@ static __always_inline long resize_frame(frame_context *ctx, __u32 bytes)
 	return growth ? bpf_xdp_adjust_tail(ctx, growth) : 0;
 }
 
-// Makes it a frame for this host, whose interface has the address `mac`.
+// Addresses the frame to this host, whose interface has the address `mac`.
 static __always_inline long address_to_host(frame_context *ctx, const void *mac)
 {
 	return write_ethernet(ctx, 0, mac, ETH_ALEN);
@@ -221,8 +225,8 @@ static __always_inline long address_to_host(frame_context *ctx, const void *mac)
 // search the kernel's modules for it, and fail without CAP_SYS_ADMIN.
 extern int bpf_xdp_pull_data(struct xdp_md *ctx, __u32 bytes) __ksym;
 
-// A driver may put the whole frame into further buffers, where no parser of ours looks. Fetches the fast lane's headers
-// from there.
+// Pulls the fast lane's headers into the first buffer. A driver may put the whole frame into further buffers, where our
+// parsers do not look.
 static __always_inline long pull_headers(frame_context *ctx)
 {
 	__u64 bytes;
@@ -236,7 +240,7 @@ static __always_inline long pull_headers(frame_context *ctx)
 
 #else
 
-// Headers in further buffers stay hidden, and farm_classify_hidden() decides.
+// Does nothing without FARM_PULL. Headers in further buffers stay hidden, and farm_classify_hidden() decides.
 static __always_inline long pull_headers(frame_context *ctx)
 {
 	(void)ctx;
@@ -245,14 +249,14 @@ static __always_inline long pull_headers(frame_context *ctx)
 
 #endif
 
-// The same for all that the long way may read. A driver's first buffer has that.
+// Does nothing in XDP: a driver's first buffer has all headers that the long way may parse.
 static __always_inline long pull_all_headers(frame_context *ctx)
 {
 	(void)ctx;
 	return 0;
 }
 
-// What the program returns for a verdict.
+// Returns the program's result for a verdict: in XDP, the verdict itself.
 static __always_inline int hook_verdict(frame_context *ctx, enum xdp_action verdict)
 {
 	(void)ctx;

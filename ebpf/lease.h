@@ -8,6 +8,7 @@
 #include "maps.h"
 #include "parse.h"
 
+// Returns whether this node's lease has ended, so that it may not serve.
 static __always_inline int lease_over(void)
 {
 	__u64 until_ns;
@@ -18,8 +19,8 @@ static __always_inline int lease_over(void)
 	return !until_ns || bpf_ktime_get_boot_ns() >= until_ns;
 }
 
-// The jiffy from which on a lease that has `left_ns` left may be over; 0: at once. Rounds down and takes off the margin
-// for late jiffies.
+// Returns the first jiffy at which a lease with `left_ns` left may be over; 0: at once. Rounds down and takes off the
+// margin for late jiffies.
 static __always_inline __u64 deadline_jiffy(__u64 now, __u64 left_ns, __u64 tick_ns)
 {
 	__u64 ticks = left_ns / tick_ns;

@@ -28,17 +28,19 @@ struct metered {
 	__u8 flags;	       // enum tcp_flag
 };
 
+// Packs rule, group and bucket into one number: the `whose` of struct farm_wait.
 static __always_inline __u32 whose_of(__u32 rule, __u32 group, __u32 bucket)
 {
 	return rule * FARM_PLACES + group * FARM_BUCKETS + bucket;
 }
 
+// Returns the number of the rule that a segment belongs to.
 static __always_inline __u32 rule_of(const struct metered *m)
 {
 	return m->whose / FARM_PLACES % FARM_RULE_ROOM;
 }
 
-// How many bytes of the data go into its `head`.
+// Returns how many bytes to copy into `data->head`, bounded for the verifier. The data must not be empty.
 static __always_inline __u64 head_bytes(const struct payload *data)
 {
 	__u64 last = data->bytes - 1;
@@ -58,8 +60,8 @@ static __always_inline void count_bytes_in(__u32 rule, __u32 bytes)
 		traffic->bytes_in += bytes;
 }
 
-// Divides by multiplying, because a division of 64 bits takes up to 90 cycles. 2^32 is 1000 * 4294967 + 296, and the
-// last factor is 2^36 / 125. The result is off by at most one.
+// Returns CLOCK_BOOTTIME in microseconds. Divides by multiplying, because a division of 64 bits takes up to 90 cycles.
+// 2^32 is 1000 * 4294967 + 296, and the last factor is 2^36 / 125. The result is off by at most one.
 static __always_inline __u64 meter_now_us(void)
 {
 	__u64 ns = bpf_ktime_get_boot_ns(), high = ns >> 32;
@@ -67,17 +69,20 @@ static __always_inline __u64 meter_now_us(void)
 	return high * 4294967 + (((high * 296 + (__u32)ns) >> 3) * 549755814 >> 36);
 }
 
+// Returns the meter's wait in `slot`, with the index bounded for the verifier.
 static __always_inline struct farm_wait *wait_at(__u64 slot)
 {
 	asm volatile("%0 &= %1" : "+r"(slot) : "i"(WAITS_MASK)); // in assembly, as in cursor_at()
 	return &farm_meter.waits[slot];
 }
 
+// Reads the key of the wait in `slot` in one load.
 static __always_inline union farm_wait_key key_at(__u32 slot)
 {
 	return (union farm_wait_key){.word = *(volatile __u64 *)&wait_at(slot)->key.word};
 }
 
+// Writes the key of the wait in `slot`. If a request now waits, marks its stripe for the next sample.
 static __always_inline void store_key(__u32 slot, union farm_wait_key key)
 {
 	volatile __u8 *is_due = &farm_meter.is_due[(slot & WAITS_MASK) / FARM_STRIPE_WAITS];
@@ -87,12 +92,13 @@ static __always_inline void store_key(__u32 slot, union farm_wait_key key)
 		*is_due = 1;
 }
 
+// Returns whether the connection streams, so that its ends do not take turns with requests and answers.
 static __always_inline int is_stream(union farm_wait_key key)
 {
 	return key.state == FARM_STREAMING || key.state == FARM_MAY_WAIT;
 }
 
-// The connection's slot, or NO_SLOT.
+// Returns the meter's slot of the connection with this hash, or NO_SLOT.
 static __always_inline __u32 find_wait(__u64 hash)
 {
 	const struct farm_wait *home = &farm_meter.waits[home_of(hash)];
@@ -104,7 +110,8 @@ static __always_inline __u32 find_wait(__u64 hash)
 	return NO_SLOT;
 }
 
-// A slot for another connection: the oldest in which nothing waits, else the oldest that is past all deadlines.
+// Returns a slot for a new connection: a free one, else the oldest in which nothing waits, else the oldest that is past
+// all deadlines, else NO_SLOT.
 __noinline __u32 farm_spare_wait(__u32 home, __u32 now_us)
 {
 	__u64 best = FARM_WATCHED_US;
@@ -126,6 +133,7 @@ __noinline __u32 farm_spare_wait(__u32 home, __u32 now_us)
 	return slot;
 }
 
+// Writes a segment's connection into `slot` under `key`, and marks its group as active.
 static __always_inline void store_wait(const struct metered *m, __u32 slot, union farm_wait_key key)
 {
 	volatile __u8 *is_active = &farm_meter.is_active[m->whose / FARM_BUCKETS % FARM_GROUPS];
@@ -153,7 +161,8 @@ __noinline int farm_begin_wait(const struct metered *m, __u32 slot, __u32 state,
 	return 0;
 }
 
-// A client that goes on after a doubtful record has had its answer, unless it speaks HTTP/2 and has not waited for one.
+// Returns the key's `greeting` after a new request of the client. A client that goes on after a doubtful record has had
+// its answer, unless it speaks HTTP/2 and has not waited for one.
 static __always_inline __u32 greeting_after_request(union farm_wait_key key)
 {
 	if (key.state != FARM_DOUBTFUL)
@@ -161,7 +170,7 @@ static __always_inline __u32 greeting_after_request(union farm_wait_key key)
 	return key.greeting > NO_MORE_TICKETS ? ONE_MORE_TICKET : 0;
 }
 
-// Whether the client's next data surely expects an answer. Of a connection without a slot nothing is known.
+// Returns whether the client's next data surely expects an answer. Of a connection without a slot nothing is known.
 static __always_inline int takes_turns(__u32 slot, union farm_wait_key key)
 {
 	if (slot == NO_SLOT || is_stream(key))
@@ -188,7 +197,7 @@ static __always_inline void note_request(const struct metered *m, __u32 slot, un
 		farm_begin_wait(m, slot, FARM_IDLE, key.greeting);
 }
 
-// Follows a segment from a client, whose connection has this slot.
+// Updates the meter's state of the connection in `slot` for a client's segment.
 __noinline int farm_follow_client(const struct metered *m, __u32 slot)
 {
 	union farm_wait_key key = {};
@@ -216,7 +225,7 @@ __noinline int farm_follow_client(const struct metered *m, __u32 slot)
 	return 0;
 }
 
-// The same, without a call for nearly all segments: ACKs and plain data between ends that take turns.
+// Meters a client's segment. Handles ACKs and plain requests inline, and calls farm_follow_client() for the rest.
 static __always_inline void follow_client(const struct metered *m)
 {
 	__u32 slot = find_wait(m->hash), now_us;
@@ -283,8 +292,8 @@ __noinline int farm_end_wait(__u64 word, __u32 whose, __u32 response, struct far
 	return 0;
 }
 
-// The key of a connection that takes turns, after data from the server. FARM_IDLE: nothing waits any more.
-// `is_after`: the server had the whole request when it sent the data.
+// Returns the new key of a request-and-answer connection after data from the server; `word` is the old key. FARM_IDLE:
+// nothing waits any more. `is_after`: the server had the whole request when it sent the data.
 __noinline __u64 farm_after_data(__u64 word, const struct payload *data, __u32 is_after, __u32 status)
 {
 	union farm_wait_key key = {.word = word};
@@ -319,7 +328,8 @@ __noinline __u64 farm_after_data(__u64 word, const struct payload *data, __u32 i
 	return key.word;
 }
 
-// Follows data from the server. `is_after`: as above.
+// Meters data from the server, and ends the wait if the data answers it. `is_after`: the server had the whole request
+// when it sent the data.
 __noinline int farm_follow_data(const struct metered *m, struct farm_traffic *traffic, __u32 slot, __u32 is_after)
 {
 	union farm_wait_key key = key_at(slot), next = key;
@@ -363,8 +373,8 @@ __noinline int farm_follow_data(const struct metered *m, struct farm_traffic *tr
 	return 0;
 }
 
-// Follows a segment from the server. `has_sack`: it has no data, and reports a duplicate or a gap.
-// With a gap the application does not have the request yet, which is not its fault.
+// Updates the meter's state of a connection for a server's segment. `has_sack`: it has no data, and reports a duplicate
+// or a gap. With a gap the application does not have the request yet, which is not its fault.
 __noinline int farm_follow_server(struct metered *m, struct farm_traffic *traffic, __u32 has_sack)
 {
 	__u32 slot, behind = FLIGHT_BYTES;

@@ -81,8 +81,8 @@ static __always_inline __be32 load_ipv4(const __u8 *bytes)
 	return address;
 }
 
-// Whether this node answers: FARM_UNDECIDED, and `mac` is where the answer says that the VIP is. Else the reason why it
-// does not, which is `otherwise` if that is up to another node.
+// Decides whether this node answers an ARP or ND question. If so, sets `mac` to the address to announce and returns
+// FARM_UNDECIDED. Else returns the reason, which is `otherwise` if the answer is up to another node.
 static __always_inline enum farm_reason choose_answer(frame_context *ctx, const struct farm_table *t,
 						      const struct packet *asker, enum farm_reason otherwise,
 						      __u64 *mac)
@@ -108,7 +108,7 @@ static __always_inline enum farm_reason choose_answer(frame_context *ctx, const 
 	return *mac ? FARM_UNDECIDED : otherwise;
 }
 
-// The address that our answers name for a VIP; NULL on an interface that we do not know.
+// Returns the MAC address that our answers name for a VIP; NULL on an interface that we do not know.
 static __always_inline const __u8 *announced_mac(const struct farm_table *t, const frame_context *ctx)
 {
 	__u32 place = interface_slot(t, ctx);
@@ -116,18 +116,18 @@ static __always_inline const __u8 *announced_mac(const struct farm_table *t, con
 	return place < FARM_INTERFACES ? t->interfaces[bounded_place(place)].announced : NULL;
 }
 
-// The bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in SPARE_BIT
-// (farmd/host/frames/reach.py).
+// Returns the bits in which `mac` differs from the address at which VIPs are. The farm's spare address differs in
+// SPARE_BIT (farmd/host/frames/reach.py).
 static __always_inline __u64 differs(const struct farm_table *t, const frame_context *ctx, const __u8 *mac)
 {
 	const __u8 *announced = announced_mac(t, ctx);
-	__u64 wanted = 0, found = 0;
+	__u64 wanted = 0, actual = 0;
 
 	if (!announced)
 		return ~0ULL;
 	copy_mac(&wanted, announced);
-	copy_mac(&found, mac);
-	return found ^ wanted;
+	copy_mac(&actual, mac);
+	return actual ^ wanted;
 }
 
 // Classifies an ARP frame, whose ARP header begins at `offset`. Returns an enum farm_reason.
@@ -185,13 +185,14 @@ __noinline int farm_classify_arp(frame_context *ctx, __u32 offset)
 	return FARM_ARP_ANSWERED;
 }
 
-// Whether this is a solicited-node address, ff02::1:ffXX:XXXX, to which questions for an IPv6 address are sent.
+// Returns whether this is a solicited-node address, ff02::1:ffXX:XXXX, to which questions for an IPv6 address are sent.
 static __always_inline int is_solicited_node(struct farm_address address)
 {
 	return address.words[0] == bpf_cpu_to_be64(0xff02000000000000ULL) &&
 	       (address.words[1] & bpf_cpu_to_be64(0xffffffffff000000ULL)) == bpf_cpu_to_be64(0x00000001ff000000ULL);
 }
 
+// Returns the ICMPv6 checksum of an advertisement and its pseudo header.
 static __always_inline __u16 checksum(struct nd_checked *checked)
 {
 	__u32 sum = bpf_csum_diff(NULL, 0, (__be32 *)checked, sizeof(*checked), 0);

@@ -104,6 +104,7 @@ struct packet {
 	__u8 closed; // the lease is over: the packet can only be sent on
 };
 
+// Returns a cursor at `offset` in the frame's first buffer.
 static __always_inline struct cursor cursor_at(frame_context *ctx, __u64 offset)
 {
 	struct cursor c = {(void *)(long)ctx->data, (void *)(long)ctx->data_end, offset};
@@ -113,7 +114,7 @@ static __always_inline struct cursor cursor_at(frame_context *ctx, __u64 offset)
 	return c;
 }
 
-// The next `bytes` of the frame, or NULL if it ends before.
+// Returns the next `bytes` of the frame and moves the cursor past them; NULL if the frame ends before.
 static __always_inline void *take(struct cursor *c, __u32 bytes)
 {
 	void *header = c->begin + c->offset;
@@ -137,8 +138,8 @@ static __always_inline int skip(struct cursor *c, __u32 bytes)
 	return 1;
 }
 
-// How far into the frame a pointer is. Else clang may add to it in 32 bits before it subtracts, which Linux 6.1
-// refuses.
+// Returns the offset of `at` in `frame`. Without the barrier, clang may add to the pointer in 32 bits before it
+// subtracts, which Linux 6.1 refuses.
 static __always_inline __u64 offset_in(const void *frame, const void *at)
 {
 	__u64 offset = at - frame;
@@ -147,12 +148,13 @@ static __always_inline __u64 offset_in(const void *frame, const void *at)
 	return offset;
 }
 
+// Returns whether an EtherType announces a VLAN tag.
 static __always_inline int is_tag(__be16 type)
 {
 	return type == bpf_htons(ETH_P_8021Q) || type == bpf_htons(ETH_P_8021AD);
 }
 
-// Where the Ethernet header and its tags end; NULL if the frame ends before.
+// Returns where the Ethernet header and its VLAN tags end, and sets `type`; NULL if the frame ends before.
 static __always_inline void *after_ethernet(void *at, const void *end, __be16 *type)
 {
 	struct ethernet *eth = at;
@@ -172,7 +174,7 @@ static __always_inline void *after_ethernet(void *at, const void *end, __be16 *t
 	return tag;
 }
 
-// Frames may be read at any address.
+// Reads 32 bits. Frames may be read at any alignment.
 static __always_inline __u32 load_32(const void *at)
 {
 	return *(const __u32 *)at;
@@ -305,8 +307,8 @@ static __always_inline enum farm_reason parse_ipv6(frame_context *ctx, struct cu
 	return fault;
 }
 
-// Where TCP or UDP begins behind the IP header `at`, if the ports are within the frame. NULL: elsewhere, or nowhere, as
-// in a later fragment.
+// Returns the TCP or UDP header behind the IP header `at`. Returns NULL if the ports are not within the frame, in a
+// later fragment, and behind IPv6 extension headers.
 static __always_inline struct tcphdr *transport_of(void *at, __be16 type, const void *end)
 {
 	struct iphdr *ipv4 = at;

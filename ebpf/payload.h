@@ -51,12 +51,13 @@ enum content {
 	CONTENT_CONTROL,   // a TLS alert, or what looks like control frames of HTTP/2
 };
 
+// Returns whether `bytes` is in `sizes`, a set with one bit for each size.
 static __always_inline int is_among(__u64 sizes, __u32 bytes)
 {
 	return bytes < 64 && sizes >> bytes & 1;
 }
 
-// The size of the TLS record with which the data begins; 0 if it begins otherwise.
+// Returns the size of the TLS record with which the data begins; 0 if it begins otherwise.
 static __always_inline __u32 record_bytes(const struct payload *data)
 {
 	const __u8 *head = data->head;
@@ -66,6 +67,7 @@ static __always_inline __u32 record_bytes(const struct payload *data)
 	return TLS_HEADER_BYTES + (head[3] << 8 | head[4]);
 }
 
+// Returns whether the data looks like an unencrypted HTTP/2 control frame.
 static __always_inline int is_plain_control(const struct payload *data)
 {
 	const __u8 *head = data->head;
@@ -74,7 +76,7 @@ static __always_inline int is_plain_control(const struct payload *data)
 	       head[3] <= H2_WINDOW_UPDATE && (__u32)head[2] + H2_HEADER_BYTES <= data->bytes;
 }
 
-// Returns an enum content. Not inline: the verifier then walks its branches once.
+// Classifies a segment's data, and returns an enum content. Not inline: the verifier then walks its branches once.
 __noinline int farm_content_of(const struct payload *data)
 {
 	__u32 record;
@@ -94,13 +96,13 @@ __noinline int farm_content_of(const struct payload *data)
 	return CONTENT_DATA;
 }
 
-// Whether it is too long for anything but CONTENT_DATA, unless it begins as a handshake or an alert does.
+// Returns whether the data can only be CONTENT_DATA: too long for control frames, and no TLS handshake or alert.
 static __always_inline int is_surely_data(const struct payload *data)
 {
 	return data->bytes > 2 * H2_CONTROL_BYTES && data->head[0] != TLS_ALERT && data->head[0] != TLS_HANDSHAKE;
 }
 
-// Whether the data may be a WebSocket's answer to a heartbeat. No browser's request is as short.
+// Returns whether the data may be a WebSocket's answer to a heartbeat. No browser's request is as short.
 static __always_inline int may_be_pong(const struct payload *data)
 {
 	if (data->head[0] == TLS_DATA)
@@ -108,19 +110,19 @@ static __always_inline int may_be_pong(const struct payload *data)
 	return data->bytes <= PONG_BYTES && data->head[0] & data->head[1] & 0x80; // the bits FIN and MASK
 }
 
-// Whether the data has the size of TLS 1.3's Finished, which some clients send without a ChangeCipherSpec.
+// Returns whether the data has the size of TLS 1.3's Finished, which some clients send without a ChangeCipherSpec.
 static __always_inline int may_be_finished(const struct payload *data)
 {
 	return data->bytes == TLS_FINISHED_SHA256_BYTES || data->bytes == TLS_FINISHED_SHA384_BYTES;
 }
 
-// Whether a record has the size of one of OpenSSL's TLS 1.3 session tickets: 47 bytes and whole cipher blocks.
+// Returns whether a record has the size of one of OpenSSL's TLS 1.3 session tickets: 47 bytes and whole cipher blocks.
 static __always_inline int may_be_ticket(__u32 record)
 {
 	return record >= TICKET_LEAST_BYTES && record <= TICKET_MOST_BYTES && !((record + 1) % TICKET_BLOCK_BYTES);
 }
 
-// The status with which an answer in plain HTTP/1 begins; 0 for other data. Not inline, as farm_content_of().
+// Returns the status with which an answer in plain HTTP/1 begins; 0 for other data. Not inline, as farm_content_of().
 __noinline __u32 farm_status_of(const struct payload *data)
 {
 	const __u8 *head;
@@ -134,7 +136,7 @@ __noinline __u32 farm_status_of(const struct payload *data)
 	return (head[9] & 0xf) * 100 + (head[10] & 0xf) * 10 + (head[11] & 0xf);
 }
 
-// Such as 100 Continue and 103 Early Hints.
+// Returns whether an HTTP status precedes the real answer, as 100 Continue and 103 Early Hints do.
 static __always_inline int is_interim(__u32 status)
 {
 	return status >= 100 && status < 200 && status != HTTP_SWITCHING_PROTOCOLS;

@@ -28,6 +28,7 @@ __noinline __u32 farm_send_on(frame_context *ctx, __u32 group, __u32 bucket, __u
 	return pack(result);
 }
 
+// Records what a takeover will need of a TCP segment that this node does not serve.
 static __always_inline void watch_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule,
 					__u32 bucket, const struct tcphdr *tcp, __u8 protocol)
 {
@@ -37,6 +38,7 @@ static __always_inline void watch_plain(frame_context *ctx, enum entry entry, co
 	}
 }
 
+// Returns the enum segment of a plain TCP or UDP packet.
 static __always_inline enum segment plain_segment(const struct tcphdr *tcp, __u8 protocol)
 {
 	if (protocol == IPPROTO_UDP)
@@ -44,6 +46,7 @@ static __always_inline enum segment plain_segment(const struct tcphdr *tcp, __u8
 	return is_opening(tcp) ? OPENING : FOLLOWING;
 }
 
+// Ends the run for a plain packet in our own bucket: accepts it, unless a block or a limit refuses it.
 static __always_inline int end_own(frame_context *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
 				   const struct tcphdr *tcp, int ipv6)
 {
@@ -59,6 +62,7 @@ static __always_inline int end_own(frame_context *ctx, enum entry entry, const s
 	return end(ctx, entry, refusal == FARM_DROP_BLOCKED ? FARM_DROP_BLOCKED : FARM_DROP_OVER_LIMIT, rule->number);
 }
 
+// Decides on a plain packet by its bucket's state. Returns the verdict, or LONG_WAY for a bucket in transition.
 static __always_inline int end_plain(frame_context *ctx, enum entry entry, const struct farm_rule *rule, __u32 bucket,
 				     const struct tcphdr *tcp, __u8 protocol, int ipv6)
 {
@@ -89,20 +93,21 @@ static __always_inline int end_plain(frame_context *ctx, enum entry entry, const
 	return LONG_WAY;
 }
 
+// Drops a packet that matches no rule, or returns LONG_WAY if the farm accepts such packets.
 static __always_inline int end_without_rule(frame_context *ctx, enum entry entry, const struct farm_table *t)
 {
 	return t->accept_without_rule ? LONG_WAY : end(ctx, entry, FARM_DROP_NO_RULE, 0);
 }
 
-// Asks for room for a TCP header also if the packet is UDP, which saves a comparison. Frames from a wire are long
-// enough; a shorter one takes the long way.
+// Classifies an IPv4 packet in the fast lane. Returns the verdict, or LONG_WAY. Asks for room for a TCP header also if
+// the packet is UDP, which saves a comparison. Frames from a wire are long enough; a shorter one takes the long way.
 static __always_inline int classify_plain_ipv4(frame_context *ctx, enum entry entry, const struct iphdr *ip,
 					       const void *frame_end)
 {
 	const struct farm_table *t = active_table();
 	const struct tcphdr *tcp = (const void *)(ip + 1);
 	const struct farm_rule *rule;
-	__u32 vip, least, kind, affinity;
+	__u32 vip, min_bytes, kind, affinity;
 	__be16 extra = 0;
 	__be32 client;
 
@@ -115,12 +120,12 @@ static __always_inline int classify_plain_ipv4(frame_context *ctx, enum entry en
 		return LONG_WAY;
 	kind = load_32(&ip->frag_off) & bpf_htonl(PLAIN_KIND);
 	if (likely(kind == bpf_htonl(IPPROTO_TCP)))
-		least = sizeof(*ip) + sizeof(*tcp);
+		min_bytes = sizeof(*ip) + sizeof(*tcp);
 	else if (likely(kind == bpf_htonl(IPPROTO_UDP)))
-		least = sizeof(*ip) + sizeof(struct udphdr);
+		min_bytes = sizeof(*ip) + sizeof(struct udphdr);
 	else
 		return LONG_WAY;
-	if (unlikely(*(const __u8 *)ip != PLAIN_IPV4 || bpf_ntohs(ip->tot_len) < least || ip->saddr == ip->daddr))
+	if (unlikely(*(const __u8 *)ip != PLAIN_IPV4 || bpf_ntohs(ip->tot_len) < min_bytes || ip->saddr == ip->daddr))
 		return LONG_WAY;
 	rule = find_rule(t, vip, ip->protocol, tcp->dest);
 	if (unlikely(!rule->number))
@@ -139,6 +144,7 @@ static __always_inline int classify_plain_ipv4(frame_context *ctx, enum entry en
 	return end_plain(ctx, entry, rule, farm_bucket_ipv4(&t->hash, client, extra), tcp, ip->protocol, 0);
 }
 
+// Classifies an IPv6 packet in the fast lane. Returns the verdict, or LONG_WAY.
 static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry entry, const struct ipv6hdr *ip,
 					       const void *frame_end)
 {
@@ -147,7 +153,7 @@ static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry en
 	const struct farm_rule *rule;
 	struct farm_address client, vip_address;
 	__be16 extra = 0;
-	__u32 vip, least;
+	__u32 vip, min_bytes;
 
 	// ICMPv6 may be a question to a VIP's neighbours.
 	if (unlikely((const void *)(tcp + 1) > frame_end || ip->nexthdr == IPPROTO_ICMPV6))
@@ -159,13 +165,13 @@ static __always_inline int classify_plain_ipv6(frame_context *ctx, enum entry en
 	if (unlikely(lease_over()))
 		return LONG_WAY;
 	if (likely(ip->nexthdr == IPPROTO_TCP))
-		least = sizeof(*tcp);
+		min_bytes = sizeof(*tcp);
 	else if (likely(ip->nexthdr == IPPROTO_UDP))
-		least = sizeof(struct udphdr);
+		min_bytes = sizeof(struct udphdr);
 	else
 		return LONG_WAY;
 	client = address_of_ipv6(&ip->saddr);
-	if (unlikely(ip->version != 6 || bpf_ntohs(ip->payload_len) < least || same_address(client, vip_address)))
+	if (unlikely(ip->version != 6 || bpf_ntohs(ip->payload_len) < min_bytes || same_address(client, vip_address)))
 		return LONG_WAY;
 	rule = find_rule(t, vip, ip->nexthdr, tcp->dest);
 	if (unlikely(!rule->number))

@@ -7,21 +7,23 @@
 
 #include "sessions.h"
 
-// One comparison spares nearly all clients the look-up. Also for UDP, which has its ports in the same place.
+// Returns whether the source port is in the range of peers' probes. One comparison spares nearly all clients the
+// look-up. Also for UDP, which has its ports in the same place.
 static __always_inline int may_be_probe(const struct tcphdr *tcp)
 {
 	return *(const __u8 *)&tcp->source == FARM_PROBE_PORT >> 8;
 }
 
+// Returns whether farmd has noted the packet's addresses and ports as those of a probe.
 static __always_inline int is_awaited_probe(const struct packet *p)
 {
 	struct farm_session_ends ends = {};
-	const struct farm_session *known = find_session(p, &ends);
+	const struct farm_session *session = find_session(p, &ends);
 
-	return known && known->place == FARM_PROBE_PLACE;
+	return session && session->place == FARM_PROBE_PLACE;
 }
 
-// Whether this packet, whose headers are plain, belongs to a probe that farmd waits for.
+// Returns whether this packet, whose headers are plain, belongs to a probe that farmd waits for.
 __noinline int farm_is_probe(frame_context *ctx, __u32 protocol)
 {
 	void *end = (void *)(long)ctx->data_end;

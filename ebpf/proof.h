@@ -7,8 +7,8 @@
 #include <linux/pkt_cls.h>
 #include "table.h"
 
-// The filter stamps such a frame if it could also have classified a client's: it sees the headers and knows the
-// interface.
+// Stamps a proof frame if the filter could also have classified a client's frame: it sees the headers and knows the
+// interface. Lets the frame pass.
 static __always_inline int stamp_proof(frame_context *ctx, const struct farm_proof *proof)
 {
 	const struct farm_proof stamped = {FARM_PROOF_MAGIC, 1};
@@ -19,7 +19,7 @@ static __always_inline int stamp_proof(frame_context *ctx, const struct farm_pro
 	return XDP_PASS;
 }
 
-// The fence drops a frame with farmd's mark, and the sender learns that. One for the filter comes back in.
+// Drops an outgoing frame with FARM_PROOF_MARK, which its sender learns. A proof frame for the filter comes back in.
 static __always_inline int stop_proof(struct __sk_buff *skb)
 {
 	if (skb->protocol == bpf_htons(FARM_PROOF_TYPE))

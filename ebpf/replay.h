@@ -33,12 +33,13 @@ enum replay_result {
 	REPLAY_REFUSED,	  // the interface is gone, or does not take it
 };
 
+// Returns a bucket's index among the buckets of all groups.
 static __always_inline __u32 place_of(__u32 group, __u32 bucket)
 {
 	return group * FARM_BUCKETS + bucket;
 }
 
-// Where a connection's SYN is noted in farm_notes. A client's connections have one bucket, but different ports.
+// Returns the index in farm_notes for a connection's SYN. A client's connections have one bucket, but different ports.
 static __always_inline __u64 note_of(__u32 bucket, __be16 client_port)
 {
 	__u64 note = bucket << 4 ^ client_port;

@@ -35,6 +35,7 @@ enum session_constant {
 	QUIC_V2 = 0x6b3343cf, // its types are the first version's plus one
 };
 
+// Returns OPENING for a DTLS ClientHello, and FOLLOWING for any other DTLS record.
 static __always_inline enum segment dtls_segment(const __u8 *head)
 {
 	if (head[0] == DTLS_HANDSHAKE && !(head[3] | head[4]) && head[13] == DTLS_CLIENT_HELLO) // nothing encrypted yet
@@ -42,6 +43,7 @@ static __always_inline enum segment dtls_segment(const __u8 *head)
 	return FOLLOWING;
 }
 
+// Returns OPENING for a WireGuard initiation, FOLLOWING for its response or data, and else DATAGRAM.
 static __always_inline enum segment wireguard_segment(const __u8 *head, __u32 bytes)
 {
 	if (head[0] == WIREGUARD_INITIATION && bytes == WIREGUARD_INITIATION_BYTES)
@@ -51,7 +53,7 @@ static __always_inline enum segment wireguard_segment(const __u8 *head, __u32 by
 	return head[0] == WIREGUARD_DATA && bytes >= WIREGUARD_DATA_BYTES && !(bytes % 16) ? FOLLOWING : DATAGRAM;
 }
 
-// Where that ends whose length QUIC tells at this offset, in one, two or four bytes.
+// Returns the end of the QUIC field whose length stands at `at` in one, two or four bytes; else QUIC_NOWHERE.
 static __always_inline __u32 quic_end(frame_context *ctx, __u32 at)
 {
 	__be32 raw;
@@ -66,7 +68,7 @@ static __always_inline __u32 quic_end(frame_context *ctx, __u32 at)
 	return at + bytes + ((length & 0x3fffffff) >> (32 - 8 * bytes));
 }
 
-// The first byte of the packet behind an Initial one that begins at this offset; 0: there is none.
+// Returns the first byte of the QUIC packet that follows the Initial packet at `at`; 0 if there is none.
 static __always_inline __u8 quic_next(frame_context *ctx, __u32 at, __u8 server_id_bytes)
 {
 	__u8 next = 0, client_id_bytes = 0;
@@ -79,8 +81,9 @@ static __always_inline __u8 quic_next(frame_context *ctx, __u32 at, __u8 server_
 	return next;
 }
 
-// RFC 8999, RFC 9000, RFC 9369. A short header tells nothing but that it is one, so only the port says that it is QUIC.
-// A client that has had an answer begins its next datagram with an Initial packet, too, but has a Handshake behind it.
+// Returns whether a QUIC datagram is OPENING or FOLLOWING (RFC 8999, RFC 9000, RFC 9369). A short header tells nothing
+// but that it is one, so only the port says that it is QUIC. A client that has had an answer begins its next datagram
+// with an Initial packet, too, but has a Handshake behind it.
 static __always_inline enum segment quic_segment(frame_context *ctx, __u32 at, const __u8 *head)
 {
 	__u8 first = load_32(head + 1) == bpf_htonl(QUIC_V2), type = (head[0] >> 4) - first & 3, next;
@@ -93,8 +96,8 @@ static __always_inline enum segment quic_segment(frame_context *ctx, __u32 at, c
 	return next & QUIC_LONG && ((next >> 4) - first & 3) == QUIC_HANDSHAKE ? FOLLOWING : OPENING;
 }
 
-// What a datagram, or an ICMP error about one of ours, means to sessions. DATAGRAM: it belongs to none. Fills in how
-// the client calls the server, if it is QUIC.
+// Returns whether a datagram, or an ICMP error about one of ours, opens or follows a session; DATAGRAM if it belongs to
+// none. For QUIC, sets `server` to the first 4 bytes of the server's connection id.
 static __always_inline enum segment session_segment(frame_context *ctx, const struct packet *p, __u32 *server)
 {
 	struct cursor c;
@@ -118,8 +121,9 @@ static __always_inline enum segment session_segment(frame_context *ctx, const st
 	return head[1] | head[2] | head[3] ? DATAGRAM : wireguard_segment(head, p->bytes - sizeof(struct udphdr));
 }
 
-// Whether a session that this node has not seen begin is older than the move and lives here. If packets reach one node
-// alone, another one may have seen it begin. So the owner is asked first, then the holders, as for a connection.
+// Returns whether a session that this node has not seen begin is older than the move and lives here. If packets reach
+// one node alone, another one may have seen it begin. So the owner is asked first, then the holders, as for a
+// connection.
 static __always_inline int older_session_is_here(frame_context *ctx, __u8 state)
 {
 	if (!(state & FARM_FORMER))
@@ -132,23 +136,21 @@ static __always_inline struct farm_session *find_session(const struct packet *p,
 {
 	// Not the VIP's number in the table: that changes when somebody adds a VIP above it in farm.toml.
 	__u64 vip = p->vip_address.words[0] ^ p->vip_address.words[1];
-	struct farm_session *known;
+	struct farm_session *session;
 
 	ends->client = p->client;
 	ends->vip = vip ^ vip >> 16 ^ vip >> 32 ^ vip >> 48; // mirrored by _key() in farmd/filter/sessions.py
 	ends->client_port = p->client_port;
 	ends->vip_port = p->vip_port;
 	ends->protocol = p->protocol;
-	known = bpf_map_lookup_elem(&farm_sessions, ends);
-	return known && bpf_ktime_get_boot_ns() - known->seen_ns <= FARM_SESSION_S * 1000000000ULL ? known : NULL;
+	session = bpf_map_lookup_elem(&farm_sessions, ends);
+	return session && bpf_ktime_get_boot_ns() - session->seen_ns <= FARM_SESSION_S * 1000000000ULL ? session : NULL;
 }
 
-// A QUIC client makes up an id for the server until it is answered; then it uses the server's own. So its first packet
-// that we see is noted with that id. If it goes on with another one, the session began with that packet. If it goes on
-// with the same, it had an answer before, and the session is older than the move.
-//
-// Classifies a UDP packet of a bucket in transition, which has this state. Returns an enum farm_reason. `act`: notes
-// the session.
+// Classifies a UDP packet of a bucket in transition, which has this `state`. Returns an enum farm_reason. With `act`,
+// notes the session. A QUIC client makes up an id for the server until it is answered; then it uses the server's own.
+// So its first packet that we see is noted with that id. If it goes on with another id, the session began with that
+// packet. If it goes on with the same, it had an answer before, and the session is older than the move.
 __noinline int farm_classify_session(frame_context *ctx, const struct packet *p, __u32 place, __u32 state, __u32 act)
 {
 	struct farm_session_ends ends = {};

@@ -49,13 +49,15 @@ static __always_inline int is_opening(const struct tcphdr *tcp)
 	return (tcp_flags(tcp) & (TCP_SYN | TCP_ACK | TCP_RST | TCP_FIN)) == TCP_SYN;
 }
 
+// Returns whether a TCP segment has more than `beyond` bytes of data.
 static __always_inline int has_payload(const struct packet *p, const struct tcphdr *tcp, __u32 beyond)
 {
 	return p->bytes > tcp->doff * 4u + beyond;
 }
 
-// A half-open connection takes only the answer to its own SYN-ACK. Two nodes may have one for the same client, if the
-// SYN was sent again while the bucket moved; the stack of the one that the client did not choose would send a reset.
+// Returns whether a half-open socket claims the packet: of ACKs, only the answer to its own SYN-ACK. Two nodes may have
+// one for the same client, if the SYN was sent again while the bucket moved; the stack of the one that the client did
+// not choose would send a reset.
 static __always_inline int request_takes(struct bpf_sock *sk, const struct packet *p, const struct tcphdr *tcp)
 {
 	struct tcp_request_sock *request;
@@ -70,8 +72,9 @@ static __always_inline int request_takes(struct bpf_sock *sk, const struct packe
 	return request && bpf_ntohl(tcp->ack_seq) == request->snt_isn + 1;
 }
 
-// TIME_WAIT answers a client that sends its FIN or data again, and has nothing to say to a bare ACK. A SYN that uses
-// the ports again is a new connection and goes to the owner; so does its bare ACK.
+// Returns whether a socket in TIME_WAIT claims the packet. TIME_WAIT answers a client that sends its FIN or data again,
+// and has nothing to say to a bare ACK. A SYN that uses the ports again is a new connection and goes to the owner; so
+// does its bare ACK.
 static __always_inline int time_wait_takes(const struct packet *p, const struct tcphdr *tcp)
 {
 	if (p->segment != FOLLOWING)
@@ -79,7 +82,8 @@ static __always_inline int time_wait_takes(const struct packet *p, const struct 
 	return tcp && (tcp_flags(tcp) & (TCP_FIN | TCP_RST) || has_payload(p, tcp, 0));
 }
 
-// During a SYN flood there are no half-open sockets; only the node that made a cookie can check it.
+// Returns whether an ACK carries a SYN cookie of `listener`. During a SYN flood there are no half-open sockets; only
+// the node that made a cookie can check it.
 static __always_inline int cookie_takes(struct bpf_sock *listener, frame_context *ctx, const struct packet *p,
 					struct tcphdr *tcp)
 {
@@ -97,6 +101,7 @@ static __always_inline int cookie_takes(struct bpf_sock *listener, frame_context
 	return ipv4 && !bpf_tcp_check_syncookie(listener, ipv4, sizeof(*ipv4), tcp, sizeof(*tcp));
 }
 
+// Returns the claim that the socket `sk` has on the packet, by the socket's state.
 static __always_inline enum claim socket_claims(struct bpf_sock *sk, frame_context *ctx, const struct packet *p)
 {
 	struct cursor c = cursor_at(ctx, p->transport_at);
@@ -115,8 +120,8 @@ static __always_inline enum claim socket_claims(struct bpf_sock *sk, frame_conte
 	}
 }
 
-// A connection that NAT gives to another address or port has no socket with the VIP. farmd tells the filter of those
-// that live here (farmd/cluster/engine/nat.py).
+// Returns SOCKET_CLAIM if the packet belongs to a connection that NAT passes on from this node. Such a connection has
+// no socket with the VIP. farmd tells the filter of those that live here (farmd/cluster/engine/nat.py).
 //
 // The first segment after a SYN shows whether the client has sent that SYN: then it goes on from the SYN's number. If
 // not, the client's older connection lives. Only one node may take the segment: the other one's stack would reset it.
@@ -172,9 +177,9 @@ __noinline int farm_note_beginning(frame_context *ctx, const struct packet *p, _
 	return bpf_map_update_elem(&farm_sessions, &ends, &session, BPF_ANY);
 }
 
-// Whether another node has answered this SYN before it gave the bucket away, as its engine has told ours. That node's
-// stack repeats its SYN-ACK. A second one from here would have other numbers, and a stateful firewall follows only one.
-// The client's next segment ends this, because farm_is_unanswered() writes the session anew.
+// Returns whether another node has answered this SYN before it gave the bucket away, as its engine has told ours. That
+// node's stack repeats its SYN-ACK. A second one from here would have other numbers, and a stateful firewall follows
+// only one. The client's next segment ends this, because farm_is_unanswered() writes the session anew.
 __noinline int farm_is_half_open_elsewhere(const struct packet *p)
 {
 	struct farm_session_ends ends = {};
@@ -184,44 +189,44 @@ __noinline int farm_is_half_open_elsewhere(const struct packet *p)
 	       bpf_ktime_get_boot_ns() - known->seen_ns < FARM_HALF_OPEN_S * 1000000000ULL;
 }
 
-// Whether no node answers this connection any more. A live node may have connections of this fresh bucket, and so may
-// one that is dead, or that has forgotten them. Nobody knows whose this one is. But a client that sends the same
+// Returns whether no node answers this connection any more. A live node may have connections of this fresh bucket, and
+// so may one that is dead, or that has forgotten them. Nobody knows whose this one is. But a client that sends the same
 // segment again and again gets no answer from any node. Then our stack may reset the connection. `act`: notes the
 // segment.
 __noinline int farm_is_unanswered(frame_context *ctx, const struct packet *p, __u32 place, __u32 bereft, __u32 act)
 {
 	struct farm_session_ends ends = {};
-	struct farm_session said = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};
-	__u64 now_ns = said.seen_ns;
+	struct farm_session session = {.seen_ns = bpf_ktime_get_boot_ns(), .place = place};
+	__u64 now_ns = session.seen_ns;
 	struct farm_session *before;
 	struct tcphdr *tcp;
 	struct cursor c;
-	int wants;
+	int wants_answer;
 
 	if (!p || p->segment != FOLLOWING)
 		return 0;
 	c = cursor_at(ctx, p->transport_at);
 	tcp = take(&c, sizeof(*tcp));
 	before = find_session(p, &ends);
-	wants = tcp && (tcp_flags(tcp) & TCP_FIN || has_payload(p, tcp, PROBE_BYTES));
-	if (!tcp || (!wants && !before)) // a bare ACK wants no answer; it may show that there was one
+	wants_answer = tcp && (tcp_flags(tcp) & TCP_FIN || has_payload(p, tcp, PROBE_BYTES));
+	if (!tcp || (!wants_answer && !before)) // a bare ACK wants no answer; it may show that there was one
 		return 0;
 	// A bare ACK has the number of the next request, which must not count as sent again.
-	said.sequence = wants ? tcp->seq : ~tcp->seq;
-	said.here = before ? before->here : 0;
-	said.syn = before ? before->syn : 0;
-	if (wants && before && before->sequence == said.sequence) {
-		said.seen_ns = before->seen_ns;
-		said.repeats = before->repeats + 1;
+	session.sequence = wants_answer ? tcp->seq : ~tcp->seq;
+	session.here = before ? before->here : 0;
+	session.syn = before ? before->syn : 0;
+	if (wants_answer && before && before->sequence == session.sequence) {
+		session.seen_ns = before->seen_ns;
+		session.repeats = before->repeats + 1;
 	}
 	if (act)
-		bpf_map_update_elem(&farm_sessions, &ends, &said, BPF_ANY);
-	return said.repeats >= UNANSWERED_REPEATS &&
-	       now_ns - said.seen_ns >= (bereft ? 1ULL : UNANSWERED_PATIENCE) * UNANSWERED_NS;
+		bpf_map_update_elem(&farm_sessions, &ends, &session, BPF_ANY);
+	return session.repeats >= UNANSWERED_REPEATS &&
+	       now_ns - session.seen_ns >= (bereft ? 1ULL : UNANSWERED_PATIENCE) * UNANSWERED_NS;
 }
 
-// The packet's TCP socket in this network namespace, which the caller must release. The `skc` look-up also finds
-// half-open and TIME_WAIT sockets.
+// Returns the packet's TCP socket in this network namespace, which the caller must release. The `skc` look-up also
+// finds half-open and TIME_WAIT sockets.
 static __always_inline struct bpf_sock *find_socket(void *ctx, const struct packet *p)
 {
 	struct bpf_sock_tuple tuple = {};
@@ -240,7 +245,7 @@ static __always_inline struct bpf_sock *find_socket(void *ctx, const struct pack
 	return bpf_skc_lookup_tcp(ctx, &tuple, sizeof(tuple.ipv4), BPF_F_CURRENT_NETNS, 0);
 }
 
-// Whether a socket claims the packet. Returns an enum claim. `act`: notes what the packet shows.
+// Returns the enum claim that a socket or NAT on this node has on the packet. With `act`, notes what the packet shows.
 __noinline int farm_local_claim(frame_context *ctx, const struct packet *p, __u32 act)
 {
 	struct bpf_sock *sk;

@@ -12,7 +12,7 @@ enum table_constant {
 	NETWORK_IPV4 = 0xffffff00, // /24; of IPv6 it is the first word, /64
 };
 
-// The generation in use.
+// Returns the generation of the table that is in use.
 static __always_inline const struct farm_table *active_table(void)
 {
 	const struct farm_table *t = &farm_generations[0];
@@ -23,7 +23,7 @@ static __always_inline const struct farm_table *active_table(void)
 	return t;
 }
 
-// The number of the VIP with this address, 0 if it is none. Mirrored by ipv4_home() in farmd/filter/tables.py.
+// Returns the number of the VIP with this address, 0 if it is none. Mirrored by ipv4_home() in farmd/filter/tables.py.
 static __always_inline __u32 find_ipv4_vip(const struct farm_table *t, __be32 address)
 {
 	const struct farm_ipv4_slot *slot = &t->ipv4_vips[address * t->ipv4_seed >> FARM_VIP_SHIFT];
@@ -38,7 +38,7 @@ static __always_inline __u32 find_ipv4_vip(const struct farm_table *t, __be32 ad
 	return 0;
 }
 
-// The same for IPv6. Mirrored by ipv6_home().
+// Returns the number of the VIP with this IPv6 address, 0 if it is none. Mirrored by ipv6_home().
 static __always_inline __u32 find_ipv6_vip(const struct farm_table *t, struct farm_address address)
 {
 	__u64 mixed =
@@ -61,7 +61,7 @@ enum service_constant {
 	SERVICES_MASK = FARM_SERVICES - 1,
 };
 
-// The service of a VIP and a protocol, which is TCP or UDP: they differ in bit 4. Mirrored by service_of() in
+// Returns the index in `services` of a VIP and a protocol. TCP and UDP differ in bit 4. Mirrored by service_of() in
 // farmd/filter/tables.py.
 static __always_inline __u64 service_of(__u32 vip, __u32 protocol)
 {
@@ -71,8 +71,8 @@ static __always_inline __u64 service_of(__u32 vip, __u32 protocol)
 	return service;
 }
 
-// The rule for a port, as it lies in the packet; if none names it, one with number 0. Two loads and one for the rule,
-// whatever the rules look like.
+// Returns the rule for `port` (network order) of a VIP; the rule with number 0 if none names the port. Two loads and
+// one for the rule, whatever the rules look like.
 static __always_inline const struct farm_rule *find_rule(const struct farm_table *t, __u32 vip, __u32 protocol,
 							 __be16 port)
 {
@@ -83,14 +83,14 @@ static __always_inline const struct farm_rule *find_rule(const struct farm_table
 	return &t->rules[number & (FARM_RULE_ROOM - 1)];
 }
 
-// The rule for later fragments, which have no ports. There is one if all rules of the VIP and protocol place clients
-// alike; else its number is 0.
+// Returns the rule for later fragments, which have no ports. There is one if all rules of the VIP and protocol place
+// clients alike; else its number is 0.
 static __always_inline const struct farm_rule *find_fragment_rule(const struct farm_table *t, __u32 vip, __u32 protocol)
 {
 	return &t->rules[t->orphans[service_of(vip, protocol)] & (FARM_RULE_ROOM - 1)];
 }
 
-// The one rule of a floating VIP. For another VIP, the rule with number 0 and group 0.
+// Returns the one rule of a floating VIP. For another VIP, the rule with number 0 and group 0.
 static __always_inline const struct farm_rule *find_floating_rule(const struct farm_table *t, __u32 vip)
 {
 	__u32 number = t->orphans[service_of(vip, IPPROTO_TCP)];
@@ -98,7 +98,7 @@ static __always_inline const struct farm_rule *find_floating_rule(const struct f
 	return &t->rules[number & FARM_FLOATING ? number & (FARM_RULE_ROOM - 1) : 0];
 }
 
-// The index in the table of an interface; FARM_INTERFACES: none that we know.
+// Returns the index in the table of the interface `ifindex`; FARM_INTERFACES if it is unknown.
 static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32 ifindex)
 {
 #pragma unroll
@@ -109,21 +109,21 @@ static __always_inline __u32 slot_of_interface(const struct farm_table *t, __u32
 	return FARM_INTERFACES;
 }
 
-// An interface's index in the table, bounded where it is used. The verifier of Linux 6.1 forgets an earlier check once
-// clang has put the number on the stack.
+// Returns an interface's index in the table, bounded where it is used. The verifier of Linux 6.1 forgets an earlier
+// check once clang has put the number on the stack.
 static __always_inline __u64 bounded_place(__u64 place)
 {
 	asm volatile("%0 &= %1" : "+r"(place) : "i"(INTERFACES_MASK)); // in assembly, as in cursor_at()
 	return place;
 }
 
-// The index of the interface on which the frame came in.
+// Returns the index in the table of the frame's arrival interface; FARM_INTERFACES if it is unknown.
 static __always_inline __u32 interface_slot(const struct farm_table *t, const frame_context *ctx)
 {
 	return slot_of_interface(t, arrival_ifindex(ctx));
 }
 
-// The hardware address of the interface that the frame came in on.
+// Returns the MAC address of the frame's arrival interface; NULL if that is unknown.
 static __always_inline const __u8 *interface_mac(const struct farm_table *t, const frame_context *ctx)
 {
 	__u32 place = interface_slot(t, ctx);
@@ -131,7 +131,7 @@ static __always_inline const __u8 *interface_mac(const struct farm_table *t, con
 	return place < FARM_INTERFACES ? t->interfaces[place].mac : NULL;
 }
 
-// Whether a frame reached this node alone: it was sent to the interface's own address.
+// Returns whether a frame reached this node alone: it was sent to the interface's own address.
 static __always_inline int came_alone(const frame_context *ctx)
 {
 	const struct ethernet *eth = (void *)(long)ctx->data;
@@ -141,13 +141,13 @@ static __always_inline int came_alone(const frame_context *ctx)
 	       *(const __u16 *)&eth->to[4] == *(const __u16 *)&mac[4];
 }
 
-// The same for callers whose own stack is nearly full.
+// Calls came_alone() out of line, for callers whose own stack is nearly full.
 __noinline int farm_came_alone(frame_context *ctx)
 {
 	return came_alone(ctx);
 }
 
-// Every MAC lies on an even address: three loads instead of six.
+// Copies a MAC address. Every MAC lies on an even address: three loads instead of six.
 static __always_inline void copy_mac(void *to, const void *from)
 {
 	__u16 *target = to;
@@ -158,7 +158,7 @@ static __always_inline void copy_mac(void *to, const void *from)
 	target[2] = source[2];
 }
 
-// A MAC address in the first 6 bytes of a word.
+// Returns a MAC address in the first 6 bytes of a word.
 static __always_inline __u64 mac_number(const void *mac)
 {
 	__u64 number = 0;
@@ -167,7 +167,7 @@ static __always_inline __u64 mac_number(const void *mac)
 	return number;
 }
 
-// The bucket of a packet by an affinity.
+// Returns the bucket of a packet's client. `affinity` says which fields are hashed.
 static __always_inline __u32 bucket_of(const struct farm_table *t, const struct packet *p, __u8 affinity)
 {
 	__be32 ipv4 = ipv4_of_address(p->client);
@@ -185,7 +185,7 @@ static __always_inline __u32 bucket_of(const struct farm_table *t, const struct 
 	return p->ipv6 ? farm_bucket_ipv6(&t->hash, ipv6.words, extra) : farm_bucket_ipv4(&t->hash, ipv4, extra);
 }
 
-// Bits of enum farm_state.
+// Returns a bucket's state: bits of enum farm_state.
 static __always_inline __u8 bucket_state(__u32 group, __u32 bucket)
 {
 	const struct farm_bitmaps *bitmaps = &farm_groups[group & (FARM_GROUPS - 1)];
@@ -193,6 +193,7 @@ static __always_inline __u8 bucket_state(__u32 group, __u32 bucket)
 	return *(volatile const __u8 *)&bitmaps->state[bucket & (FARM_BUCKETS - 1)];
 }
 
+// Counts one packet under its rule and reason.
 static __always_inline void count(enum farm_reason reason, __u32 rule)
 {
 	struct farm_counts *counts = bpf_map_lookup_elem(&farm_counters, &rule);

@@ -31,7 +31,8 @@ struct {
 	__type(value, struct tie);
 } farm_tie SEC(".maps");
 
-// Whether the filter has ended, and lets everything pass. Asks the kernel once in a jiffy.
+// Returns whether the tc filter has lost its pin for LINGER_NS, and so lets everything pass. Asks the kernel once in a
+// jiffy.
 static __always_inline int is_abandoned(void)
 {
 	__u32 key = 0;
@@ -55,7 +56,7 @@ static __always_inline int is_abandoned(void)
 
 #else
 
-// An XDP link ends with its own pin.
+// Returns 0: an XDP link ends with its own pin.
 static __always_inline int is_abandoned(void)
 {
 	return 0;

@@ -11,12 +11,14 @@ enum trace_limit {
 	WINDOW_NS = 100000000,
 };
 
+// Returns whether `client` is in the network that the trace watches.
 static __always_inline int same_client(struct farm_address client)
 {
 	return (client.words[0] & farm_watch.client_mask.words[0]) == farm_watch.client.words[0] &&
 	       (client.words[1] & farm_watch.client_mask.words[1]) == farm_watch.client.words[1];
 }
 
+// Returns whether the trace watches this client and VIP.
 static __always_inline int is_wanted(struct farm_address client, struct farm_address vip)
 {
 	const struct farm_address any = {};
@@ -24,7 +26,7 @@ static __always_inline int is_wanted(struct farm_address client, struct farm_add
 	return same_client(client) && (same_address(farm_watch.vip, any) || same_address(farm_watch.vip, vip));
 }
 
-// An answer's ends are swapped.
+// Returns whether the trace watches a packet between these addresses. An `answer` goes from the VIP to the client.
 static __always_inline int is_wanted_either_way(struct farm_address from, struct farm_address to, int answer)
 {
 	return answer ? is_wanted(to, from) : is_wanted(from, to);
@@ -46,8 +48,8 @@ static __always_inline struct farm_address ipv6_at(const __u8 *at)
 	return address;
 }
 
-// Whether the packet behind the tags of a copied head is wanted. What is missing of the head is zero, which is nobody's
-// address.
+// Returns whether the packet behind the tags of a copied head is wanted. What is missing of the head is zero, which is
+// nobody's address.
 static __always_inline int packet_is_wanted(const __u8 *at, __u16 type, int answer)
 {
 	if (type == ETH_P_ARP)
@@ -72,6 +74,7 @@ static __always_inline int is_tag_at(const __u8 *at)
 	return is_tag(bpf_htons(type_at(at)));
 }
 
+// Returns whether the trace watches the frame whose first bytes are `head`.
 static __always_inline int frame_is_wanted(const __u8 *head, int answer)
 {
 	const __u8 *at = head + 2 * ETH_ALEN;
@@ -82,7 +85,8 @@ static __always_inline int frame_is_wanted(const __u8 *head, int answer)
 	       packet_is_wanted(at + 2, type_at(at), answer); // too many tags: nobody knows whose it is
 }
 
-// Keeps the number of samples down. Two CPUs at once may let a frame more pass.
+// Returns whether the rate limit allows another sample, and counts those that it suppresses. Two CPUs at once may let a
+// frame more pass.
 static __always_inline int is_allowed(__u64 now_ns)
 {
 	if (farm_watch.window != now_ns / WINDOW_NS) {
@@ -95,6 +99,7 @@ static __always_inline int is_allowed(__u64 now_ns)
 	return 0;
 }
 
+// Copies the frame's length, interface and first bytes into `sample`. Returns 0 if that fails.
 static __always_inline int fill_sample(frame_context *ctx, struct farm_sample *sample)
 {
 	__u64 size = frame_length(ctx);

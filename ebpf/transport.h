@@ -81,6 +81,7 @@ __noinline int farm_read_reported(frame_context *ctx, struct packet *p)
 	return FARM_UNDECIDED;
 }
 
+// Reads an ICMP header. For an ICMP error, replaces `p` by the packet that the error is about.
 static __always_inline enum farm_reason read_icmp(frame_context *ctx, struct cursor *c, struct packet *p)
 {
 	struct packet reported;
@@ -104,6 +105,7 @@ static __always_inline enum farm_reason read_icmp(frame_context *ctx, struct cur
 	return fault;
 }
 
+// Reads the ports and the kind of segment into `p`. Returns FARM_UNDECIDED, or the reason to drop the packet.
 static __always_inline enum farm_reason read_transport(frame_context *ctx, struct cursor *c, struct packet *p)
 {
 	if (p->fragment == LATER_FRAGMENT) {

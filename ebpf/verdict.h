@@ -6,7 +6,7 @@
 #include "table.h"
 #include "trace.h"
 
-// What the two programs differ in: one acts and counts, its twin tells why.
+// Which program runs: farm_filter() acts and counts, farm_explain() only reports the reason.
 enum entry {
 	ACT,
 	EXPLAIN,
@@ -24,6 +24,7 @@ static __always_inline enum farm_reason bounded_reason(__u64 reason)
 	return reason;
 }
 
+// Packs an outcome into one number: the reason in the low half, the rule in the high half.
 static __always_inline __u32 pack(struct farm_outcome result)
 {
 	return result.reason | (__u32)result.rule << 16;
@@ -64,7 +65,7 @@ static __always_inline int end(frame_context *ctx, enum entry entry, enum farm_r
 	return verdict_of(reason);
 }
 
-// The same for an outcome in one number: see pack().
+// Calls end() with an outcome that pack() has made.
 static __always_inline int end_packed(frame_context *ctx, enum entry entry, __u32 result)
 {
 	return end(ctx, entry, bounded_reason(result & 0xffff), result >> 16);

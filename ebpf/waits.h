@@ -11,13 +11,14 @@ enum wait_constant {
 	WAYS = 4, // slots in which a connection may be: one cache line
 };
 
+// Mixes `word` into `hash`.
 static __always_inline __u64 stir(__u64 hash, __u64 word)
 {
 	hash = (hash ^ word) * 0x9e3779b97f4a7c15ULL;
 	return hash ^ hash >> 32;
 }
 
-// Ports are in network order.
+// Returns the hash by which the meter and the limits find a connection. Ports are in network order.
 static __always_inline __u64 wait_hash(const struct farm_hash *key, struct farm_address client, __u16 client_port,
 				       struct farm_address vip, __u16 vip_port)
 {
@@ -26,18 +27,20 @@ static __always_inline __u64 wait_hash(const struct farm_hash *key, struct farm_
 	return stir(stir(hash, (__u32)client_port << 16 | vip_port), vip.words[0] ^ vip.words[1]);
 }
 
-// The first of the connection's WAYS slots.
+// Returns the first of the connection's WAYS slots.
 static __always_inline __u32 home_of(__u64 hash)
 {
 	return hash & (FARM_WAITS - WAYS);
 }
 
+// Returns the 16 bits of a connection's hash that identify it in a slot; never 0.
 static __always_inline __u16 tag_of(__u64 hash)
 {
 	return hash >> 48 ?: 1;
 }
 
-// Each deadline is twice the one before. So these are all bits up to the highest of the quotient.
+// Returns a bit for each deadline that a wait has passed. Each deadline is twice the one before. So these are all bits
+// up to the highest of the quotient.
 static __always_inline __u32 deadlines_passed(__u32 waited_us)
 {
 	__u32 passed = waited_us / FARM_FIRST_DEADLINE_US;
@@ -48,7 +51,7 @@ static __always_inline __u32 deadlines_passed(__u32 waited_us)
 	return passed > ALL_DEADLINES ? ALL_DEADLINES : passed;
 }
 
-// Those that have passed in the last `recent_us` of a wait.
+// Returns a bit for each deadline that has passed in the last `recent_us` of a wait.
 static __always_inline __u32 deadlines_passed_within(__u32 waited_us, __u64 recent_us)
 {
 	return deadlines_passed(waited_us) ^ (recent_us < waited_us ? deadlines_passed(waited_us - recent_us) : 0);

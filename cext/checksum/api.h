@@ -111,7 +111,8 @@ struct checksum_hash {
 	uint64_t low, high;
 };
 
-// XXH3-128 with a secret of 192 bytes. Shared paths store these hashes, so the function must never change.
+// Hashes `data` by XXH3-128 with a secret of 192 bytes. Shared paths store these hashes, so the function must never
+// change.
 struct checksum_hash checksum_digest(const char *secret, const char *data, uint64_t length);
 
 // A small regular file with one name and no extended attributes (batch.c).
@@ -120,17 +121,19 @@ struct checksum_file {
 	int64_t mtime_s, mtime_ns;
 };
 
-// Each of `names` ends with a 0, and the files' `contents` follow each other. These need room for `most_bytes` a file.
-// What is no such file, cannot be read, or changes meanwhile, gets the mode 0.
+// Reads `count` small files of `folder`. Each of `names` ends with a 0, and the files' `contents` follow each other.
+// These need room for `most_bytes` a file. What is no such file, cannot be read, or changes meanwhile, gets the mode 0.
 void checksum_read_files(int folder, const char *names, struct checksum_file *files, uint32_t count, char *contents,
 			 uint32_t most_bytes);
-// Returns 0 or -errno.
+// Creates `count` new files in `folder`, from the layout that checksum_read_files() fills in. Returns 0 or -errno.
 int checksum_make_files(int folder, const char *names, const struct checksum_file *files, uint32_t count,
 			const char *contents);
 
-// Both return 0, or -1 and fill in `error`. They block, so Python must call them without the GIL.
+// Runs the source's side of a comparison. Returns 0, or -1 and fills in `error`. Blocks, so Python must call it without
+// the GIL.
 int checksum_run_source(const struct checksum_options *options, struct checksum_progress *progress,
 			struct checksum_error *error);
+// Runs the target's side of a comparison. Returns and blocks as checksum_run_source() does.
 int checksum_run_target(const struct checksum_options *options, struct checksum_progress *progress,
 			struct checksum_error *error);
 

@@ -12,6 +12,7 @@
 #include "../metadata.h"
 #include "apply.h"
 
+// Creates an empty entry of the wanted type in `folder`. 0, or -1 and errno.
 static int make(int folder, const struct entry_message *wanted)
 {
 	uint32_t type = wanted->meta.mode & S_IFMT;
@@ -149,15 +150,15 @@ static int make_folder(const struct keeper *keeper, int root, const char *path, 
 
 	memcpy(parent, path, above);
 	AUTO_CLOSE int fd = tree_open_folder(root, parent);
-	int there = fd >= 0 && tree_stat(fd, name, &entry) == 0;
+	int exists = fd >= 0 && tree_stat(fd, name, &entry) == 0;
 
-	if (there && S_ISDIR(entry.meta.mode))
+	if (exists && S_ISDIR(entry.meta.mode))
 		return 0;
-	if (fd < 0 || keep_name(keeper, KEEP_REMOVED, fd, name) || (there && unlinkat(fd, name, 0) && errno != ENOENT))
+	if (fd < 0 || keep_name(keeper, KEEP_REMOVED, fd, name) || (exists && unlinkat(fd, name, 0) && errno != ENOENT))
 		return -1;
 	if (make_directory(fd, name) ? errno != EEXIST : keep_name(keeper, KEEP_MADE, fd, name))
 		return -1;
-	made(context, path, there);
+	made(context, path, exists);
 	return 0;
 }
 

@@ -10,21 +10,23 @@
 #include <unistd.h>
 #include "api.h"
 
+// Reads a small regular file with one name and no attributes. The result has the mode 0 for any other file, and for one
+// that changes meanwhile.
 static struct checksum_file read_plain(int fd, char *contents, uint32_t most_bytes)
 {
-	const struct checksum_file other = {0};
+	const struct checksum_file skipped = {0};
 	struct stat before, after;
 	ssize_t attribute_bytes;
 
 	if (fstat(fd, &before) || !S_ISREG(before.st_mode) || before.st_size > most_bytes || before.st_nlink != 1)
-		return other;
+		return skipped;
 	attribute_bytes = flistxattr(fd, NULL, 0);
 	if (attribute_bytes > 0 || (attribute_bytes < 0 && errno != EOPNOTSUPP))
-		return other;
+		return skipped;
 	if (read(fd, contents, most_bytes) != before.st_size || fstat(fd, &after))
-		return other;
+		return skipped;
 	if (after.st_ctim.tv_sec != before.st_ctim.tv_sec || after.st_ctim.tv_nsec != before.st_ctim.tv_nsec)
-		return other;
+		return skipped;
 	return (struct checksum_file){
 	    .mode = before.st_mode,
 	    .uid = before.st_uid,
@@ -51,6 +53,7 @@ void checksum_read_files(int folder, const char *names, struct checksum_file *fi
 	}
 }
 
+// Writes a new file's contents, and sets its owner, mode and time. 0 or -errno.
 static int fill(int fd, const struct checksum_file *file, const char *contents)
 {
 	const struct timespec times[2] = {{.tv_nsec = UTIME_OMIT}, {file->mtime_s, file->mtime_ns}};

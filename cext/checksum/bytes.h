@@ -29,26 +29,27 @@ static inline void buffer_free(struct buffer *b)
 // Declares a buffer that is freed at the end of its block.
 #define AUTO_BUFFER __attribute__((cleanup(buffer_free))) struct buffer
 
+// Returns the next `length` bytes and moves past them. If fewer are left, sets `bad` and returns NULL.
 static inline const void *take(struct reader *r, size_t length)
 {
-	const void *found = r->at;
+	const void *bytes = r->at;
 
 	if (r->bad || (size_t)(r->end - r->at) < length) {
 		r->bad = 1;
 		return NULL;
 	}
 	r->at += length;
-	return found;
+	return bytes;
 }
 
 #define DEFINE_TAKE(bits)                                                                                              \
 	static inline uint##bits##_t take_u##bits(struct reader *r)                                                    \
 	{                                                                                                              \
 		uint##bits##_t value = 0;                                                                              \
-		const void *found = take(r, sizeof(value));                                                            \
+		const void *bytes = take(r, sizeof(value));                                                            \
                                                                                                                        \
-		if (found)                                                                                             \
-			memcpy(&value, found, sizeof(value));                                                          \
+		if (bytes)                                                                                             \
+			memcpy(&value, bytes, sizeof(value));                                                          \
 		return le##bits##toh(value);                                                                           \
 	}
 DEFINE_TAKE(16)
@@ -57,9 +58,9 @@ DEFINE_TAKE(64)
 
 static inline uint8_t take_u8(struct reader *r)
 {
-	const unsigned char *found = take(r, 1);
+	const unsigned char *byte = take(r, 1);
 
-	return found ? *found : 0;
+	return byte ? *byte : 0;
 }
 
 static inline struct digest take_digest(struct reader *r)
@@ -75,19 +76,19 @@ static inline struct digest take_digest(struct reader *r)
 static inline size_t take_string(struct reader *r, char *to, size_t room)
 {
 	size_t length = take_u16(r);
-	const void *found = length < room ? take(r, length) : NULL;
+	const void *text = length < room ? take(r, length) : NULL;
 
-	if (!found) {
+	if (!text) {
 		r->bad = 1;
 		length = 0;
 	} else {
-		memcpy(to, found, length);
+		memcpy(to, text, length);
 	}
 	to[length] = 0;
 	return length;
 }
 
-// Room for `length` bytes that the caller writes; NULL without memory.
+// Appends room for `length` bytes that the caller writes; NULL without memory.
 static inline unsigned char *put_space(struct buffer *b, size_t length)
 {
 	if (!b->data || b->used + length > b->room) {
@@ -105,11 +106,13 @@ static inline unsigned char *put_space(struct buffer *b, size_t length)
 	return b->data + b->used - length;
 }
 
+// Returns a reader over the buffer's contents.
 static inline struct reader read_buffer(const struct buffer *b)
 {
 	return b->used ? (struct reader){b->data, b->data + b->used, 0} : (struct reader){NULL, NULL, 0};
 }
 
+// Appends `length` bytes to the buffer, or sets `failed`.
 static inline void put(struct buffer *b, const void *data, size_t length)
 {
 	unsigned char *to = put_space(b, length);

@@ -21,18 +21,18 @@
 #define FAILURE_GRACE_NS 1000000000ull // how long a failed run goes on sending, to end its frame and say why
 #define LAZY_BYTES	 2048u
 
-uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a, size_t a_length, const void *b,
-		     size_t b_length)
+uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *fields, size_t fields_length,
+		     const void *data, size_t data_length)
 {
 	uint64_t words[4] = {htole64(key), htole64(number), htole64(type),
-			     htole64(XXH3_64bits_withSeed(a, a_length, key))};
+			     htole64(XXH3_64bits_withSeed(fields, fields_length, key))};
 	uint64_t first = XXH3_64bits(words, sizeof(words));
 
 	// Fields and data are hashed separately, because large data is sent from its own buffer, without a copy.
-	return b_length ? XXH3_64bits_withSeed(b, b_length, first) : first;
+	return data_length ? XXH3_64bits_withSeed(data, data_length, first) : first;
 }
 
-// How many bytes of the payload are fields; the rest is data. Both sides must hash the same two pieces.
+// Returns how many bytes of the payload are fields; the rest is data. Both sides must hash the same two pieces.
 static size_t fields_of(uint8_t type, size_t length)
 {
 	if (type == FRAME_PROBE_DATA)
@@ -93,6 +93,7 @@ static int await_room(struct channel *channel, uint64_t since)
 	return 0;
 }
 
+// Writes all `parts` to the connection. After a failure (-1) the channel is torn, and sends nothing more.
 static int write_all(struct channel *channel, struct iovec *parts, int count)
 {
 	struct run *run = channel->run;
@@ -129,6 +130,7 @@ static int write_all(struct channel *channel, struct iovec *parts, int count)
 	return 0;
 }
 
+// Fills in a frame's header with its check, and uses up the next frame number.
 static void make_head(struct channel *channel, unsigned char head[HEAD_SIZE], uint8_t type, const void *body,
 		      size_t used, const void *data, size_t length)
 {
@@ -142,6 +144,7 @@ static void make_head(struct channel *channel, unsigned char head[HEAD_SIZE], ui
 	memcpy(head + 8, &check, 8);
 }
 
+// Sends the waiting frames, and then one of `body` and `data`. The caller holds the channel's lock.
 static int send_locked(struct channel *channel, uint8_t type, const void *body, size_t used, const void *data,
 		       size_t length)
 {
@@ -157,6 +160,7 @@ static int send_locked(struct channel *channel, uint8_t type, const void *body, 
 	return parts[0].iov_len ? write_all(channel, parts, 4) : write_all(channel, parts + 1, 3);
 }
 
+// Appends a frame to those that wait to be sent together. The caller holds the channel's lock.
 static void add_waiting(struct channel *channel, uint8_t type, const struct buffer *body)
 {
 	unsigned char head[HEAD_SIZE];
@@ -234,6 +238,7 @@ static int fill(struct channel *channel)
 	return run_stopping(run) ? -1 : 0;
 }
 
+// Fails the run with the error in the peer's FRAME_FAIL. Returns -1.
 static int heard_failure(struct channel *channel, struct frame *frame)
 {
 	char text[400];
@@ -290,6 +295,7 @@ static void *ping(void *argument)
 	return NULL;
 }
 
+// Exchanges FRAME_HELLO with the peer, and derives the run's secret and frame keys. `theirs` gets the peer's memo ids.
 static int greet(struct channel *channel, int is_source, const struct digest ids[2], struct digest theirs[2])
 {
 	struct run *run = channel->run;

@@ -68,7 +68,7 @@ int channel_open(struct channel *channel, struct run *run, int is_source, const 
 		 struct digest theirs[2]);
 void channel_close(struct channel *channel);
 int channel_send(struct channel *channel, uint8_t type, const struct buffer *body);
-// The frame may wait until more follow: a system call and a wake-up cost more than a small frame.
+// Sends a frame, but lets it wait until more follow: a system call and a wake-up cost more than a small frame.
 int channel_send_lazily(struct channel *channel, uint8_t type, const struct buffer *body);
 // Sends `body` and then `data`, without a copy. The two must be split as fields_of() in channel.c expects.
 int channel_send_with(struct channel *channel, uint8_t type, const struct buffer *body, const void *data,
@@ -77,8 +77,8 @@ int channel_send_with(struct channel *channel, uint8_t type, const struct buffer
 int channel_receive(struct channel *channel, struct frame *frame);
 // Checks the frame at `data`. Returns its size, 0 if it is not complete yet, -1 if it is wrong.
 int64_t frame_parse(const unsigned char *data, size_t length, uint64_t key, uint64_t number, struct frame *frame);
-// The check of the frame at place `number` in the stream. `a` is the payload's fields, and `b` its data.
-uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *a, size_t a_length, const void *b,
-		     size_t b_length);
+// Returns the check of the frame at place `number` in the stream, whose payload is `fields` and then `data`.
+uint64_t frame_check(uint64_t key, uint64_t number, uint8_t type, const void *fields, size_t fields_length,
+		     const void *data, size_t data_length);
 
 #endif

@@ -6,7 +6,7 @@
 #include <unistd.h>
 #include "target.h"
 
-// The table of hard links for the part (parts.h) in which this directory lies. No hard link joins two parts.
+// Returns the table of hard links for the part (parts.h) in which this directory lies. No hard link joins two parts.
 struct links *links_of(struct target *target, const struct listing *listing)
 {
 	const struct parts *parts = &target->run.parts;
@@ -98,7 +98,8 @@ static enum data_result classify_data(struct target *target, struct listing *lis
 	return result == 0 && digest_same(digest, wanted->digest) ? DATA_SAME : DATA_COMPARE_BLOCKS;
 }
 
-// Whether the target's inode has hard links that the source's inode lacks. A write to it would change those files, too.
+// Returns whether the target's inode has hard links that the source's inode lacks. A write to it would change those
+// files, too.
 static int is_shared(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 		     const struct entry *mine)
 {
@@ -109,8 +110,8 @@ static int is_shared(struct target *target, const struct listing *listing, const
 	return mine->local.links > wanted->links || (owner && owner != wanted->inode);
 }
 
-// The target's file to which this name must be a hard link. NULL: the table of hard links has no other name for the
-// source's inode.
+// Returns the target's file to which this name must be a hard link. NULL: the table of hard links has no other name for
+// the source's inode.
 static struct linked_inode *other_name(struct target *target, struct listing *listing,
 				       const struct entry_message *wanted)
 {
@@ -166,7 +167,7 @@ static int classify_contents(struct target *target, struct listing *listing, con
 	return 0;
 }
 
-// The errno for which this name cannot be compared, or 0.
+// Returns the errno for which this name cannot be compared, or 0.
 static int obstacle(const struct listing *listing, const struct entry_message *wanted, const struct verdict *verdict)
 {
 	char path[PATH_BYTES];
@@ -186,13 +187,13 @@ int classify(struct target *target, struct listing *listing, const struct entry_
 {
 	struct entry *mine = &verdict->mine;
 	struct linked_inode *other;
-	int there = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
+	int exists = listing->fd >= 0 && tree_stat(listing->fd, wanted->name, mine) == 0;
 
 	// Count only a name that the target lacks: scan.c counts the names in each directory that it scans.
-	COUNT(&target->run, files_seen, !there);
-	if (listing->fd >= 0 && !there && errno != ENOENT)
+	COUNT(&target->run, files_seen, !exists);
+	if (listing->fd >= 0 && !exists && errno != ENOENT)
 		return target_fail(target, errno, "reading the attributes of", listing->folder->path, wanted->name);
-	verdict->there = there;
+	verdict->there = exists;
 	verdict->code = obstacle(listing, wanted, verdict);
 	if (verdict->code == EAGAIN) {
 		verdict->is = NAME_CHANGING;
@@ -203,13 +204,13 @@ int classify(struct target *target, struct listing *listing, const struct entry_
 		verdict->finding = CHECKSUM_UNREADABLE;
 		return 0;
 	}
-	if (there && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode)) {
+	if (exists && S_ISDIR(wanted->meta.mode) && S_ISDIR(mine->meta.mode)) {
 		verdict->is = NAME_FOLDER;
 		return 0;
 	}
-	if (!there || (mine->meta.mode & S_IFMT) != (wanted->meta.mode & S_IFMT)) {
+	if (!exists || (mine->meta.mode & S_IFMT) != (wanted->meta.mode & S_IFMT)) {
 		verdict->is = NAME_NEW;
-		verdict->finding = there ? CHECKSUM_TYPE : CHECKSUM_MISSING;
+		verdict->finding = exists ? CHECKSUM_TYPE : CHECKSUM_MISSING;
 	}
 	other = wanted->links > 1 && !S_ISDIR(wanted->meta.mode) ? other_name(target, listing, wanted) : NULL;
 	if (other && folder_await(target, listing->folder, other))

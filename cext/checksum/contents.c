@@ -16,8 +16,8 @@
 // job_begin() lifts this limit for a file with little data.
 #define ZEROS_MAX (256ull << 20)
 
-// A key for `equal_files`. It means: when `sweep` begins, the target's `inode` has the contents of this `version` of
-// the source's file.
+// Returns a key for `equal_files`. It means: when `sweep` begins, the target's `inode` has the contents of this
+// `version` of the source's file.
 static struct digest equal_key(const struct target *target, uint64_t version, uint64_t inode, unsigned int sweep)
 {
 	uint64_t words[3] = {version, inode, sweep};
@@ -91,6 +91,7 @@ static void job_free(struct target *target, struct file_job *job)
 	free(job);
 }
 
+// Takes the oldest job off the queue of jobs with bytes still to ask for.
 static void dequeue(struct target *target)
 {
 	struct file_job *job = target->first_job;
@@ -101,6 +102,7 @@ static void dequeue(struct target *target)
 	job->next = NULL;
 }
 
+// Ends a file's comparison: reports differences, sets the metadata or queues a retry, and frees the job.
 static int job_finish(struct target *target, struct file_job *job)
 {
 	int data_differs = job->differing || job->other_size;
@@ -118,15 +120,16 @@ static int job_finish(struct target *target, struct file_job *job)
 	return result;
 }
 
-// A file may fill only a part of its last disk block. The kernel then reads that block before it writes to it or
-// changes the file's size. If the disk cannot read the block, both fail with EIO. Call this after such a failure: it
-// makes the file a hole from `offset` on. If errno is not EIO, it only returns -1.
+// Makes the file a hole from `offset` on, after a write or resize has failed with EIO; for another errno it only
+// returns -1. A file may fill only a part of its last disk block. The kernel then reads that block before it writes to
+// it or changes the file's size. If the disk cannot read the block, both fail with EIO.
 static int drop_bad_end(const struct file_job *job, uint64_t offset)
 {
 	return errno != EIO || ftruncate(job->fd, (off_t)offset) || ftruncate(job->fd, (off_t)job->meta.size) ? -1 : 0;
 }
 
-// Call this before a range of the job's file changes. 0, or -1 and errno.
+// Prepares a change to a range of the job's file: calls before_change(), and saves an old file's range in the undo log.
+// 0, or -1 and errno.
 static int before_range(struct target *target, const struct file_job *job, int kind, uint64_t offset, uint64_t length)
 {
 	if (before_change(target))
@@ -164,7 +167,8 @@ static int open_by_name(struct target *target, const struct file_job *job, int f
 	return 1;
 }
 
-// 0; 1 if the target's file was replaced or removed meanwhile, or has a file lease on it; -1: the run has failed.
+// Opens the job's file; a copying pass also gives it the source's size. Returns 0; 1 if the target's file was replaced
+// or removed meanwhile, or has a file lease on it; -1 if the run has failed.
 static int job_open(struct target *target, struct file_job *job)
 {
 	struct entry now;
@@ -211,6 +215,7 @@ static void next_segment(struct file_job *job, struct slot *slot)
 	job->at += slot->length;
 }
 
+// Sends the source the request for a slot's segment, with the digests of the target's blocks.
 static int ask(struct target *target, struct slot *slot, struct buffer *body, const struct digest *digests,
 	       uint32_t count)
 {
@@ -267,6 +272,7 @@ static int read_or_zeros(int fd, unsigned char *data, size_t want, uint64_t offs
 	return 0;
 }
 
+// Writes the little-endian digest of each block of `data` to `digests`.
 static void digest_blocks(const struct secret *secret, const unsigned char *data, size_t length, struct digest *digests)
 {
 	for (size_t at = 0; at < length; at += BLOCK_SIZE) {
@@ -276,6 +282,7 @@ static void digest_blocks(const struct secret *secret, const unsigned char *data
 	}
 }
 
+// Hashes the blocks of a slot's segment: through `mapping` while that is intact, else by reading. 0, or -1 and errno.
 static int hash_ranges(struct target *target, struct slot *slot, const struct mapping *mapping, struct digest *digests,
 		       unsigned char *data)
 {
@@ -305,6 +312,7 @@ static int hash_ranges(struct target *target, struct slot *slot, const struct ma
 	return 0;
 }
 
+// Maps a slot's segment if that is possible, and hashes its blocks. 0, or -1 and errno.
 static int hash_blocks(struct target *target, struct slot *slot, struct digest *digests, struct scratch *scratch)
 {
 	struct mapping *mapping =
@@ -329,17 +337,20 @@ void hash_segment(void *context, void *item, struct scratch *scratch)
 		ask(target, slot, scratch->out, digests, (uint32_t)((slot->length + BLOCK_SIZE - 1) / BLOCK_SIZE));
 }
 
+// Fails the run, because the source has sent contents that were not asked for.
 static int bad_range(struct target *target)
 {
 	return run_fail(&target->run, EPROTO, "the peer sent invalid data: contents that this node did not ask for");
 }
 
+// Returns whether the source may send this range: in a copying pass, not empty, and within the slot's segment.
 static int range_fits(const struct target *target, const struct slot *slot, uint64_t offset, uint64_t length)
 {
 	return target->writes && length && length <= slot->length && offset >= slot->offset &&
 	       offset - slot->offset <= slot->length - length;
 }
 
+// Writes data to the job's file. If its last block fails with EIO, drops that block and tries again.
 static int write_range(const struct file_job *job, uint64_t offset, const void *data, size_t length)
 {
 	if (!apply_data(job->fd, offset, data, length))
@@ -349,6 +360,7 @@ static int write_range(const struct file_job *job, uint64_t offset, const void *
 	return apply_data(job->fd, offset, data, length);
 }
 
+// Zeroes a range of the job's file. If its last block fails with EIO, drops that block and tries again.
 static int zero_range(const struct file_job *job, uint64_t offset, uint64_t length, int hole)
 {
 	if (!apply_zeros(job->fd, offset, length, hole))

@@ -31,9 +31,9 @@ struct digest digest_of(const struct secret *secret, const void *data, size_t le
 
 struct checksum_hash checksum_digest(const char *secret, const char *data, uint64_t length)
 {
-	struct digest found = digest_of((const struct secret *)secret, data, length);
+	struct digest digest = digest_of((const struct secret *)secret, data, length);
 
-	return (struct checksum_hash){.low = found.low, .high = found.high};
+	return (struct checksum_hash){.low = digest.low, .high = digest.high};
 }
 
 int block_is_zero(const void *data, size_t length)

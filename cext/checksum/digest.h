@@ -26,10 +26,10 @@ int block_is_zero(const void *data, size_t length); // of one block: looks at BL
 
 // Adds a digest to a sum. The order does not matter, so a directory need not be sorted. An attacker cannot craft files
 // for a chosen sum, because the digests are made with a secret.
-static inline void digest_add(struct digest *sum, struct digest one)
+static inline void digest_add(struct digest *sum, struct digest addend)
 {
-	sum->low += one.low;
-	sum->high += one.high + (sum->low < one.low);
+	sum->low += addend.low;
+	sum->high += addend.high + (sum->low < addend.low);
 }
 
 static inline int digest_same(struct digest a, struct digest b)

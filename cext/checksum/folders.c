@@ -91,7 +91,8 @@ struct scan_job *scan_job(const char *folder)
 	return job;
 }
 
-// If memory is short, the directory stays out of the memo. That only makes the next run read it again.
+// Queues an equal directory for a scanner thread, which adds it to the memo. If memory is short, the directory stays
+// out of the memo. That only makes the next run read it again.
 void scan_for_memo(struct target *target, const struct folder *folder)
 {
 	struct scan_job *job = scan_job(folder->path);
@@ -109,6 +110,7 @@ static int is_last_sweep(const struct target *target)
 	return target->sweep + 1 >= MOST_SWEEPS;
 }
 
+// Queues a directory for the next sweep. In the last sweep, reports `name` as CHECKSUM_CHANGING instead.
 static int list_again(struct target *target, const struct folder *folder, const char *name)
 {
 	if (is_last_sweep(target)) {
@@ -180,6 +182,7 @@ int folder_await(struct target *target, struct folder *folder, const struct link
 	return 0;
 }
 
+// Counts one of a directory's files as done, and finishes the directory if that was its last.
 static void release(struct target *target, struct folder *folder, int may_differ)
 {
 	folder->may_differ |= may_differ;

@@ -5,6 +5,7 @@
 #include <fcntl.h>
 #include "target.h"
 
+// Saves in the undo log what reconciling one entry will probably change. Returns whether the log then needs a sync.
 static int foresee_entry(const struct keeper *keeper, int folder, const struct entry_message *wanted)
 {
 	struct entry mine;
@@ -24,6 +25,7 @@ static int foresee_entry(const struct keeper *keeper, int folder, const struct e
 	return fd >= 0 && !keep_ahead(keeper, KEEP_DISCARDED, fd, "", from, TO_THE_END);
 }
 
+// Calls foresee_entry() for each entry of a FRAME_ENTRIES. Returns whether the undo log then needs a sync.
 static int foresee_entries(struct target *target, const struct listing *listing, struct reader body)
 {
 	AUTO_CLOSE int folder = tree_open_folder(target->run.options->root_fd, listing->folder->path);

@@ -11,13 +11,13 @@ struct hashset {
 	size_t room, count;
 };
 
-// Where the search for a digest begins.
+// Returns the slot at which the search for a digest begins.
 static inline struct digest *hashset_home(const struct hashset *set, struct digest wanted)
 {
 	return &set->slots[wanted.low & (set->room - 1)];
 }
 
-// The slot that has the digest, or else the free slot for it. `room` must not be 0.
+// Returns the slot that has the digest, or else the free slot for it. `room` must not be 0.
 static inline struct digest *hashset_slot(const struct hashset *set, struct digest wanted)
 {
 	struct digest *at = hashset_home(set, wanted);
@@ -54,16 +54,16 @@ static inline int hashset_reserve(struct hashset *set, size_t count)
 	return 0;
 }
 
-// 1 if the digest is new, 0 if it was there, -1 without memory.
-static inline int hashset_add(struct hashset *set, struct digest one)
+// Adds a digest. Returns 1 if the digest is new, 0 if it was there, -1 without memory.
+static inline int hashset_add(struct hashset *set, struct digest digest)
 {
 	if (hashset_reserve(set, set->count + 1))
 		return -1;
-	struct digest *slot = hashset_slot(set, one);
+	struct digest *slot = hashset_slot(set, digest);
 
 	if (slot->low || slot->high)
 		return 0;
-	*slot = one;
+	*slot = digest;
 	set->count++;
 	return 1;
 }

@@ -31,6 +31,7 @@ uint64_t links_owner(const struct links *links, uint64_t target)
 	return 0;
 }
 
+// Stores `value` in the first free slot for `inode` of a hash table.
 static void insert(size_t *table, size_t slots, uint64_t inode, size_t value)
 {
 	size_t at = slot_of(inode, slots);
@@ -40,6 +41,7 @@ static void insert(size_t *table, size_t slots, uint64_t inode, size_t value)
 	table[at] = value;
 }
 
+// Doubles the room for inodes, and rebuilds both hash tables. -1 without memory.
 static int grow(struct links *links)
 {
 	size_t room = links->room ? links->room * 2 : 64, slots = room * 4;
@@ -71,10 +73,10 @@ static int grow(struct links *links)
 
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path)
 {
-	struct linked_inode *found = links_find(links, source);
+	struct linked_inode *entry = links_find(links, source);
 	char *copy;
 
-	if (found && found->target == target && strcmp(found->path, path) == 0)
+	if (entry && entry->target == target && strcmp(entry->path, path) == 0)
 		return 0;
 	copy = strdup(path);
 	// Each change of a target takes one more slot of by_target, so that table may fill up before the other.
@@ -82,19 +84,19 @@ int links_set(struct links *links, uint64_t source, uint64_t target, const char 
 		free(copy);
 		return -1;
 	}
-	found = links_find(links, source);
-	if (!found) {
-		found = &links->inodes[links->count++];
-		*found = (struct linked_inode){.source = source};
+	entry = links_find(links, source);
+	if (!entry) {
+		entry = &links->inodes[links->count++];
+		*entry = (struct linked_inode){.source = source};
 		insert(links->by_source, links->slots, source, links->count);
 	}
-	if (target && found->target != target) {
-		insert(links->by_target, links->slots, target, (size_t)(found - links->inodes) + 1);
+	if (target && entry->target != target) {
+		insert(links->by_target, links->slots, target, (size_t)(entry - links->inodes) + 1);
 		links->targets++;
 	}
-	found->target = target;
-	free(found->path);
-	found->path = copy;
+	entry->target = target;
+	free(entry->path);
+	entry->path = copy;
 	return 0;
 }
 

@@ -31,7 +31,7 @@ struct links {
 };
 
 struct linked_inode *links_find(const struct links *links, uint64_t source);
-// The source inode whose copy this target inode is; 0: none so far.
+// Returns the source inode whose copy this target inode is; 0: none so far.
 uint64_t links_owner(const struct links *links, uint64_t target);
 // Stores the target inode and a path for `source`. -1 without memory.
 int links_set(struct links *links, uint64_t source, uint64_t target, const char *path);

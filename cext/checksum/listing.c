@@ -40,6 +40,7 @@ void listing_free(struct listing *listing)
 	free(listing);
 }
 
+// Reports a directory that apply_folder() has made, and remembers it in `made`.
 static void folder_was_made(void *context, const char *folder, int replaced)
 {
 	struct target *target = context;
@@ -71,6 +72,7 @@ static int open_folder(struct target *target, struct listing *listing)
 	return target_fail(target, errno, "opening", path, "");
 }
 
+// Stores the directory's own metadata from the source's list, and opens the directory.
 static int keep_self(struct target *target, struct listing *listing, const struct entry_message *wanted)
 {
 	if (listing->have_self)
@@ -131,6 +133,7 @@ static int keep_for_later(struct extras *extras, const struct entry *entry)
 		   : target_fail(extras->target, ENOMEM, "deleting", extras->listing->folder->path, entry->name);
 }
 
+// Reports `name` if the source's list lacks it. A copying pass deletes it, or remembers a directory for later.
 static int find_extra(void *context, int folder, const char *name)
 {
 	struct extras *extras = context;
@@ -156,6 +159,7 @@ static int find_extra(void *context, int folder, const char *name)
 					: remove_entry(target, extras->listing, &entry);
 }
 
+// Reports the names that the source's list lacks; a copying pass also deletes them.
 static int delete_extras(struct target *target, struct listing *listing)
 {
 	struct extras extras = {.target = target, .listing = listing};
@@ -174,6 +178,7 @@ static int delete_extras(struct target *target, struct listing *listing)
 	return result;
 }
 
+// Compares the directory's own metadata with the source's; a copying pass also sets them.
 static int reconcile_self(struct target *target, struct listing *listing)
 {
 	struct entry mine;

@@ -27,7 +27,7 @@ static struct sigaction before;
 static pthread_mutex_t lock = PTHREAD_MUTEX_INITIALIZER;
 static int guarded; // the handler is installed, and the signal can reach it. Pairs with mapping_open()
 
-// A fault that is not ours: does what would have happened without our handler.
+// Handles a SIGBUS outside of our mappings as it would have been handled without our handler.
 static void pass_on(int number, siginfo_t *info, void *context)
 {
 	if (before.sa_flags & SA_SIGINFO) {
@@ -41,8 +41,8 @@ static void pass_on(int number, siginfo_t *info, void *context)
 	}
 }
 
-// The mapping that holds `address`, or NULL. Pairs with mapping_open(), which sets `data` after `length`, and with
-// mapping_close(), which clears `data` before the addresses are free again. So no wrong mapping is found.
+// Returns the mapping that holds `address`, or NULL. Pairs with mapping_open(), which sets `data` after `length`, and
+// with mapping_close(), which clears `data` before the addresses are free again. So no wrong mapping is found.
 static struct mapping *find(const void *address)
 {
 	for (size_t i = 0; i < MAPPINGS_MAX; i++) {
@@ -54,6 +54,7 @@ static struct mapping *find(const void *address)
 	return NULL;
 }
 
+// Handles SIGBUS: replaces the faulting mapping by zeros, and marks it as `lost`.
 static void on_bus_error(int number, siginfo_t *info, void *context)
 {
 	struct mapping *mapping = find(info->si_addr);
@@ -86,6 +87,7 @@ void mapping_guard(void)
 	__atomic_store_n(&guarded, works, __ATOMIC_RELEASE);
 }
 
+// Returns whether the whole range is in the page cache; 0 if the kernel cannot tell.
 static int is_cached(int fd, uint64_t offset, size_t length)
 {
 	struct cache_range range = {offset, length};

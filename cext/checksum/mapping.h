@@ -26,11 +26,11 @@ void mapping_guard(void);
 // not all of it is in the page cache: to read from the disk pread() is faster. Always NULL before Linux 6.5, which
 // cannot tell what is cached.
 struct mapping *mapping_open(int fd, uint64_t offset, size_t length);
-// Does not change errno.
+// Unmaps the range; `mapping` may be NULL. Does not change errno.
 void mapping_close(struct mapping *mapping);
 
-// Call this after reading from the mapping. Returns 0 if the data read may have been zeros instead of the file's, or if
-// `mapping` is NULL.
+// Returns whether the data read from the mapping so far were the file's, and not zeros in their place; 0 if `mapping`
+// is NULL. Call this after reading.
 static inline int mapping_is_intact(const struct mapping *mapping)
 {
 	return mapping && !mapping->lost;

@@ -50,6 +50,7 @@ static struct digest of_attempt(struct digest stamp, unsigned int attempt)
 	return stamp;
 }
 
+// Reads the kernel's boot id. 0 or -1.
 static int read_boot(char boot[40])
 {
 	AUTO_CLOSE int fd = open("/proc/sys/kernel/random/boot_id", O_RDONLY | O_CLOEXEC);
@@ -80,6 +81,7 @@ static int describe(struct memo *memo, int fd, struct head *head)
 	return 0;
 }
 
+// Fills in a memo's header with the identity of this boot and of the replicated directories. 0 or -1.
 static int describe_root(struct memo *memo, struct head *head)
 {
 	const struct parts *parts = &memo->run->parts;
@@ -96,13 +98,15 @@ static int describe_root(struct memo *memo, struct head *head)
 	return error;
 }
 
-static int head_is_ours(const struct head *found, const struct head *now)
+// Returns whether a stored memo was written for this boot, mount and directory.
+static int head_is_ours(const struct head *stored, const struct head *now)
 {
-	return memcmp(found->magic, now->magic, sizeof(now->magic)) == 0 && found->root_inode == now->root_inode &&
-	       found->root_btime == now->root_btime && memcmp(found->boot, now->boot, sizeof(now->boot)) == 0 &&
-	       found->mount_id == now->mount_id && found->device == now->device;
+	return memcmp(stored->magic, now->magic, sizeof(now->magic)) == 0 && stored->root_inode == now->root_inode &&
+	       stored->root_btime == now->root_btime && memcmp(stored->boot, now->boot, sizeof(now->boot)) == 0 &&
+	       stored->mount_id == now->mount_id && stored->device == now->device;
 }
 
+// Reads at most `count` stamps from a memo file into `set`. -1 without memory.
 static int load_stamps(struct memo_set *set, int fd, size_t count)
 {
 	struct digest chunk[1024];
@@ -121,20 +125,21 @@ static int load_stamps(struct memo_set *set, int fd, size_t count)
 	return 0;
 }
 
-static int path_of(const struct memo *memo, const char *end, char path[PATH_BYTES])
+// Writes `memo_path` with `suffix` appended to `path`. -1 if that does not fit.
+static int path_of(const struct memo *memo, const char *suffix, char path[PATH_BYTES])
 {
-	int length = snprintf(path, PATH_BYTES, "%s%s", memo->run->options->memo_path, end);
+	int length = snprintf(path, PATH_BYTES, "%s%s", memo->run->options->memo_path, suffix);
 
 	return length < 0 || (unsigned int)length >= PATH_BYTES ? -1 : 0;
 }
 
 // Opens a memo only if it is a regular file: the confined process can put anything into the memos' directory, and the
 // agent, which is not confined, opens memos, too. With O_CREAT, a link or special file is replaced. -1 and errno.
-static int open_file(const struct memo *memo, const char *end, int flags)
+static int open_file(const struct memo *memo, const char *suffix, int flags)
 {
 	char path[PATH_BYTES], above[PATH_BYTES];
 
-	if (path_of(memo, end, path))
+	if (path_of(memo, suffix, path))
 		return -1;
 	const char *name = basename(path);
 	AUTO_CLOSE int folder = open(dirname(strcpy(above, path)), O_PATH | O_DIRECTORY | O_CLOEXEC);
@@ -147,10 +152,10 @@ static int open_file(const struct memo *memo, const char *end, int flags)
 
 // Loads a memo. Leaves `set` empty if the file is missing, too short or too large, or was written for another
 // directory, boot, or mount (see `memo_scope` in api.h).
-static int load(struct memo *memo, const char *end, struct memo_set *set, const struct head *now)
+static int load(struct memo *memo, const char *suffix, struct memo_set *set, const struct head *now)
 {
 	struct head head;
-	AUTO_CLOSE int fd = open_file(memo, end, O_RDONLY);
+	AUTO_CLOSE int fd = open_file(memo, suffix, O_RDONLY);
 	off_t size = fd < 0 ? 0 : lseek(fd, 0, SEEK_END);
 
 	if (size < (off_t)sizeof(head) || size > MOST_BYTES || pread(fd, &head, sizeof(head), 0) != sizeof(head) ||
@@ -162,7 +167,8 @@ static int load(struct memo *memo, const char *end, struct memo_set *set, const 
 	return load_stamps(set, fd, (size_t)(size - (off_t)sizeof(head)) / sizeof(struct digest));
 }
 
-// Both memo files have one key, so that a stamp is valid in both.
+// Reads the key of the memos' stamps, or makes a new one. Both memo files have one key, so that a stamp is valid in
+// both.
 static int load_key(struct memo *memo, struct head *now)
 {
 	AUTO_CLOSE int fd = open_file(memo, ".key", O_RDWR | O_CREAT);
@@ -197,6 +203,7 @@ int memo_open(struct memo *memo, struct run *run)
 	return 0;
 }
 
+// Chooses the memo that the plan names as proof, if this side has it.
 static void believe(struct memo *memo, const struct memo_plan *plan)
 {
 	if (!plan->believed.low && !plan->believed.high)
@@ -208,6 +215,7 @@ static void believe(struct memo *memo, const struct memo_plan *plan)
 	memo->believed_attempts = plan->believed_attempts;
 }
 
+// Opens the partial memo for appending, and writes its header. Empties it first unless the run `continues` it.
 static int open_partial(struct memo *memo, struct head *head, int continues)
 {
 	memo->fd = open_file(memo, ".partial", O_RDWR | O_CREAT | (continues ? 0 : O_TRUNC));
@@ -296,8 +304,9 @@ struct digest memo_stamp(const struct memo *memo, struct digest folder, const st
 	return digest_of(&memo->key, words, 12 * 8 + entry->name_length);
 }
 
-// Prefetching helps because the table of stamps may be larger than the CPU's cache. A stamp has another slot for each
-// attempt. This fetches only the slot for attempt 1, which notes most stamps.
+// Prefetches the slot that memo_knows() will read for `stamp`. Prefetching helps because the table of stamps may be
+// larger than the CPU's cache. A stamp has another slot for each attempt. This fetches only the slot for attempt 1,
+// which notes most stamps.
 void memo_prefetch(const struct memo *memo, struct digest stamp)
 {
 	if (memo->believed)
@@ -312,6 +321,7 @@ unsigned int memo_knows(const struct memo *memo, struct digest stamp)
 	return 0;
 }
 
+// Writes the pending stamps to the partial memo. The caller holds the memo's lock, or is its only user.
 static void flush_locked(struct memo *memo)
 {
 	size_t at = 0;

@@ -88,17 +88,19 @@ void memo_prefetch(const struct memo *memo, struct digest stamp);
 // Looks the stamp up in the memo `believed`. Returns the number of the first attempt that noted it. 0: none has, or
 // this run believes no memo.
 unsigned int memo_knows(const struct memo *memo, struct digest stamp);
+// Returns the stamp of an entry; `folder` is a result of memo_folder().
 struct digest memo_stamp(const struct memo *memo, struct digest folder, const struct entry *entry);
 // Makes the argument `folder` of memo_stamp() from a directory's path. As `source_inode` the target passes the inode
 // number of the source's directory, and the source passes 0.
 struct digest memo_folder(const struct memo *memo, const char *folder, uint64_t source_inode);
-// Whether this entry may go into the memo. It may not if it could change again and keep its stamp, or if this run
-// writes no memo.
+// Returns whether this entry may go into the memo. It may not if it could change again and keep its stamp, or if this
+// run writes no memo.
 int memo_may_note(const struct memo *memo, const struct entry *entry);
 // Adds `stamps` to the memo, one digest after the other.
 void memo_add(struct memo *memo, const struct buffer *stamps);
-// memo_flush() makes the partial memo durable; memo_commit() then replaces the kept memo with it.
+// Makes the partial memo durable, or drops it if that fails. -1: the run has failed.
 int memo_flush(struct memo *memo);
+// Replaces the kept memo with the partial memo.
 void memo_commit(struct memo *memo);
 
 #endif

@@ -28,6 +28,7 @@ void put_entry(struct buffer *b, const struct entry *entry, uint8_t kind, unsign
 	put(b, xattrs->data, xattrs->used);
 }
 
+// Returns whether an entry's content kind is possible for its file type.
 static int kind_fits(const struct entry_message *m)
 {
 	uint32_t type = m->meta.mode & S_IFMT;

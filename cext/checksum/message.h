@@ -51,7 +51,7 @@ struct entry_message {
 	uint32_t xattrs_length;
 };
 
-// The errno for which the source has skipped the entry, or 0. EAGAIN: it may be readable in a moment.
+// Returns the errno for which the source has skipped the entry, or 0. EAGAIN: it may be readable in a moment.
 static inline int skip_code(const struct entry_message *m)
 {
 	return m->kind == CONTENT_SKIP ? (int)(m->digest.low & 4095) : 0;

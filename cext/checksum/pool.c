@@ -27,6 +27,7 @@ void scratch_free(struct scratch *scratch)
 	free(scratch->more);
 }
 
+// Takes the oldest item off the queue, or the newest with `last_first`. The caller holds the pool's lock.
 static void *pop(struct pool *pool)
 {
 	size_t at = pool->first;
@@ -39,6 +40,7 @@ static void *pop(struct pool *pool)
 	return pool->items[at];
 }
 
+// Runs `work` on items until the pool is closed and empty. The body of a pool's thread.
 static void *take_items(void *argument)
 {
 	struct seat *seat = argument;
@@ -90,6 +92,7 @@ int pool_start(struct pool *pool, unsigned int threads, size_t limit, int last_f
 	return pool->started ? 0 : -1;
 }
 
+// Doubles the room of the queue. -1 without memory.
 static int grow(struct pool *pool)
 {
 	size_t room = pool->room ? pool->room * 2 : 64;

@@ -42,7 +42,7 @@ struct pool {
 	size_t under_way; // queued or running
 };
 
-// 0 if at least one thread has started, else -1.
+// Starts up to `threads` threads that call `work` for each item. 0 if at least one thread has started, else -1.
 int pool_start(struct pool *pool, unsigned int threads, size_t limit, int last_first, pool_work work, void *context);
 // Queues the item for `work`. -1 without memory; the item then stays with the caller.
 int pool_push(struct pool *pool, void *item);
@@ -50,7 +50,7 @@ int pool_push(struct pool *pool, void *item);
 void pool_wait(struct pool *pool);
 // Finishes what is queued, then ends the threads. To end sooner `work` must ask run_stopping().
 void pool_stop(struct pool *pool);
-// -1 without memory. The caller must call scratch_free() even after a failure.
+// Allocates one thread's buffers. -1 without memory. The caller must call scratch_free() even after a failure.
 int scratch_make(struct scratch *scratch);
 void scratch_free(struct scratch *scratch);
 

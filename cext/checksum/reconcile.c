@@ -20,6 +20,7 @@
 #include <unistd.h>
 #include "target.h"
 
+// Gives a name the source's owner, mode and time, and with `with_xattrs` its extended attributes.
 static int set_meta(struct target *target, struct listing *listing, const struct entry_message *wanted, int with_xattrs)
 {
 	struct buffer xattrs = {.data = (unsigned char *)(uintptr_t)wanted->xattrs, .used = wanted->xattrs_length};
@@ -79,7 +80,8 @@ static int make_link(struct target *target, struct listing *listing, const struc
 	return target_fail(target, errno, "linking", listing->folder->path, wanted->name);
 }
 
-// In a run that is limited to named paths the source does not walk its tree. So the target must ask for the directory.
+// Queues a subdirectory for listing, if the run is limited to named paths and one of them includes it. In such a run
+// the source does not walk its tree.
 static int enter_folder(struct target *target, struct listing *listing, const char *name)
 {
 	char path[PATH_BYTES];
@@ -93,6 +95,7 @@ static int enter_folder(struct target *target, struct listing *listing, const ch
 	return selection_has_above(&target->run.selection, path) ? must_list(target, path) : 0;
 }
 
+// Carries out the verdict on one name: see the table at the top of this file.
 static int act(struct target *target, struct listing *listing, const struct entry_message *wanted,
 	       const struct verdict *verdict)
 {
@@ -121,7 +124,7 @@ static int act(struct target *target, struct listing *listing, const struct entr
 	}
 }
 
-// For a reporting pass: if one name of an inode differs, reports all its names. A later run that is limited to the
+// Reports all names of an inode if one of them differs; for a reporting pass. A later run that is limited to the
 // reported names needs all of them to restore the hard links. Differing contents of a regular file do not count here.
 // job_finish() reports them for the first name only, because a write through that name repairs all names.
 static int report_hard_links(struct target *target, struct listing *listing, const struct entry_message *wanted,

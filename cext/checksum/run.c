@@ -103,7 +103,7 @@ void run_report(struct run *run, uint32_t finding, int code, const char *folder,
 		run_fail(run, ENOMEM, "no room is left for the list of differences");
 }
 
-// Whether the caller may send or read `bytes` now. If so, subtracts them from `allowed_bytes`, which may become
+// Returns whether the caller may send or read `bytes` now. If so, subtracts them from `allowed_bytes`, which may become
 // negative: otherwise a piece larger than `burst` would wait forever.
 static int limiter_take(struct run *run, struct rate_limiter *limiter, uint64_t rate, size_t bytes)
 {
@@ -121,7 +121,8 @@ static int limiter_take(struct run *run, struct rate_limiter *limiter, uint64_t 
 	return may;
 }
 
-// Reads the limit each time: the caller may change it while this waits.
+// Waits until the rate limit allows `bytes` more, or the run stops. Reads the limit each time: the caller may change it
+// while this waits.
 static void pace(struct run *run, struct rate_limiter *limiter, const uint64_t *limit, size_t bytes)
 {
 	for (;;) {

@@ -47,15 +47,16 @@ void run_open(struct run *run, const struct checksum_options *options, struct ch
 void run_close(struct run *run);
 // Ends the run with this error, unless it has failed already. Always returns -1.
 int run_fail(struct run *run, int code, const char *format, ...) __attribute__((format(printf, 3, 4)));
-// As run_fail(), for an error that the peer has sent.
+// Fails the run as run_fail() does, with an error that the peer has sent.
 int run_fail_by_peer(struct run *run, int code, const char *text);
 int run_failed(const struct run *run);
-// Whether the run has failed, or the caller wants it to end.
+// Returns whether the run has failed, or the caller wants it to end.
 int run_stopping(struct run *run);
 // Counts a finding (enum checksum_finding), and writes it to `report_fd` if there is one. `code`: an errno, or 0.
 void run_report(struct run *run, uint32_t finding, int code, const char *folder, const char *name);
-// These wait until the caller's rate limits allow `bytes` more to be sent, or to be read (also from the page cache).
+// Waits until the caller's rate limit allows `bytes` more to be sent.
 void run_pace_sending(struct run *run, size_t bytes);
+// Waits until the caller's rate limit allows `bytes` more to be read, also from the page cache.
 void run_pace_reading(struct run *run, size_t bytes);
 
 #endif

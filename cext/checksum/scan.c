@@ -20,23 +20,24 @@ int scan_open(int folder, const char *name)
 // Marks the entry as unreadable. Returns 0 for a lasting error, and -1 and errno if the entry is only changing.
 // ENOENT: the entry has vanished. EAGAIN: it has become a symbolic link, an attribute changed while it was read, or a
 // program has a file lease on the file.
-static int skip(struct examined *found, int code)
+static int skip(struct examined *examined, int code)
 {
 	errno = code == ELOOP ? EAGAIN : code;
-	found->kind = CONTENT_SKIP;
-	found->digest = (struct digest){(uint64_t)errno, 0};
-	found->xattrs->used = 0;
+	examined->kind = CONTENT_SKIP;
+	examined->digest = (struct digest){(uint64_t)errno, 0};
+	examined->xattrs->used = 0;
 	return errno == ENOENT || errno == EAGAIN ? -1 : 0;
 }
 
+// Reads a regular file's attributes, and hashes its contents unless it exceeds SMALL_FILE. Returns as examine() does.
 static int examine_regular(struct scan *scan, int folder, const struct entry *entry, struct scratch *scratch,
-			   struct examined *found)
+			   struct examined *examined)
 {
 	struct run *run = scan->run;
 	AUTO_CLOSE int fd = scan_open(folder, entry->name);
 
 	if (fd < 0)
-		return skip(found, errno);
+		return skip(examined, errno);
 	// After a *lost write* the page cache shows data that the disk failed to store. A copying pass that reads the
 	// cache would miss that difference, so it fails. A copying pass with `from_disk` repairs the difference. It
 	// still calls lost_a_write(), which clears the file's error: otherwise a later pass would fail on that error.
@@ -44,64 +45,66 @@ static int examine_regular(struct scan *scan, int folder, const struct entry *en
 		run_fail(run, EIO, "an earlier write to %s failed: %s", entry->name, strerror(EIO));
 	if (run->options->from_disk)
 		read_past_cache(fd);
-	if (xattrs_read(fd, NULL, found->xattrs))
-		return skip(found, errno);
+	if (xattrs_read(fd, NULL, examined->xattrs))
+		return skip(examined, errno);
 	if (entry->meta.size > SMALL_FILE) {
-		found->kind = CONTENT_LARGE;
+		examined->kind = CONTENT_LARGE;
 		return 0;
 	}
-	found->kind = CONTENT_HASH;
+	examined->kind = CONTENT_HASH;
 	run_pace_reading(run, entry->meta.size);
 	COUNT(run, bytes_hashed, entry->meta.size);
 	// If the file's size changes meanwhile, the digest covers what was read. The file's new ctime shows the change.
-	if (file_digest(&run->secret, fd, entry->meta.size, scratch->data, &found->digest) < 0)
-		return skip(found, errno);
+	if (file_digest(&run->secret, fd, entry->meta.size, scratch->data, &examined->digest) < 0)
+		return skip(examined, errno);
 	return 0;
 }
 
-static int examine_symlink(struct scan *scan, int folder, const struct entry *entry, struct examined *found)
+// Reads and hashes the text of a symbolic link. Returns as examine() does.
+static int examine_symlink(struct scan *scan, int folder, const struct entry *entry, struct examined *examined)
 {
-	ssize_t length = readlinkat(folder, entry->name, found->link_text, sizeof(found->link_text) - 1);
+	ssize_t length = readlinkat(folder, entry->name, examined->link_text, sizeof(examined->link_text) - 1);
 
 	if (length < 0)
-		return skip(found, errno == EINVAL ? EAGAIN : errno); // EINVAL: it is no longer a symbolic link
-	found->link_text[length] = 0;
-	found->kind = CONTENT_HASH;
-	found->digest = digest_of(&scan->run->secret, found->link_text, (size_t)length);
+		return skip(examined, errno == EINVAL ? EAGAIN : errno); // EINVAL: it is no longer a symbolic link
+	examined->link_text[length] = 0;
+	examined->kind = CONTENT_HASH;
+	examined->digest = digest_of(&scan->run->secret, examined->link_text, (size_t)length);
 	return 0;
 }
 
 int examine(struct scan *scan, int folder, const struct entry *entry, int all, struct scratch *scratch,
-	    struct examined *found)
+	    struct examined *examined)
 {
 	int known;
 
-	found->xattrs = scratch->more;
-	found->xattrs->used = 0;
-	found->digest = (struct digest){0, 0};
-	found->link_text[0] = 0;
-	found->kind = CONTENT_NONE;
-	found->stamp =
+	examined->xattrs = scratch->more;
+	examined->xattrs->used = 0;
+	examined->digest = (struct digest){0, 0};
+	examined->link_text[0] = 0;
+	examined->kind = CONTENT_NONE;
+	examined->stamp =
 	    entry->stamp.low || entry->stamp.high ? entry->stamp : memo_stamp(scan->memo, scan->folder_key, entry);
-	found->attempt = memo_knows(scan->memo, found->stamp);
-	known = found->attempt != 0;
+	examined->attempt = memo_knows(scan->memo, examined->stamp);
+	known = examined->attempt != 0;
 	if (entry->local.mount_root)
-		return skip(found, EXDEV);
+		return skip(examined, EXDEV);
 	if (known && !all) {
-		found->kind = CONTENT_KNOWN;
+		examined->kind = CONTENT_KNOWN;
 		return 0;
 	}
 	if (S_ISREG(entry->meta.mode) && !known)
-		return examine_regular(scan, folder, entry, scratch, found);
-	if (S_ISLNK(entry->meta.mode) && examine_symlink(scan, folder, entry, found))
+		return examine_regular(scan, folder, entry, scratch, examined);
+	if (S_ISLNK(entry->meta.mode) && examine_symlink(scan, folder, entry, examined))
 		return -1;
-	if (xattrs_read(folder, *entry->name ? entry->name : NULL, found->xattrs))
-		return skip(found, errno);
-	if (known && found->kind != CONTENT_SKIP) // A link that cannot be read has no text to send.
-		found->kind = CONTENT_KNOWN;
+	if (xattrs_read(folder, *entry->name ? entry->name : NULL, examined->xattrs))
+		return skip(examined, errno);
+	if (known && examined->kind != CONTENT_SKIP) // A link that cannot be read has no text to send.
+		examined->kind = CONTENT_KNOWN;
 	return 0;
 }
 
+// Returns the number that `pairs` maps `number` to, or `number` itself if it has no pair.
 static uint32_t paired_with(const uint32_t *pairs, uint32_t count, uint32_t number)
 {
 	for (size_t i = 0; i < count; i++)
@@ -117,7 +120,8 @@ struct meta meta_for_target(const struct run *run, struct meta meta)
 	return meta;
 }
 
-static struct digest entry_digest(const struct run *run, const struct entry *entry, const struct examined *found)
+// Returns one entry's share of its directory's digest: a hash of name, metadata, attributes and contents.
+static struct digest entry_digest(const struct run *run, const struct entry *entry, const struct examined *examined)
 {
 	const struct secret *secret = &run->secret;
 	const struct meta meta = meta_for_target(run, entry->meta), *m = &meta;
@@ -125,8 +129,8 @@ static struct digest entry_digest(const struct run *run, const struct entry *ent
 
 	// The memo knows the entry, so only its name and attempt are hashed. If the peer's memo does not know it from
 	// the same attempt, the two digests differ.
-	if (found->kind == CONTENT_KNOWN) {
-		unsigned char known[NAME_BYTES + 8] = {CONTENT_KNOWN, (unsigned char)found->attempt};
+	if (examined->kind == CONTENT_KNOWN) {
+		unsigned char known[NAME_BYTES + 8] = {CONTENT_KNOWN, (unsigned char)examined->attempt};
 
 		memcpy(known + 8, entry->name, entry->name_length);
 		return digest_of(secret, known, 8 + entry->name_length);
@@ -137,13 +141,13 @@ static struct digest entry_digest(const struct run *run, const struct entry *ent
 	    (uint64_t)m->mtime_s,
 	    m->size,
 	    (uint64_t)m->major << 32 | m->minor,
-	    (uint64_t)found->kind << 32 | found->attempt,
-	    found->digest.low,
-	    found->digest.high,
+	    (uint64_t)examined->kind << 32 | examined->attempt,
+	    examined->digest.low,
+	    examined->digest.high,
 	};
 
-	if (found->xattrs->used)
-		xattrs = xattrs_digest(secret, found->xattrs);
+	if (examined->xattrs->used)
+		xattrs = xattrs_digest(secret, examined->xattrs);
 	words[8] = xattrs.low;
 	words[9] = xattrs.high;
 	memcpy(words + 10, entry->name, entry->name_length);
@@ -158,10 +162,11 @@ static void stamp_and_prefetch(void *context, struct entry *entry)
 	memo_prefetch(scan->memo, entry->stamp);
 }
 
+// Adds one entry to the directory's digest, and its stamp to the scan's stamps.
 static int visit(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct scan *scan = context;
-	struct examined found;
+	struct examined examined;
 
 	if (run_stopping(scan->run)) {
 		errno = ECANCELED;
@@ -180,18 +185,19 @@ static int visit(void *context, int folder, const struct entry *entry, struct sc
 			scan->on_child(scan->context, scan->folder, entry->name);
 		return 0;
 	}
-	if (examine(scan, folder, entry, 0, scratch, &found)) {
+	if (examine(scan, folder, entry, 0, scratch, &examined)) {
 		scan->needs_listing = 1; // it is changing at this moment: list the directory later
 		return 0;
 	}
-	if (found.kind == CONTENT_LARGE || found.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
+	if (examined.kind == CONTENT_LARGE || examined.kind == CONTENT_SKIP || (*entry->name && entry->local.links > 1))
 		scan->needs_listing = 1;
-	digest_add(&scan->sum, entry_digest(scan->run, entry, &found));
+	digest_add(&scan->sum, entry_digest(scan->run, entry, &examined));
 	if (memo_may_note(scan->memo, entry))
-		put(scan->stamps, &found.stamp, sizeof(found.stamp));
+		put(scan->stamps, &examined.stamp, sizeof(examined.stamp));
 	return 0;
 }
 
+// Adds one entry's stamp to the scan's stamps, if the entry may go into the memo.
 static int visit_stamp(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct scan *scan = context;
@@ -208,6 +214,7 @@ static int visit_stamp(void *context, int folder, const struct entry *entry, str
 	return 0;
 }
 
+// Calls `visit` for the scan's directory itself, and then for each of its entries. 0, or -1 and errno.
 static int scan_with(struct scan *scan, int root, struct scratch *scratch, tree_visit visit)
 {
 	struct tree_visitor visitor = {stamp_and_prefetch, visit};

@@ -51,6 +51,7 @@ static int send_neighbours(struct job *job, uint64_t offset, const unsigned char
 	return channel_send_with(&job->source->channel, FRAME_BLOCKS, job->body, data, length);
 }
 
+// Returns whether a block of the source differs from the target's. `zeros`: the block holds only zeros.
 static int block_differs(struct job *job, uint64_t offset, const unsigned char *block, size_t length, int zeros)
 {
 	const struct secret *secret = &job->source->run.secret;
@@ -95,7 +96,7 @@ static int send_differing_blocks(struct job *job, uint64_t offset, const unsigne
 	return open ? send_neighbours(job, offset + from, data + from, length - from, open_zeros) : 0;
 }
 
-// Whether the target has all of these blocks.
+// Returns whether the target has all of these blocks.
 static int all_same(struct job *job, uint64_t offset, const unsigned char *data, size_t length)
 {
 	for (size_t at = 0; at < length; at += BLOCK_SIZE) {
@@ -149,6 +150,7 @@ static int compare_buffers(struct job *job, uint64_t offset, uint64_t length, co
 	return 0;
 }
 
+// Maps a range if that is worthwhile, and compares it. Returns as compare_by_reading() does.
 static int compare_range(struct job *job, uint64_t offset, uint64_t length, struct scratch *scratch)
 {
 	// Where the target has zeros, nearly all data will be sent, so it must be read anyway.
@@ -161,7 +163,7 @@ static int compare_range(struct job *job, uint64_t offset, uint64_t length, stru
 	return result;
 }
 
-// For a range in which the target has zeros. Skips the holes of the source's file, because those are equal.
+// Compares a segment in which the target has zeros. Skips the holes of the source's file, because those are equal.
 static int compare_with_zeros(struct job *job, struct scratch *scratch)
 {
 	uint64_t at = job->wanted->offset, end = at + job->wanted->length;
@@ -190,6 +192,8 @@ static int compare_with_zeros(struct job *job, struct scratch *scratch)
 	return 0;
 }
 
+// Opens the requested file, and sends the segment's blocks that differ. Returns an enum segment_status; for
+// SEGMENT_ERROR, `*code` is the errno.
 static uint8_t compare(struct job *job, struct scratch *scratch, int *code)
 {
 	const struct segment_request *wanted = job->wanted;

@@ -4,7 +4,8 @@
 #include "selection.h"
 #include "tree.h"
 
-// This hash needs no secret: at worst, a collision makes the run compare a path that is not in the list.
+// Returns the key of a path in the selection. This hash needs no secret: at worst, a collision makes the run compare a
+// path that is not in the list.
 static struct digest key_of(const char *path, size_t length)
 {
 	XXH128_hash_t hash = XXH3_128bits(path, length);
@@ -52,7 +53,7 @@ int selection_has(const struct selection *selection, const char *folder, const c
 	return hashset_has(&selection->paths, key_of(path, strlen(path))) || selection_has_above(selection, path);
 }
 
-int selection_folders(const struct checksum_options *options, int (*each)(void *context, const char *folder),
+int selection_folders(const struct checksum_options *options, int (*visit)(void *context, const char *folder),
 		      void *context)
 {
 	const char *path = options->only, *end = path + options->only_bytes;
@@ -67,7 +68,7 @@ int selection_folders(const struct checksum_options *options, int (*each)(void *
 			continue;
 		memcpy(folder, path, length);
 		folder[length] = 0;
-		if (each(context, folder))
+		if (visit(context, folder))
 			return -1;
 	}
 	return 0;

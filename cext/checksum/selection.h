@@ -16,13 +16,13 @@ struct selection {
 // Loads the list from the options. -1 without memory.
 int selection_load(struct selection *selection, const struct checksum_options *options);
 void selection_free(struct selection *selection);
-// Whether the list has an entry that ends with a slash and names a directory above this path.
+// Returns whether the list has an entry that ends with a slash and names a directory above this path.
 int selection_has_above(const struct selection *selection, const char *path);
-// Whether the run looks at this name. True if there is no list, if the list has the name, or if selection_has_above().
-// Also true for the name "", which is the directory itself, and for a path that is too long.
+// Returns whether the run looks at this name. True if there is no list, if the list has the name, or if
+// selection_has_above(). Also true for the name "", which is the directory itself, and for a path that is too long.
 int selection_has(const struct selection *selection, const char *folder, const char *name);
-// Calls `each` for the directories to list: for an entry "a/b" that is "a", and for an entry "a/b/" that is "a/b".
-int selection_folders(const struct checksum_options *options, int (*each)(void *context, const char *folder),
+// Calls `visit` for the directories to list: for an entry "a/b" that is "a", and for an entry "a/b/" that is "a/b".
+int selection_folders(const struct checksum_options *options, int (*visit)(void *context, const char *folder),
 		      void *context);
 
 #endif

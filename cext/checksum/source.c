@@ -20,6 +20,7 @@ struct walk_visit {
 	struct child *children; // walked only after their parent was sent
 };
 
+// Remembers a subdirectory, to be walked after its parent was sent.
 static void remember_child(void *context, const char *folder, const char *name)
 {
 	struct walk_visit *visit = context;
@@ -36,6 +37,7 @@ static void remember_child(void *context, const char *folder, const char *name)
 	visit->children = child;
 }
 
+// Tells the target that the source cannot scan `name` in `folder`, for the errno `code`.
 static void send_trouble(struct source *source, const char *folder, const char *name, int code)
 {
 	AUTO_BUFFER body = {0};
@@ -48,6 +50,7 @@ static void send_trouble(struct source *source, const char *folder, const char *
 	channel_send(&source->channel, FRAME_TROUBLE, &body);
 }
 
+// Sends a directory's digest to the target.
 static void send_folder(struct source *source, const char *folder, const struct scan *scan, struct buffer *body)
 {
 	body->used = 0;
@@ -59,6 +62,7 @@ static void send_folder(struct source *source, const char *folder, const struct 
 	channel_send_lazily(&source->channel, FRAME_FOLDER, body);
 }
 
+// Queues a directory for the walkers, and takes the string `folder` over. NULL fails the run for lack of memory.
 static void walk_push(struct source *source, char *folder)
 {
 	__atomic_fetch_add(&source->walk_left, 1, __ATOMIC_ACQ_REL);
@@ -68,6 +72,7 @@ static void walk_push(struct source *source, char *folder)
 	}
 }
 
+// Queues the subdirectories of `folder` for the walkers, and frees the list.
 static void push_children(struct source *source, const char *folder, struct child *children)
 {
 	while (children) {
@@ -83,7 +88,7 @@ static void push_children(struct source *source, const char *folder, struct chil
 	}
 }
 
-// A directory has vanished, but its parent's digest still counts it. Makes the target list the parent.
+// Makes the target list the parent of a directory that has vanished: the parent's digest still counts it.
 static void send_parent(struct source *source, const char *folder, struct buffer *body)
 {
 	struct scan to_list = {.needs_listing = 1};
@@ -95,6 +100,7 @@ static void send_parent(struct source *source, const char *folder, struct buffer
 	send_folder(source, parent, &to_list, body);
 }
 
+// Scans one directory, sends its digest, and queues its subdirectories. Sends FRAME_SCANNED after the last directory.
 static void walk_one(void *context, void *item, struct scratch *scratch)
 {
 	struct source *source = context;
@@ -132,6 +138,7 @@ struct listing {
 	struct hashset listed; // the names so far
 };
 
+// Starts a new FRAME_ENTRIES in the listing's buffer.
 static void begin_entries(struct listing *listing)
 {
 	listing->body->used = 0;
@@ -139,6 +146,7 @@ static void begin_entries(struct listing *listing)
 	put_u8(listing->body, 0);
 }
 
+// Sends the listing's buffer as a FRAME_ENTRIES with these `flags`.
 static int send_entries(struct listing *listing, uint8_t flags)
 {
 	if (listing->body->used > 4)
@@ -146,16 +154,17 @@ static int send_entries(struct listing *listing, uint8_t flags)
 	return channel_send(&listing->source->channel, FRAME_ENTRIES, listing->body);
 }
 
+// Adds one entry to a directory's list, and sends the frame when it has grown large.
 static int list_one(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct listing *listing = context;
 	struct run *run = &listing->source->run;
-	struct examined found;
+	struct examined examined;
 
 	if (exclude_child(run->options->excluded, listing->scan.folder, entry->name))
 		return 0;
 	// The target deletes what the list lacks. So an unreadable name is listed; a vanished name is not.
-	if (examine(&listing->scan, folder, entry, 1, scratch, &found) && errno == ENOENT)
+	if (examine(&listing->scan, folder, entry, 1, scratch, &examined) && errno == ENOENT)
 		return *entry->name ? 0 : -1;
 	// A directory may return a name twice if a program replaces that name meanwhile. The target refuses such a
 	// list.
@@ -166,8 +175,8 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 	struct entry sent = *entry;
 
 	sent.meta = meta_for_target(run, entry->meta);
-	put_entry(listing->body, &sent, found.kind, found.attempt, found.digest, source_version(&run->secret, entry),
-		  found.link_text, found.xattrs);
+	put_entry(listing->body, &sent, examined.kind, examined.attempt, examined.digest,
+		  source_version(&run->secret, entry), examined.link_text, examined.xattrs);
 	if (listing->body->used > FRAME_MAX / 4) {
 		if (send_entries(listing, 0))
 			return -1;
@@ -176,6 +185,7 @@ static int list_one(void *context, int folder, const struct entry *entry, struct
 	return run_stopping(run) ? -1 : 0;
 }
 
+// Adds an entry to a directory's list if the run's selection includes it.
 static int list_wanted(void *context, int folder, const struct entry *entry, struct scratch *scratch)
 {
 	struct listing *listing = context;
@@ -185,6 +195,7 @@ static int list_wanted(void *context, int folder, const struct entry *entry, str
 		   : 0;
 }
 
+// Answers FRAME_LIST with the directory's entries, or with the news that it is gone or unreadable.
 static void serve_list(struct source *source, struct request *request, struct scratch *scratch)
 {
 	struct listing listing = {.source = source,
@@ -212,6 +223,7 @@ static void serve_list(struct source *source, struct request *request, struct sc
 	hashset_free(&listing.listed);
 }
 
+// Answers FRAME_PROBE with the requested amount of filler data.
 static void serve_probe(struct source *source, struct request *request, struct scratch *scratch)
 {
 	memset(scratch->data, 0x5a, IO_SIZE);
@@ -225,6 +237,7 @@ static void serve_probe(struct source *source, struct request *request, struct s
 	}
 }
 
+// Answers one queued request of the target, and frees it.
 static void serve(void *context, void *item, struct scratch *scratch)
 {
 	struct source *source = context;
@@ -253,6 +266,7 @@ static int check_path(struct source *source, const char *path)
 	return run_fail(&source->run, EPROTO, "the peer asked for %s, which is not replicated here", path);
 }
 
+// Decodes and checks a request of the target. -1 if it is invalid or memory is short.
 static int take_request(struct source *source, struct frame *frame, struct request *request)
 {
 	request->type = frame->type;
@@ -301,6 +315,7 @@ static int accept_request(struct source *source, struct frame *frame)
 	return 0;
 }
 
+// Makes the target list `folder`, whatever its digest.
 static int ask_to_list(void *context, const char *folder)
 {
 	struct source *source = context;
@@ -311,8 +326,8 @@ static int ask_to_list(void *context, const char *folder)
 	return run_stopping(&source->run) ? -1 : 0;
 }
 
-// For a run that is limited to named paths. Does not walk the tree, but makes the target list the directories that hold
-// those paths.
+// Starts a run that is limited to named paths. Does not walk the tree, but makes the target list the directories that
+// hold those paths.
 static int start_only(struct source *source)
 {
 	if (selection_folders(source->run.options, ask_to_list, source))
@@ -320,6 +335,7 @@ static int start_only(struct source *source)
 	return channel_send(&source->channel, FRAME_SCANNED, NULL);
 }
 
+// Handles FRAME_START: begins the memo as the target has planned, and starts the walk.
 static int start(struct source *source, struct frame *frame)
 {
 	struct memo_plan plan;
@@ -343,6 +359,7 @@ static int start(struct source *source, struct frame *frame)
 	return 0;
 }
 
+// Handles the target's frames until FRAME_BYE. -1: the run has failed.
 static int converse(struct source *source)
 {
 	struct frame frame;

@@ -27,7 +27,7 @@ struct source {
 	int started;	   // FRAME_START has come
 };
 
-// A hash of the entry's inode number, ctime and size.
+// Returns a hash of the entry's inode number, ctime and size.
 uint64_t source_version(const struct secret *secret, const struct entry *entry);
 // Compares one part of a file with the target's digests and sends the blocks that differ.
 void serve_segment(struct source *source, struct request *request, struct scratch *scratch);

@@ -16,6 +16,7 @@
 #define HELD_BYTES (16u << 20)
 #define HELD_NS	   250000000u
 
+// Scans one directory of the target. Adds it to the memo if it equals the source's, and else queues it for listing.
 static void scan_one(void *context, void *item, struct scratch *scratch)
 {
 	struct target *target = context;
@@ -45,6 +46,7 @@ static void scan_one(void *context, void *item, struct scratch *scratch)
 	free(job);
 }
 
+// Handles FRAME_FOLDER: queues the source's digest of a directory for a scanner thread.
 static int take_scan(struct target *target, struct reader *body)
 {
 	char folder[PATH_BYTES];
@@ -75,6 +77,7 @@ static int take_scan(struct target *target, struct reader *body)
 	return 0;
 }
 
+// Handles FRAME_TROUBLE: reports a name that the source cannot scan.
 static int take_trouble(struct target *target, struct reader *body)
 {
 	char folder[PATH_BYTES], name[NAME_BYTES];
@@ -88,6 +91,7 @@ static int take_trouble(struct target *target, struct reader *body)
 	return 0;
 }
 
+// Returns the slot of the request that an answer names. If there is none, fails the run and returns NULL.
 static struct slot *slot_of(struct target *target, struct reader *body)
 {
 	uint32_t number = take_u32(body);
@@ -100,6 +104,7 @@ static struct slot *slot_of(struct target *target, struct reader *body)
 	return NULL;
 }
 
+// Handles FRAME_ENTRIES: reconciles each entry, and finishes the listing at its last frame.
 static int take_entries(struct target *target, struct slot *slot, struct reader *body)
 {
 	struct entry_message wanted;
@@ -128,6 +133,7 @@ static int take_entries(struct target *target, struct slot *slot, struct reader 
 	return 0;
 }
 
+// Hands an answer of the source to the listing or the job that has asked for it.
 static int take_answer(struct target *target, struct frame *frame)
 {
 	struct slot *slot = slot_of(target, &frame->body);
@@ -145,6 +151,7 @@ static int take_answer(struct target *target, struct frame *frame)
 	return run_fail(&target->run, EPROTO, "the peer sent invalid data: an answer that does not fit the request");
 }
 
+// Handles the answers that were held back for the undo log, in their order.
 static int take_held(struct target *target)
 {
 	struct reader all = read_buffer(&target->held.frames);
@@ -193,6 +200,7 @@ static int take_or_hold(struct target *target, struct frame *frame)
 	return take_held(target);
 }
 
+// Waits for the source's next frame, and handles it. -1: the run has failed.
 static int take_frame(struct target *target)
 {
 	struct frame frame;
@@ -218,9 +226,10 @@ static int take_frame(struct target *target)
 	}
 }
 
-static int peer_has_id(struct digest a, const struct digest theirs[2])
+// Returns whether the peer has a memo with this `id`. The id 0 means no memo.
+static int peer_has_id(struct digest id, const struct digest theirs[2])
 {
-	return (a.low || a.high) && (digest_same(a, theirs[0]) || digest_same(a, theirs[1]));
+	return (id.low || id.high) && (digest_same(id, theirs[0]) || digest_same(id, theirs[1]));
 }
 
 // Chooses the memo to use as proof, which both sides must have under one id, and the memo to write: a new one, or
@@ -254,6 +263,7 @@ static int make_plan(struct target *target, const struct digest theirs[2], struc
 	return 0;
 }
 
+// Starts the run, and compares the digests of all directories. Those that may differ go into `todo`.
 static int compare_folders(struct target *target, const struct digest theirs[2])
 {
 	struct memo_plan plan;
@@ -276,6 +286,7 @@ static int compare_folders(struct target *target, const struct digest theirs[2])
 	return failed || run_stopping(&target->run) ? -1 : 0;
 }
 
+// Returns an unused slot with a new request number, or NULL.
 static struct slot *vacant_slot(struct target *target)
 {
 	for (unsigned int i = 0; i < WINDOW; i++) {
@@ -289,6 +300,7 @@ static struct slot *vacant_slot(struct target *target)
 	return NULL;
 }
 
+// Asks the source, in `slot`, for the list of the next directory in `todo`.
 static int ask_list(struct target *target, struct slot *slot)
 {
 	struct todo *todo = &target->todo;
@@ -306,6 +318,7 @@ static int ask_list(struct target *target, struct slot *slot)
 	return channel_send(&target->channel, FRAME_LIST, body);
 }
 
+// Returns how many requests for lists are under way.
 static unsigned int listings(const struct target *target)
 {
 	unsigned int count = 0;
@@ -336,6 +349,7 @@ static int ask_more(struct target *target)
 	return 0;
 }
 
+// Lists and reconciles all directories in `todo`, in up to MOST_SWEEPS sweeps.
 static int reconcile_folders(struct target *target)
 {
 	target->run.progress->phase = CHECKSUM_PHASE_CONTENTS;
@@ -357,6 +371,7 @@ static int reconcile_folders(struct target *target)
 	return 0;
 }
 
+// Measures how long the source takes to send `probe_bytes`.
 static int probe(struct target *target)
 {
 	AUTO_BUFFER body = {0};
@@ -408,6 +423,7 @@ static int make_durable(struct target *target)
 	return 0;
 }
 
+// Leads a run through its phases, after the greeting. -1: the run has failed.
 static int carry_out(struct target *target, const struct digest theirs[2])
 {
 	const struct checksum_options *o = target->run.options;
@@ -426,6 +442,7 @@ static int carry_out(struct target *target, const struct digest theirs[2])
 	return channel_send(&target->channel, FRAME_BYE, NULL);
 }
 
+// Ends the target's threads, closes its channel and memo, and frees its tables.
 static void clean_up(struct target *target)
 {
 	pool_stop(&target->scanners);

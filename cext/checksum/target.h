@@ -125,11 +125,11 @@ struct scan_job {
 // folders.c
 int todo_add(struct todo *todo, const char *folder); // 1: added; 0: known already; -1: no memory
 void todo_free(struct todo *todo);
-// run_fail() with the text "<doing> <folder>/<name> failed: <reason>".
+// Fails the run with the text "<doing> <folder>/<name> failed: <reason>". Returns -1.
 int target_fail(struct target *target, int code, const char *doing, const char *folder, const char *name);
 // Queues a directory to be listed in this sweep. -1: the run has failed.
 int must_list(struct target *target, const char *folder);
-// Call this before each change. The first call empties the file `before_path` (api.h). 0, or -1 and errno.
+// Empties the file `before_path` (api.h) at the first call; call this before each change. 0, or -1 and errno.
 int before_change(struct target *target);
 // Calls apply_meta() for `name` in `folder`, open as `fd`. If `fd` is negative, fails the run with the current errno.
 int target_set_meta(struct target *target, int fd, const struct meta *meta, const struct buffer *xattrs,
@@ -137,18 +137,18 @@ int target_set_meta(struct target *target, int fd, const struct meta *meta, cons
 struct scan_job *scan_job(const char *folder);
 // Queues a directory for a scanner thread, which adds it to the memo before the run ends.
 void scan_for_memo(struct target *target, const struct folder *folder);
-// Call this if `name` in the directory has changed meanwhile; "" is the directory itself. Queues the directory for the
-// next sweep. In the last sweep that MOST_SWEEPS allows, reports the name as CHECKSUM_CHANGING instead.
+// Queues a directory for the next sweep, because `name` in it has changed meanwhile; "" is the directory itself. In the
+// last sweep that MOST_SWEEPS allows, reports the name as CHECKSUM_CHANGING instead.
 int list_in_next_sweep(struct target *target, struct folder *folder, const char *name);
-// As list_in_next_sweep(), for a file that changed while its contents were compared.
+// Does as list_in_next_sweep(), for a file that changed while its contents were compared.
 int file_again(struct target *target, const struct file_job *job);
 // Frees the directory if it is listed and all its files are done. If it was made equal, queues it for the memo first.
 // If it `has_busy`, only the last sweep adds it to the memo, without the files that changed.
 void folder_done(struct target *target, struct folder *folder);
-// Call this if the directory holds a further name of `inode`. The directory then counts as equal only when the job for
-// the inode's first name has ended, and has found the file neither changed nor unreadable.
+// Makes a directory that holds a further name of `inode` wait for that inode's job. The directory then counts as equal
+// only when the job for the inode's first name has ended, and has found the file neither changed nor unreadable.
 int folder_await(struct target *target, struct folder *folder, const struct linked_inode *inode);
-// The job has ended: calls folder_done() for each directory that holds a name of its file.
+// Calls folder_done() for each directory that holds a name of the file of a job that has ended.
 void folders_release(struct target *target, struct file_job *job);
 
 static inline struct digest name_key(struct target *target, const char *name)
@@ -156,12 +156,13 @@ static inline struct digest name_key(struct target *target, const char *name)
 	return digest_of(&target->run.secret, name, strlen(name));
 }
 
+// Returns the undo log of a copying pass; NULL if there is none, and in a reporting pass.
 static inline const struct keeper *keeper_of(const struct target *target)
 {
 	return target->writes ? target->run.options->keeper : NULL;
 }
 
-// From where on a file's contents may be lost when it gets another size: see resize() in contents.c.
+// Returns the offset from which a file's contents may be lost when it gets another size: see resize() in contents.c.
 static inline uint64_t resized_from(uint64_t old_size, uint64_t size)
 {
 	return (old_size < size ? old_size : size) / BLOCK_SIZE * BLOCK_SIZE;
@@ -197,7 +198,8 @@ struct links *links_of(struct target *target, const struct listing *listing);
 int links_note(struct target *target, const struct listing *listing, const struct entry_message *wanted,
 	       uint64_t inode);
 int meta_same(const struct meta *a, const struct meta *b); // compares only mode, owner, group and mtime
-// Puts the answer into `*same`. 0, or -1 and errno. `fd` and `name` are as for xattrs_read().
+// Sets `*same` to whether an entry's extended attributes equal the wanted ones. 0, or -1 and errno. `fd` and `name` are
+// as for xattrs_read().
 int xattrs_same(struct target *target, int fd, const char *name, const struct entry_message *wanted, int *same);
 
 // reconcile.c: makes one name like the source's

@@ -117,11 +117,11 @@ static long read_names(int folder, const struct scratch *scratch, struct name na
 		if (got <= 0)
 			return got;
 		for (long at = 0; at < got;) {
-			const struct dirent64 *found = (const struct dirent64 *)(const void *)(scratch->names + at);
+			const struct dirent64 *record = (const struct dirent64 *)(const void *)(scratch->names + at);
 
-			at += found->d_reclen;
-			if (name_is_good(found->d_name, strlen(found->d_name)))
-				names[count++] = (struct name){found->d_ino, found->d_name};
+			at += record->d_reclen;
+			if (name_is_good(record->d_name, strlen(record->d_name)))
+				names[count++] = (struct name){record->d_ino, record->d_name};
 		}
 		if (count)
 			return count;
@@ -133,19 +133,19 @@ static int visit_some(int folder, struct scratch *scratch, const struct name *na
 		      const struct tree_visitor *visitor, void *context)
 {
 	struct entry entries[AHEAD];
-	size_t there = 0;
+	size_t present = 0;
 
 	for (size_t i = 0; i < count; i++) {
-		if (tree_stat(folder, names[i].text, &entries[there])) {
+		if (tree_stat(folder, names[i].text, &entries[present])) {
 			if (errno == ENOENT)
 				continue;
 			return -1;
 		}
 		if (visitor->prefetch)
-			visitor->prefetch(context, &entries[there]);
-		there++;
+			visitor->prefetch(context, &entries[present]);
+		present++;
 	}
-	for (size_t i = 0; i < there; i++) {
+	for (size_t i = 0; i < present; i++) {
 		int result = visitor->visit(context, folder, &entries[i], scratch);
 
 		if (result)

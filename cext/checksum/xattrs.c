@@ -17,6 +17,7 @@
 // too. That is why xattrs_write() then sets every wanted attribute, even those that the file already had.
 #define XFS_ACL "trusted.SGI_ACL_"
 
+// Lists the names of a path's attributes, and returns their length: 0 if the file system supports none.
 static ssize_t list(const char *path, int follow, char *names)
 {
 	ssize_t length = follow ? listxattr(path, names, LIST_MAX) : llistxattr(path, names, LIST_MAX);
@@ -34,11 +35,13 @@ static ssize_t list_named(int folder, const char *name, const char *path, char *
 	return length;
 }
 
+// Reads an attribute's value; with `follow`, through a symbolic link.
 static ssize_t get(const char *path, int follow, const char *name, void *value, size_t room)
 {
 	return follow ? getxattr(path, name, value, room) : lgetxattr(path, name, value, room);
 }
 
+// Appends one attribute to `to`, unless it is gone. 0, or -1 and errno: E2BIG beyond XATTRS_MAX, EAGAIN if it changes.
 static int read_one(const char *path, int follow, const char *name, struct buffer *to)
 {
 	size_t start = to->used;
@@ -121,6 +124,7 @@ struct digest xattrs_digest(const struct secret *secret, const struct buffer *xa
 	return sum;
 }
 
+// Returns whether `xattrs` has an attribute with the name `wanted`.
 static int has_name(const struct buffer *xattrs, const char *wanted)
 {
 	struct reader r = read_buffer(xattrs);
@@ -135,6 +139,7 @@ static int has_name(const struct buffer *xattrs, const char *wanted)
 	return 0;
 }
 
+// Sets every attribute in `wanted` on `fd`. 0, or -1 and errno.
 static int give_all(int fd, const struct buffer *wanted)
 {
 	struct reader r = read_buffer(wanted);

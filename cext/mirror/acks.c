@@ -4,6 +4,7 @@
 #include <errno.h>
 #include "receiver.h"
 
+// Sends one acknowledgement to the primary. Returns 0 or -errno; -ETIMEDOUT if the socket takes nothing for 10 s.
 int send_ack(struct receiver *receiver, int kind, uint64_t seq, int op, int code)
 {
 	struct ack ack = {.magic = ACK_MAGIC, .kind = (uint16_t)kind, .op = (uint16_t)op, .code = code, .seq = seq};
@@ -27,6 +28,7 @@ int send_ack(struct receiver *receiver, int kind, uint64_t seq, int op, int code
 	return error;
 }
 
+// Raises `receiver->acked` to `seq`, unless it is higher already.
 void note_acked(struct receiver *receiver, uint64_t seq)
 {
 	uint64_t before = atomic_load(&receiver->acked);

@@ -100,7 +100,7 @@ struct mirror_tls_config {
 	uint32_t timeout_ms;
 };
 
-// Whether the entry at `path` below the directory, or a directory above the entry, is excluded.
+// Returns whether the entry at `path` below the directory, or a directory above the entry, is excluded.
 int mirror_excludes(const char *patterns, const char *path);
 // Mounts the file system and starts its threads. On failure NULL, and a sentence in `error`.
 struct mirror *mirror_start(const struct mirror_config *config, char *error, int error_size);
@@ -108,15 +108,18 @@ struct mirror *mirror_start(const struct mirror_config *config, char *error, int
 // An attached peer may stay for a last mirror_checkpoint(); then call mirror_free(). After an error the file system is
 // still mounted, and goes on working.
 int mirror_stop(struct mirror *fs, int force);
+// Ends the threads, detaches the peer and frees the data path. Call it after mirror_stop().
 void mirror_free(struct mirror *fs);
 // Sends every change to the peer from now on. The peer's replica must be equal to this node's. `stream_id` must be new
 // for each connection. This function and mirror_freeze wait for the changes under way, so the thread that confirms
 // events must not call them.
 int mirror_attach(struct mirror *fs, int fd, struct mirror_tls *tls, uint64_t stream_id, uint64_t epoch);
-// Two ways out of the suspended I/O after the peer was lost. mirror_go_alone() lets the waiting changes return.
-// mirror_refuse() makes them fail, and all later changes of replicated files. That is final: from then on
-// mirror_attach() and mirror_go_alone() fail with ESHUTDOWN. While a peer is attached, both ways out fail with EISCONN.
+// Ends the suspended I/O after the peer was lost: the waiting changes return. Fails with EISCONN while a peer is
+// attached, and with ESHUTDOWN after mirror_refuse().
 int mirror_go_alone(struct mirror *fs);
+// Ends the suspended I/O after the peer was lost: the waiting changes fail, and so do all later changes of replicated
+// files. That is final: from then on mirror_attach() and mirror_go_alone() fail with ESHUTDOWN. Fails with EISCONN
+// while a peer is attached.
 int mirror_refuse(struct mirror *fs);
 // From now on, drops a peer that has held up a program's change for this long without progress. 0: no such limit.
 void mirror_limit_stall(struct mirror *fs, uint32_t stall_ms);
@@ -131,6 +134,7 @@ void mirror_thaw(struct mirror *fs);
 // must drop the peer at the next change of such a file. mirror_look_up waits for the changes under way, so the thread
 // that confirms events must not call it. mirror_unknown_names returns how many files it has listed, or -ENOMEM.
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room);
+// Looks up each name of `path`, so that the data path knows a name of that file. 0 or -errno.
 int mirror_look_up(struct mirror *fs, const char *path);
 // Sends the modification times that the peer still lacks (times.c), and waits until the peer has acknowledged
 // everything. 0, -ETIMEDOUT, or -ENOTCONN if no peer is attached.
@@ -160,20 +164,24 @@ void mirror_tls_close(struct mirror_tls *tls);
 // XXH3-128 of each `block` bytes of the file from `offset` on; `digests` has room for `count` of 16 bytes. Returns how
 // many blocks there were (the last may be short), or -errno.
 int mirror_digest_blocks(int fd, uint64_t offset, uint32_t block, uint32_t count, uint8_t *digests);
-// See lost_a_write() in ../lostwrite.h.
+// Returns whether the disk has failed a write to this file: see lost_a_write() in ../lostwrite.h.
 int mirror_lost_a_write(int fd);
 // Makes a hole: the range reads as zeros, and the file's size stays. 0 or -errno.
 int mirror_punch(int fd, uint64_t offset, uint64_t length);
-// See write_keeping_holes() in ../holes.h. 0 or -errno.
+// Writes `data`, but leaves out pages of zeros that fall into a hole (../holes.h). 0 or -errno.
 int mirror_write_keeping_holes(int fd, const char *data, size_t size, uint64_t offset);
 
-// open_regular() of ../regular.h. Returns a descriptor or -errno.
+// Opens `name` in `dir` only if it is a regular file: see open_regular() in ../regular.h. Returns a descriptor or
+// -errno.
 int mirror_open_regular(int dir, const char *name, int flags);
-// open_below(), part_open() and has_parts() of ../parts.h. The first two return a descriptor or -errno.
+// Opens `path` below a mirror's root: see open_below() in ../parts.h. Returns a descriptor or -errno.
 int mirror_open_below(int root, const char *path, int flags);
+// Opens the part `name` of a mirror of several directories. Returns a descriptor or -errno.
 int mirror_open_part(int root, const char *name);
+// Returns whether `root` is the root of a mirror of several directories.
 int mirror_has_parts(int root);
-// Opens a directory by its handle through the mount of `root` or of its part, also in the cage. Or -errno.
+// Opens a directory by its handle through the mount of `root` or of its part, also in the cage. Returns a descriptor or
+// -errno.
 int mirror_open_folder_by_handle(int root, const struct mirror_handle *handle);
 
 // The functions of ../metadata.h. 0 or -errno.

@@ -29,7 +29,7 @@ struct job {
 
 typedef int step(struct job *job);
 
-// The part (parts.h) to which the job's name belongs.
+// Returns the part (parts.h) to which the job's name belongs.
 static int part_of(const struct job *job)
 {
 	return part_below(&job->receiver->parts, handle_part(&job->on->handle), job->name);
@@ -44,10 +44,10 @@ static void path_of(const struct bound_inode *dir, const char *name, char path[E
 	snprintf(path, EXCLUDE_PATH_BYTES, "%.*s%s%s", room, above, *above ? "/" : "", name);
 }
 
-// Whether `name` in `dir` is excluded on this node. With `moves`, also whether a pattern names a path below it.
-// No frame of an honest primary touches such a name.
-// `dir->path` is the path under which the directory got its fid (wire.h), so it is out of date after a move.
-// The answer is still right: a directory may be moved only if no pattern names anything below it by path.
+// Returns whether `name` in `dir` is excluded on this node. With `moves`, also whether a pattern names a path below it.
+// No frame of an honest primary touches such a name. `dir->path` is the path under which the directory got its fid
+// (wire.h), so it is out of date after a move. The answer is still right: a directory may be moved only if no pattern
+// names anything below it by path.
 static bool excluded_here(const struct job *job, const struct bound_inode *dir, const char *name, bool moves)
 {
 	const char *patterns = job->receiver->config->excluded;
@@ -76,6 +76,7 @@ static int add_inode(struct job *job, int fd, bool writable)
 	return inode->path ? 0 : -ENOMEM;
 }
 
+// Looks up the frame's name, and remembers its inode under the new fid.
 static int do_bind(struct job *job)
 {
 	int fd = inode_enter(&job->receiver->parts, handle_part(&job->on->handle), job->fd, job->name);
@@ -119,6 +120,7 @@ static int do_unlink(struct job *job)
 	return or_errno(unlinkat(job->fd, job->name, job->frame->op == WIRE_RMDIR ? AT_REMOVEDIR : 0));
 }
 
+// Renames `name` in the directory `on` to `second` in the directory `other`.
 static int do_rename(struct job *job)
 {
 	int to = fid_get(job->receiver, job->other);
@@ -146,6 +148,7 @@ static int do_allocate(struct job *job)
 	    fallocate(job->fd, (int)job->frame->mode, (off_t)job->frame->offset, (off_t)job->frame->length));
 }
 
+// Copies a range from the file `other` to the file `on`, as the primary's copy_file_range() did.
 static int do_copy(struct job *job)
 {
 	off_t from = (off_t)job->frame->source, to = (off_t)job->frame->offset;
@@ -174,9 +177,10 @@ static int do_owner(struct job *job)
 	return inode_chown(job->fd, job->frame->uid, job->frame->gid);
 }
 
-static struct timespec time_of(uint64_t ns, int set)
+// Converts a frame's time to a timespec; UTIME_OMIT unless `set`.
+static struct timespec time_of(uint64_t ns, int is_set)
 {
-	if (!set)
+	if (!is_set)
 		return (struct timespec){0, UTIME_OMIT};
 	return (struct timespec){(int64_t)(ns / 1000000000) + FIRST_S, (long)(ns % 1000000000)};
 }
@@ -203,6 +207,7 @@ static int do_delxattr(struct job *job)
 	return inode_delxattr(job->fd, job->name);
 }
 
+// Queues an fsync of a file or a directory.
 static int do_sync(struct job *job)
 {
 	int flags = job->on->type == S_IFDIR ? O_RDONLY | O_DIRECTORY : O_RDWR;
@@ -215,6 +220,7 @@ static int do_sync(struct job *job)
 	return sync_later(job->receiver, job->frame, handle_open(&job->receiver->parts, &job->on->handle, flags));
 }
 
+// Queues a sync of the replica's file systems.
 static int do_syncfs(struct job *job)
 {
 	return sync_later(job->receiver, job->frame, handle_open(&job->receiver->parts, &job->on->handle, O_RDONLY));
@@ -257,6 +263,7 @@ static const struct {
     [WIRE_SYNCFS] = {do_syncfs, 0},
 };
 
+// Fills in the job's names, inodes and descriptor, and checks what its step needs (enum need). 0 or -errno.
 static int prepare(struct job *job, const char *payload)
 {
 	const struct frame *frame = job->frame;
@@ -283,6 +290,7 @@ static int prepare(struct job *job, const char *payload)
 	return job->fd < 0 ? job->fd : 0;
 }
 
+// Saves in the undo log the blocks of KEPT_BYTES that a write will touch.
 static int keep_written(const struct keeper *keeper, int fd, uint64_t offset, uint64_t length)
 {
 	uint64_t before = offset % KEPT_BYTES, blocks = (before + length + KEPT_BYTES - 1) / KEPT_BYTES;
@@ -290,6 +298,7 @@ static int keep_written(const struct keeper *keeper, int fd, uint64_t offset, ui
 	return or_errno(keep_range(keeper, KEEP_OVERWRITTEN, fd, offset - before, blocks * KEPT_BYTES));
 }
 
+// Saves in the undo log both names that a rename will change.
 static int keep_renamed(const struct keeper *keeper, struct job *job)
 {
 	int kind = job->frame->mode & RENAME_EXCHANGE ? KEEP_NAME : KEEP_REMOVED;
@@ -302,7 +311,8 @@ static int keep_renamed(const struct keeper *keeper, struct job *job)
 	return error;
 }
 
-// The stream begins before the resync's changes are durable. Until they are, the undo log must keep what it changes.
+// Saves in the undo log what the frame is about to change. The stream begins before the resync's changes are durable,
+// and until they are, the log must cover the stream, too.
 static int keep_old_state(const struct keeper *keeper, struct job *job)
 {
 	const struct frame *frame = job->frame;

@@ -42,6 +42,7 @@ struct setting {
 	int count;
 };
 
+// Appends a frame of type `op` to those that a setattr request will send, and returns it.
 static struct frame *add(struct setting *setting, int op)
 {
 	struct frame *frame = &setting->frames[setting->count++];
@@ -88,17 +89,18 @@ static int set_size(struct setting *setting)
 	return error;
 }
 
-static struct timespec wanted_time(const struct fuse_setattr_in *in, uint32_t set, uint32_t now, uint64_t s,
-				   uint32_t ns)
+// Returns one of a setattr request's times for utimensat(). `set_flag` and `now_flag` are that time's FATTR bits.
+static struct timespec wanted_time(const struct fuse_setattr_in *in, uint32_t set_flag, uint32_t now_flag,
+				   uint64_t seconds, uint32_t ns)
 {
-	if (in->valid & now)
+	if (in->valid & now_flag)
 		return (struct timespec){0, UTIME_NOW};
-	if (!(in->valid & set))
+	if (!(in->valid & set_flag))
 		return (struct timespec){0, UTIME_OMIT};
 	// Btrfs would keep a time that no frame can carry. So take the nearest one that fits, as XFS does.
-	if ((time_t)s < FIRST_S || (time_t)s > LAST_S)
-		return (struct timespec){(time_t)s < FIRST_S ? FIRST_S : LAST_S, 0};
-	return (struct timespec){(time_t)s, ns};
+	if ((time_t)seconds < FIRST_S || (time_t)seconds > LAST_S)
+		return (struct timespec){(time_t)seconds < FIRST_S ? FIRST_S : LAST_S, 0};
+	return (struct timespec){(time_t)seconds, ns};
 }
 
 static int set_times(struct setting *setting)
@@ -124,8 +126,9 @@ static int set_times(struct setting *setting)
 	return 0;
 }
 
-// chown(-1, -1) arrives as a request that sets no attribute. It must still clear set-user-ID and update ctime. The
-// kernel lets every user send this request, so the data path carries it out only for root and the file's owner.
+// Returns whether a setattr request is a chown. chown(-1, -1) arrives as a request that sets no attribute. It must
+// still clear set-user-ID and update ctime. The kernel lets every user send this request, so the data path carries it
+// out only for root and the file's owner.
 static bool is_chown(struct setting *setting)
 {
 	uint32_t valid = setting->in->valid, caller = setting->worker->in->uid;
@@ -135,6 +138,7 @@ static bool is_chown(struct setting *setting)
 	return !caller || (!inode_stat(setting->fd, &setting->st) && setting->st.st_uid == caller);
 }
 
+// Applies owner, mode, size and times of a setattr request locally, and collects their frames. Stops at an error.
 static int set_all(struct setting *setting)
 {
 	uint32_t valid = setting->in->valid;
@@ -156,6 +160,7 @@ static int set_all(struct setting *setting)
 	return error;
 }
 
+// Carries out a setattr request, sends its frames, and puts the new attributes into the reply. A change_maker.
 static int set_attributes(struct worker *worker, struct inode *inode, struct op *op, void *request)
 {
 	struct setting setting = {.worker = worker, .inode = inode, .in = request};
@@ -205,25 +210,26 @@ void do_statfs(struct worker *worker)
 {
 	struct fuse_statfs_out out = {0};
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
-	struct statfs found;
+	struct statfs usage;
 
-	if (fstatfs(worker->fs->parts.of[handle_part(&inode->handle)].fd, &found)) {
+	if (fstatfs(worker->fs->parts.of[handle_part(&inode->handle)].fd, &usage)) {
 		reply(worker, -errno, NULL, 0);
 		return;
 	}
 	out.st = (struct fuse_kstatfs){
-	    .blocks = (uint64_t)found.f_blocks,
-	    .bfree = (uint64_t)found.f_bfree,
-	    .bavail = (uint64_t)found.f_bavail,
-	    .files = (uint64_t)found.f_files,
-	    .ffree = (uint64_t)found.f_ffree,
-	    .bsize = (uint32_t)found.f_bsize,
-	    .namelen = (uint32_t)found.f_namelen,
-	    .frsize = (uint32_t)found.f_frsize,
+	    .blocks = (uint64_t)usage.f_blocks,
+	    .bfree = (uint64_t)usage.f_bfree,
+	    .bavail = (uint64_t)usage.f_bavail,
+	    .files = (uint64_t)usage.f_files,
+	    .ffree = (uint64_t)usage.f_ffree,
+	    .bsize = (uint32_t)usage.f_bsize,
+	    .namelen = (uint32_t)usage.f_namelen,
+	    .frsize = (uint32_t)usage.f_frsize,
 	};
 	reply(worker, 0, &out, sizeof(out));
 }
 
+// Replies to getxattr or listxattr: with the error in `size`, with the size alone if `room` is 0, else with `data`.
 static void answer_xattr(struct worker *worker, ssize_t size, const char *data, uint32_t room)
 {
 	struct fuse_getxattr_out out = {.size = (uint32_t)size};
@@ -338,6 +344,7 @@ struct xattr_change {
 	bool drop_sgid;
 };
 
+// Sets or removes an extended attribute locally, and sends the change. A change_maker.
 static int make_xattr_change(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -365,6 +372,7 @@ static int make_xattr_change(struct worker *worker, struct inode *inode, struct 
 	return error;
 }
 
+// Runs a change of an extended attribute of the request's inode.
 static void change_xattr(struct worker *worker, struct change *change, bool drop_sgid)
 {
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);

@@ -202,27 +202,32 @@ struct program {
 	unsigned short length;
 };
 
-static void emit(struct program *program, uint16_t code, uint8_t yes, uint8_t no, uint32_t value)
+// Appends one instruction to the seccomp filter. A jump skips `if_true` or `if_false` instructions.
+static void emit(struct program *program, uint16_t code, uint8_t if_true, uint8_t if_false, uint32_t value)
 {
-	program->code[program->length++] = (struct sock_filter){code, yes, no, value};
+	program->code[program->length++] = (struct sock_filter){code, if_true, if_false, value};
 }
 
+// Appends an instruction that loads the word at `offset` of struct seccomp_data.
 static void load(struct program *program, size_t offset)
 {
 	emit(program, BPF_LD | BPF_W | BPF_ABS, 0, 0, (uint32_t)offset);
 }
 
+// Appends an instruction that ends the filter with `result`.
 static void verdict(struct program *program, uint32_t result)
 {
 	emit(program, BPF_RET | BPF_K, 0, 0, result);
 }
 
+// Returns the offset in struct seccomp_data of the low half of a system call's argument `number`.
 static size_t argument(int number)
 {
 	return offsetof(struct seccomp_data, args) + 8u * (size_t)number; // little-endian: the low half comes first
 }
 
-// For this system call the next `count` instructions run, which end with an answer; for any other they are skipped.
+// Appends a jump that skips the next `count` instructions for any system call but `call`. These instructions must end
+// with a verdict.
 static void for_call(struct program *program, int call, int count)
 {
 	emit(program, BPF_JMP | BPF_JEQ | BPF_K, 0, (uint8_t)count, (uint32_t)call);
@@ -280,6 +285,7 @@ static void limit_socket_pairs(struct program *program)
 	verdict(program, ALLOWED);
 }
 
+// Builds the receiver's whole seccomp filter. `copy` has the descriptors that may open files by handle.
 static void make_filter(struct program *program, const struct parts *copy)
 {
 	load(program, offsetof(struct seccomp_data, arch));

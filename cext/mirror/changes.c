@@ -17,13 +17,15 @@ static void await_thaw(struct mirror *fs)
 		pthread_cond_wait(&fs->thaw_wake, &fs->stream_lock);
 }
 
+// Returns whether changes of `inode` must fail, because mirror_refuse() was called and the inode is replicated.
 static bool is_refused(struct mirror *fs, const struct inode *inode)
 {
 	HOLD_LOCK(&fs->stream_lock);
 	return fs->state == MIRROR_REFUSING && !inode->excluded;
 }
 
-// Returns 0 or -errno. Sets `*op` only if it has called plan->make.
+// Reports a change to the activity log, and then makes it. Returns 0 or -errno. Sets `*op` only if it has called
+// plan->make.
 static int report_and_make(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
 	struct mirror *fs = worker->fs;
@@ -34,7 +36,8 @@ static int report_and_make(struct worker *worker, const struct change_plan *plan
 	return *op ? plan->make(worker, plan->inode, *op, plan->context) : -ENOMEM;
 }
 
-// Waits for a thaw without changes_lock, because a resync takes that lock to attach the peer while changes are frozen.
+// Makes a change as soon as changes are not frozen. Waits without changes_lock, because a resync takes that lock to
+// attach the peer while changes are frozen.
 static int make_when_thawed(struct worker *worker, const struct change_plan *plan, struct op **op)
 {
 	for (;; await_thaw(worker->fs)) {

@@ -24,67 +24,71 @@ struct composing {
 	int result; // descriptor or -errno
 };
 
-static int own_namespace(struct composing *all)
+// Gives this thread its own mount namespace, and mounts the tmpfs at PLACE. 0 or -errno.
+static int own_namespace(struct composing *job)
 {
 	int error = leave_mount_namespace();
 
-	all->doing = error ? "making a mount namespace" : "mounting a tmpfs to join the directories in";
+	job->doing = error ? "making a mount namespace" : "mounting a tmpfs to join the directories in";
 	if (error)
 		return error;
 	return mount("farmd", PLACE, "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, "mode=700,size=64k") ? -errno : 0;
 }
 
-static int put(struct composing *all, int number)
+// Mounts directory `number` under its name in the tmpfs. 0 or -errno.
+static int put(struct composing *job, int number)
 {
-	char at[sizeof(PLACE) + PART_NAME_BYTES + 1];
+	char path[sizeof(PLACE) + PART_NAME_BYTES + 1];
 
-	all->doing = "mounting a directory in the tmpfs that joins them";
-	snprintf(at, sizeof(at), PLACE "/%s", all->names[number]);
-	return mkdir(at, 0700) ? -errno : put_mount(all->mounts[number], at);
+	job->doing = "mounting a directory in the tmpfs that joins them";
+	snprintf(path, sizeof(path), PLACE "/%s", job->names[number]);
+	return mkdir(path, 0700) ? -errno : put_mount(job->mounts[number], path);
 }
 
-static int take_root(struct composing *all)
+// Returns a descriptor of a read-only, detached copy of the tmpfs with its mounts, or -errno.
+static int take_root(struct composing *job)
 {
 	// Both nodes compare this root like any directory, so its times must be equal on both: they are fixed.
 	struct timespec times[2] = {{0, 0}, {0, 0}};
 
-	all->doing = "opening the tmpfs that joins the directories";
+	job->doing = "opening the tmpfs that joins the directories";
 	if (utimensat(AT_FDCWD, PLACE, times, 0))
 		return -errno;
 	return copy_mount(AT_FDCWD, PLACE, AT_RECURSIVE, MOUNT_ATTR_RDONLY);
 }
 
+// Builds the root, in a thread of its own. Leaves a descriptor or -errno in the job's `result`.
 static void *compose(void *context)
 {
-	struct composing *all = context;
-	int error = own_namespace(all);
+	struct composing *job = context;
+	int error = own_namespace(job);
 
-	for (int i = 0; !error && i < all->count; i++)
-		error = put(all, i);
-	all->result = error ? error : take_root(all);
+	for (int i = 0; !error && i < job->count; i++)
+		error = put(job, i);
+	job->result = error ? error : take_root(job);
 	return NULL;
 }
 
 int mirror_compose(const char *const *names, const int *directories, int count, char *error, int error_size)
 {
-	struct composing all = {.names = names, .doing = "making a bind mount of a directory"};
+	struct composing job = {.names = names, .doing = "making a bind mount of a directory"};
 	pthread_t thread;
 
-	for (; all.count < count && all.count < PARTS_MAX && all.result >= 0; all.count += all.result >= 0)
-		all.result = all.mounts[all.count] = copy_mount(directories[all.count], "", 0, NOSUID_NODEV_NOEXEC);
-	if (all.result >= 0 && all.count < count)
-		all.result = -E2BIG;
-	if (all.result >= 0) {
-		int code = pthread_create(&thread, NULL, compose, &all);
+	for (; job.count < count && job.count < PARTS_MAX && job.result >= 0; job.count += job.result >= 0)
+		job.result = job.mounts[job.count] = copy_mount(directories[job.count], "", 0, NOSUID_NODEV_NOEXEC);
+	if (job.result >= 0 && job.count < count)
+		job.result = -E2BIG;
+	if (job.result >= 0) {
+		int code = pthread_create(&thread, NULL, compose, &job);
 
 		if (code)
-			all.result = -code;
+			job.result = -code;
 		else
 			pthread_join(thread, NULL);
 	}
-	for (int i = 0; i < all.count; i++)
-		close(all.mounts[i]);
-	if (all.result < 0)
-		snprintf(error, (size_t)error_size, "%s failed: %s", all.doing, strerror(-all.result));
-	return all.result;
+	for (int i = 0; i < job.count; i++)
+		close(job.mounts[i]);
+	if (job.result < 0)
+		snprintf(error, (size_t)error_size, "%s failed: %s", job.doing, strerror(-job.result));
+	return job.result;
 }

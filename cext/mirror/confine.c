@@ -44,6 +44,7 @@ static const int kept_capabilities[] = {CAP_CHOWN,   CAP_DAC_OVERRIDE, CAP_DAC_R
 					CAP_FSETID,  CAP_MKNOD,	       CAP_SETUID,	    CAP_SETGID,
 					CAP_SETFCAP, CAP_SYS_ADMIN,    CAP_SYS_RESOURCE};
 
+// Drops all capabilities but `kept_capabilities` for good, and sets no_new_privs. 0 or -errno.
 static int drop_capabilities(void)
 {
 	struct __user_cap_header_struct head = {.version = _LINUX_CAPABILITY_VERSION_3};
@@ -104,7 +105,8 @@ static int replace_with_empty(int fd, int empty)
 	return dup3(empty, fd, O_CLOEXEC) < 0 ? -errno : 0;
 }
 
-// -1 if `name` is no number. atoi() would need glibc 2.38 at run time if it was built with that.
+// Parses `name` as a decimal number; -1 if it is none. atoi() would need glibc 2.38 at run time if it was built with
+// that.
 static int number_in(const char *name)
 {
 	int number = 0;
@@ -114,8 +116,9 @@ static int number_in(const char *name)
 	return *name ? -1 : number;
 }
 
-// Inherited descriptors are on the host's mounts. Through such a descriptor the process could change the file's owner,
-// mode and contents, or open the file again in /proc/self/fd.
+// Replaces inherited descriptors by an empty file, except pipes, sockets and the two directories of `config`. They are
+// on the host's mounts: through them the process could change a file's owner, mode and contents, or open the file again
+// in /proc/self/fd.
 static int give_up_files(const struct confine_config *config)
 {
 	AUTO_CLOSE int empty = memfd_create("farmd-nothing", MFD_CLOEXEC);
@@ -153,6 +156,7 @@ struct place { // a path of the host that stays visible in the cage
 	int fd;
 };
 
+// Fills in a place's link target, or a read-only copy of its mount. A missing path is no error.
 static int copy_from_host(struct place *place)
 {
 	ssize_t length = readlink(place->path, place->link, sizeof(place->link) - 1);
@@ -179,6 +183,7 @@ static int make_path(const char *path)
 	return 0;
 }
 
+// Recreates a place in the new root, as a symbolic link or a mount. 0 or -errno.
 static int put_in_cage(const struct place *place)
 {
 	char at[4200];
@@ -197,6 +202,7 @@ static int put_in_cage(const struct place *place)
 	return put_mount(place->fd, at);
 }
 
+// Makes NEW_ROOT the process's root, and detaches the host's file system. 0 or -errno.
 static int enter_root(void)
 {
 	if (mkdir(NEW_ROOT "/tmp", 0700) && errno != EEXIST)
@@ -206,7 +212,7 @@ static int enter_root(void)
 	return 0;
 }
 
-// `readable`: absolute paths, one a line; missing ones are left out.
+// Builds the cage's root file system and enters it. `readable`: absolute paths, one a line; missing ones are left out.
 static int new_root(const char *readable)
 {
 	AUTO_FREE struct place *places = calloc(PLACES, sizeof(*places));

@@ -11,6 +11,7 @@
 #include "../bulk.h"
 #include "datapath.h"
 
+// Starts a thread with all signals blocked but WAKE_SIGNAL. 0 or -errno.
 static int thread_start(pthread_t *thread, void *(*run)(void *), void *context)
 {
 	sigset_t all, before;
@@ -25,6 +26,7 @@ static int thread_start(pthread_t *thread, void *(*run)(void *), void *context)
 	return -error;
 }
 
+// Starts one FUSE worker thread, and waits until it is ready. 0 or -errno.
 static int start_worker(struct mirror *fs)
 {
 	struct worker *worker = calloc(1, sizeof(*worker));
@@ -53,6 +55,7 @@ static int start_worker(struct mirror *fs)
 	return fs->worker_error;
 }
 
+// Initialises the fields, locks and event ring of a new data path. 0 or -errno.
 static int prepare(struct mirror *fs, const struct mirror_config *config)
 {
 	pthread_rwlockattr_t writers_first;
@@ -185,6 +188,7 @@ static void forget_times(struct mirror *fs)
 	fs->times_count = 0;
 }
 
+// Returns 0 if a stream with this id may begin; -EISCONN while paired, -EINVAL if the id is 0 or not new.
 static int check_stream_id(struct mirror *fs, uint64_t stream_id)
 {
 	HOLD_LOCK(&fs->stream_lock);
@@ -269,7 +273,8 @@ void mirror_detach(struct mirror *fs)
 	close_stream(fs);
 }
 
-// Returns the number of the last event that the checkpoint covers. 0: there is no peer.
+// Starts a new round of reports, between two changes. Returns the number of the last event that the checkpoint covers.
+// 0: there is no peer.
 static uint64_t begin_checkpoint(struct mirror *fs)
 {
 	HOLD_WRITE_LOCK(&fs->changes_lock);

@@ -223,12 +223,12 @@ struct worker {
 int events_start(struct event_ring *ring);
 void events_free(struct event_ring *ring);
 uint64_t event_put(struct mirror *fs, const struct mirror_event *event); // returns the event's number
-// event_put() for an event that has only a kind, a code and a text.
+// Reports an event that has only a kind, a code and a text.
 void event_say(struct mirror *fs, int kind, int code, const char *text);
-// The next two functions return `error`. They tell Python if `error` means that this node's disk fails.
-// For the result of a sync:
+// Tells Python that this node's disk fails if a sync has ended with any `error`. Returns `error`.
 int event_after_sync(struct mirror *fs, int error);
-// For the result of a read, a look-up or a change (at most one event a second):
+// Tells Python, at most once a second, that this node's disk fails if a read, a look-up or a change has ended with EIO
+// or EROFS. Returns `error`.
 int event_after_io(struct mirror *fs, int error);
 // Waits for room in the ring, so that the events of the caller's change are not lost.
 void event_wait_room(struct event_ring *ring);
@@ -237,9 +237,9 @@ void event_wait_room(struct event_ring *ring);
 void event_wait(struct event_ring *ring, uint64_t number);
 
 // exclude.c
-// Whether a pattern matches this name. Does not look at `parent->excluded`.
+// Returns whether a pattern matches `name` in `parent`. Does not look at `parent->excluded`.
 bool excluded_name(struct mirror *fs, struct inode *parent, const char *name);
-// Whether a pattern names a path below `name`. If so, a move from or to `name` would change what is excluded.
+// Returns whether a pattern names a path below `name`. If so, a move from or to `name` would change what is excluded.
 bool excluded_below(struct mirror *fs, struct inode *parent, const char *name);
 
 // tree.c: names as of the last frame in the stream. stream_lock held.
@@ -270,8 +270,8 @@ struct change {
 };
 // Sends the change if there is a peer and the inode is not excluded. May delay the reply of `change->op`, or fail it.
 void stream_change(struct mirror *fs, struct change *change);
-// Whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its fid.
-// False for an excluded file, and while no peer is attached.
+// Returns whether the peer cannot be told about this file: the file has no known name, and the peer has not learned its
+// fid. False for an excluded file, and while no peer is attached.
 bool stream_lacks(struct mirror *fs, const struct inode *inode);
 // The caller of the remaining functions of stream.c must hold stream_lock.
 void stream_change_locked(struct mirror *fs, struct change *change);
@@ -291,18 +291,19 @@ void drop_peer(struct mirror *fs, int code, const char *why);
 // These two convert between an inode and its FUSE node id.
 struct inode *inode_of(struct mirror *fs, uint64_t id);
 uint64_t inode_id(const struct mirror *fs, const struct inode *inode);
-// The inode number that programs see: `ino`, made distinct for each directory of the mirror (../parts.h).
+// Returns the inode number that programs see: `ino`, made distinct for each directory of the mirror (../parts.h).
 uint64_t inode_ino(int part, uint64_t ino);
-// The inode's *stripe*: one of 256 locks that all inodes share. It gives the frames of two conflicting operations the
-// order in which this node carried the operations out.
-// Held for reading by: a write, the removal of the file's name, and O_TMPFILE (which takes its directory's stripe).
-// Held for writing by: copy_file_range, fallocate, setattr, and changes of extended attributes.
+// Returns the inode's *stripe*: one of 256 locks that all inodes share. It gives the frames of two conflicting
+// operations the order in which this node carried the operations out. Held for reading by: a write, the removal of the
+// file's name, and O_TMPFILE (which takes its directory's stripe). Held for writing by: copy_file_range, fallocate,
+// setattr, and changes of extended attributes.
 pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode);
-// The inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is always needed.
-// Adds 1 to the inode's `lookups`. The caller must name the inode in a reply to the kernel, or call inode_forget().
+// Finds or makes the inode of `fd`, which is `name` in `parent`. `name` is NULL if the inode has none; `parent` is
+// always needed. Adds 1 to the inode's `lookups`. The caller must name the inode in a reply to the kernel, or call
+// inode_forget().
 int inode_from_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		  struct inode **out);
-// The same for an O_PATH descriptor, which it takes over.
+// Does as inode_from_fd() for an O_PATH descriptor, and takes the descriptor over.
 int inode_take_path_fd(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st,
 		       struct inode **out);
 // Subtracts `forgotten` from the inode's count of look-ups. Returns the new count.
@@ -310,9 +311,9 @@ uint64_t inode_subtract_lookups(struct mirror *fs, struct inode *inode, uint64_t
 // Frees the inode if neither the kernel nor the data path uses it any more, then its parents likewise. stream_lock
 // held.
 void inode_retire(struct mirror *fs, struct inode *inode);
-// A descriptor of the inode for one operation, or -errno. inode_put() gives it back.
+// Returns a descriptor of the inode for one operation, or -errno. inode_put() gives it back.
 int inode_get(struct mirror *fs, struct inode *inode);
-// The same for reading a file, or for reading and writing it.
+// Returns a descriptor for reading the file, and with `writes` also for writing it; or -errno. See inode_put().
 int inode_open(struct mirror *fs, struct inode *inode, bool writes);
 void inode_put(struct inode *inode, int fd);
 // Keeps an inode open that is about to lose a name. That may be its last name, and programs may have it open.
@@ -333,7 +334,7 @@ void inode_forget(struct mirror *fs, struct inode *inode, uint64_t count);
 
 // op.c
 struct op *op_new(struct worker *worker); // the caller must call op_done() once. NULL: no memory
-// One of the things for which the reply waits is done, or failed with `error`. The last call replies and frees the op.
+// Marks one step for which the reply waits as done, or as failed with `error`. The last call replies and frees the op.
 void op_done(struct mirror *fs, struct op *op, int error);
 void reply(struct worker *worker, int error, const void *data, size_t size);
 
@@ -364,7 +365,7 @@ struct change_plan {
 // Waits while changes are frozen, and until the activity log names what the change may touch. Then calls plan->make.
 // The kernel gets a reply in any case. False: the change was refused, and plan->make was not called.
 bool change_run(struct worker *worker, const struct change_plan *plan);
-// The same for a change of names in the request's directory.
+// Calls change_run() for a change of names in the request's directory.
 void change_names(struct worker *worker, change_maker *make, void *context);
 
 // peer.c

@@ -27,6 +27,7 @@ static const uint32_t wanted = FUSE_ASYNC_READ | FUSE_BIG_WRITES | FUSE_DONT_MAS
 			       FUSE_ABORT_ERROR | FUSE_MAX_PAGES | FUSE_CACHE_SYMLINKS | FUSE_EXPLICIT_INVAL_DATA |
 			       FUSE_HANDLE_KILLPRIV_V2 | FUSE_SETXATTR_EXT;
 
+// Answers the kernel's FUSE_INIT. Returns 0 or -errno; -EPROTO if its protocol is older than 7.33.
 static int shake_hands(struct mirror *fs, char *buffer)
 {
 	ssize_t size = read(fs->device, buffer, REQUEST_BUFFER_BYTES);
@@ -54,14 +55,15 @@ static int shake_hands(struct mirror *fs, char *buffer)
 	return write(fs->device, &out, sizeof(out)) < 0 ? -errno : 0;
 }
 
-// The id of the uppermost mount at `path`, or 0. Does not ask the file system itself, which may no longer answer.
+// Returns the id of the uppermost mount at `path`, or 0. Does not ask the file system itself, which may no longer
+// answer.
 static uint64_t mount_at(const char *path)
 {
-	struct statx found;
+	struct statx stx;
 
-	if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT | AT_SYMLINK_NOFOLLOW, STATX_MNT_ID, &found))
+	if (statx(AT_FDCWD, path, AT_STATX_DONT_SYNC | AT_NO_AUTOMOUNT | AT_SYMLINK_NOFOLLOW, STATX_MNT_ID, &stx))
 		return 0;
-	return found.stx_mask & STATX_MNT_ID ? found.stx_mnt_id : 0;
+	return stx.stx_mask & STATX_MNT_ID ? stx.stx_mnt_id : 0;
 }
 
 int device_unmount(struct mirror *fs, int flags)
@@ -74,7 +76,8 @@ int device_unmount(struct mirror *fs, int flags)
 	return 0;
 }
 
-// Without a context SELinux calls every file of a FUSE mount fusefs_t, which confined services may not use.
+// Mounts the FUSE file system, with `label` as its SELinux context if that is not NULL. Without a context SELinux calls
+// every file of a FUSE mount fusefs_t, which confined services may not use.
 static int mount_fuse(const struct mirror *fs, const char *label)
 {
 	AUTO_FREE char *options = NULL;
@@ -117,7 +120,7 @@ int device_mount(struct mirror *fs, char *error, int error_size)
 	return code;
 }
 
-// Another descriptor of the mount, for one worker. A reply must use the descriptor that delivered the request.
+// Opens another descriptor of the mount, for one worker. A reply must use the descriptor that delivered the request.
 int device_clone(struct mirror *fs)
 {
 	uint32_t master = (uint32_t)fs->device;
@@ -147,10 +150,10 @@ static void do_forget(struct worker *worker)
 static void do_batch_forget(struct worker *worker)
 {
 	const struct fuse_batch_forget_in *batch = (const void *)worker->body;
-	const struct fuse_forget_one *one = (const void *)(batch + 1);
+	const struct fuse_forget_one *forgets = (const void *)(batch + 1);
 
 	for (uint32_t i = 0; i < batch->count; i++)
-		inode_forget(worker->fs, inode_of(worker->fs, one[i].nodeid), one[i].nlookup);
+		inode_forget(worker->fs, inode_of(worker->fs, forgets[i].nodeid), forgets[i].nlookup);
 }
 
 static void do_nothing(struct worker *worker)
@@ -200,6 +203,7 @@ static handler *const handlers[] = {
     [FUSE_FSYNCDIR] = do_fsyncdir,
 };
 
+// Calls the handler of the worker's request, or replies ENOSYS.
 static void serve(struct worker *worker)
 {
 	uint32_t opcode = worker->in->opcode;
@@ -211,6 +215,7 @@ static void serve(struct worker *worker)
 		reply(worker, -ENOSYS, NULL, 0);
 }
 
+// Points the worker at a request that it has read, and serves that request.
 static void dispatch(struct worker *worker, char *request, size_t size)
 {
 	worker->in = (struct fuse_in_header *)request;
@@ -222,7 +227,7 @@ static void dispatch(struct worker *worker, char *request, size_t size)
 	serve(worker);
 }
 
-// The handler of WAKE_SIGNAL does nothing: the signal only has to interrupt read().
+// Handles WAKE_SIGNAL by doing nothing: the signal only has to interrupt read().
 static void wake(int number)
 {
 	(void)number;
@@ -243,6 +248,7 @@ void device_stop_workers(struct mirror *fs)
 		}
 }
 
+// Reads and serves FUSE requests until the mount ends or the threads must end. The body of a worker thread.
 void *device_worker(void *context)
 {
 	struct worker *worker = context;

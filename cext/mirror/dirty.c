@@ -58,7 +58,7 @@ static void measure_file(struct mirror *fs, struct inode *inode)
 	inode_put(inode, fd);
 }
 
-// Whether the event of its directory covers this file. `*grew`: this change makes the file too large for that.
+// Returns whether the event of its directory covers this file. `*grew`: this change makes the file too large for that.
 static bool is_small(struct mirror *fs, struct inode *inode, uint64_t end, bool *grew)
 {
 	if (S_ISDIR(inode->mode) || !inode->parent || !inode->name)
@@ -70,6 +70,7 @@ static bool is_small(struct mirror *fs, struct inode *inode, uint64_t end, bool 
 	return !inode->large;
 }
 
+// Reports an event about `inode`, with its directory and name if they are known. Returns the event's number.
 static uint64_t put_event(struct mirror *fs, int kind, struct inode *inode, bool waits, uint64_t offset,
 			  uint64_t length)
 {
@@ -83,6 +84,7 @@ static uint64_t put_event(struct mirror *fs, int kind, struct inode *inode, bool
 	return event_put(fs, &event);
 }
 
+// Reports a range of a file, rounded to coarse or fine extents, unless all of them are reported in this round.
 static void report_range_once(struct mirror *fs, struct inode *inode, bool coarse, uint64_t offset, uint64_t length)
 {
 	int shift = coarse ? COARSE_SHIFT : FINE_SHIFT;
@@ -92,6 +94,7 @@ static void report_range_once(struct mirror *fs, struct inode *inode, bool coars
 		put_event(fs, MIRROR_EVENT_DATA, inode, coarse, first << shift, (last - first + 1) << shift);
 }
 
+// Reports an inode's names, attributes or whole file, as `kind` says, unless that is reported in this round.
 static void report_once(struct mirror *fs, int kind, struct inode *inode, bool coarse)
 {
 	struct reported *reported = &inode->reported[coarse];
@@ -104,6 +107,7 @@ static void report_once(struct mirror *fs, int kind, struct inode *inode, bool c
 	*is_reported = true;
 }
 
+// Reports a change as a range, or, if it has none or exceeds MANY_BYTES, by an event for the whole inode.
 static void report_by_kind(struct mirror *fs, int kind, struct inode *inode, bool coarse, uint64_t offset,
 			   uint64_t length)
 {
@@ -145,7 +149,8 @@ static uint64_t lock_and_report(struct mirror *fs, int kind, struct inode *inode
 	return report_change(fs, kind, inode, offset, length);
 }
 
-// When the mirror stops, event_wait() returns although the event may not be durable. So no change may begin any more.
+// Returns -ESHUTDOWN if the mirror stops, else 0. event_wait() then returns although the event may not be durable, so
+// no change may begin any more.
 static int refuse_if_stopping(struct mirror *fs)
 {
 	return atomic_load(&fs->stopping) ? -ESHUTDOWN : 0;
@@ -157,8 +162,8 @@ int dirty_report(struct mirror *fs, int kind, struct inode *inode, uint64_t offs
 	return refuse_if_stopping(fs);
 }
 
-// An excluded name changes, and with it the time of its directory. While the peer is away, this reports that time, so
-// that a resync sends it.
+// Reports a directory's attributes while the peer is away, so that a resync sends its time. For the change of an
+// excluded name, which changes that time, too.
 static void report_directory_times(struct mirror *fs, struct inode *dir)
 {
 	HOLD_LOCK(&fs->stream_lock);
@@ -202,10 +207,10 @@ int dirty_link(struct mirror *fs, struct inode *dir, const char *name, struct in
 	return dirty_name(fs, dir, name, false);
 }
 
-// `name` is about to be removed, or (`is_renamed`) to be the source or target of a rename. If it names a directory,
-// this only sets `*deep`. Any other file is reported as a whole if it has further names. A regular file is also
-// reported as a whole if it is above 1 MiB, or if `is_renamed`. For a small file that is only a fine event; its
-// directory's event is the coarse one. 0 or -errno.
+// Reports the file whose `name` is about to be removed, or (`is_renamed`) to be the source or target of a rename. If it
+// names a directory, this only sets `*deep`. Any other file is reported as a whole if it has further names. A regular
+// file is also reported as a whole if it is above 1 MiB, or if `is_renamed`. For a small file that is only a fine
+// event; its directory's event is the coarse one. 0 or -errno.
 static int report_file_at(struct mirror *fs, struct inode *dir, const char *name, bool is_renamed, bool *deep)
 {
 	int at = inode_get(fs, dir), fd = at < 0 ? at : inode_lookup(at, name, O_PATH);
@@ -230,8 +235,8 @@ static bool is_paired(struct mirror *fs)
 	return fs->state == MIRROR_PAIRED;
 }
 
-// Whether the file with this name has at most SMALL_BYTES. Only calls fstatat() on the file, so that removing small
-// files stays cheap. False if that call fails.
+// Returns whether the file with this name has at most SMALL_BYTES. Only calls fstatat() on the file, so that removing
+// small files stays cheap. False if that call fails.
 static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 {
 	int at = inode_get(fs, dir);
@@ -242,9 +247,10 @@ static bool is_small_at(struct mirror *fs, struct inode *dir, const char *name)
 	return small;
 }
 
-// A file above 1 MiB is reported before it is removed. Else: 1. A program removes it and writes another of the same
-// name and size, which the peer gets. 2. A power loss brings the old file back here. 3. The log names only the
-// directory, so a resync compares only the sizes of the two files, and takes them for equal.
+// Reports that `name` is about to be removed. A file above 1 MiB is reported as a whole first. Else: 1. A program
+// removes it and writes another of the same name and size, which the peer gets. 2. A power loss brings the old file
+// back here. 3. The log names only the directory, so a resync compares only the sizes of the two files, and takes them
+// for equal.
 //
 // A resync addresses a file by one name. If a program removes that name during the resync, the resync may skip the
 // file, or write another file's contents into it. So while the peer is away, a file that loses one of several names is

@@ -25,12 +25,14 @@ void events_free(struct event_ring *ring)
 	free(ring->slots);
 }
 
+// Wakes Python through the ring's eventfd.
 static void make_readable(struct event_ring *ring)
 {
 	if (write(ring->fd, &(uint64_t){1}, sizeof(uint64_t)) < 0)
 		return; // the eventfd's counter is full, so it is readable already
 }
 
+// Puts an event into the ring, or an overflow event if the ring is full. Returns the event's number.
 static uint64_t append(struct event_ring *ring, const struct mirror_event *event)
 {
 	static const struct mirror_event overflow = {.kind = MIRROR_EVENT_OVERFLOW};

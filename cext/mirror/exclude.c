@@ -11,8 +11,8 @@ static void path_of(struct mirror *fs, struct inode *inode, const char *name, ch
 	size_t at = 0, len = strlen(name);
 
 	HOLD_LOCK(&fs->stream_lock);
-	for (const struct inode *each = inode; each != fs->root && each->name; each = each->parent)
-		at += strlen(each->name) + 1;
+	for (const struct inode *ancestor = inode; ancestor != fs->root && ancestor->name; ancestor = ancestor->parent)
+		at += strlen(ancestor->name) + 1;
 	for (; at + len >= room; inode = inode->parent)
 		at -= strlen(inode->name) + 1;
 	memcpy(path + at, name, len + 1);
@@ -24,15 +24,16 @@ static void path_of(struct mirror *fs, struct inode *inode, const char *name, ch
 	}
 }
 
+// Applies `matcher` to the mirror's patterns and the path of `name` in `parent`. False if there are no patterns.
 static bool ask(struct mirror *fs, struct inode *parent, const char *name,
-		bool (*about)(const char *patterns, const char *path))
+		bool (*matcher)(const char *patterns, const char *path))
 {
 	char path[EXCLUDE_PATH_BYTES];
 
 	if (!*fs->patterns)
 		return false;
 	path_of(fs, parent, name, path, sizeof(path));
-	return about(fs->patterns, path);
+	return matcher(fs->patterns, path);
 }
 
 bool excluded_name(struct mirror *fs, struct inode *parent, const char *name)

@@ -5,6 +5,7 @@
 #include <string.h>
 #include "extents.h"
 
+// Returns the slot of the word `number`, or the free slot where that word belongs.
 static struct extent_word *find(const struct extent_set *set, uint64_t number)
 {
 	uint32_t at = (uint32_t)(number * 0x9e3779b97f4a7c15u >> 32);
@@ -14,7 +15,7 @@ static struct extent_word *find(const struct extent_set *set, uint64_t number)
 	return &set->words[at & (set->room - 1)];
 }
 
-// Keeps half of the table free. False: no memory.
+// Grows the table, so that half of it stays free after one more word. False: no memory.
 static bool make_room(struct extent_set *set)
 {
 	struct extent_set wider = {.room = set->room ? 2 * set->room : 2, .used = set->used};

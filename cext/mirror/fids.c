@@ -6,6 +6,7 @@
 #include <unistd.h>
 #include "receiver.h"
 
+// Returns the head of the hash chain for `fid`.
 static struct bound_inode **slot(struct receiver *receiver, uint64_t fid)
 {
 	return &receiver->table[fid % FID_BUCKETS];

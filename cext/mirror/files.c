@@ -16,7 +16,8 @@
 #define ALWAYS_FITS_BYTES (1ull << 32)	// every file system holds files of this size
 #define NEARLY_FULL_BYTES (64ull << 20) // a disk with fewer free bytes counts as nearly full
 
-// 0 if the file may grow to `end` bytes. -EFBIG if that is more than MAX_SIZE, or more than its file system allows.
+// Returns 0 if the file may grow to `end` bytes. -EFBIG if that is more than MAX_SIZE, or more than its file system
+// allows.
 static int check_size(int fd, uint64_t end)
 {
 	if (end <= ALWAYS_FITS_BYTES)
@@ -55,8 +56,8 @@ void do_read(struct worker *worker)
 	      got < 0 ? 0 : (size_t)got);
 }
 
-// Whether the file's group is the caller's own. If so, clear_setid_bits() keeps the set-group-ID bit of a file without
-// S_IXGRP. The caller's supplementary groups do not count, because the request does not name them.
+// Returns whether the file's group is the caller's own. If so, clear_setid_bits() keeps the set-group-ID bit of a file
+// without S_IXGRP. The caller's supplementary groups do not count, because the request does not name them.
 static bool in_group(struct worker *worker, int fd)
 {
 	struct stat st;
@@ -83,6 +84,7 @@ void clear_setid_bits(struct worker *worker, struct inode *inode)
 	inode_put(inode, fd);
 }
 
+// Sends written data to the peer in frames of at most WIRE_CHUNK. `op` may wait for the last frame.
 static void send_data(struct mirror *fs, struct inode *inode, uint64_t offset, const char *data, size_t size,
 		      struct op *op)
 {
@@ -102,9 +104,10 @@ static void send_data(struct mirror *fs, struct inode *inode, uint64_t offset, c
 	}
 }
 
-static bool overlaps(const struct writing *one, const struct writing *list)
+// Returns whether `range` overlaps a write to the same file in `list`.
+static bool overlaps(const struct writing *range, const struct writing *list)
 {
-	while (list && (list->inode != one->inode || list->end <= one->offset || one->end <= list->offset))
+	while (list && (list->inode != range->inode || list->end <= range->offset || range->end <= list->offset))
 		list = list->next;
 	return list;
 }
@@ -120,6 +123,7 @@ static void begin_writing(struct mirror *fs, struct writing *writing)
 	fs->writings = writing;
 }
 
+// Takes a write off the list of running writes, and wakes the workers that wait for its bytes.
 static void end_writing(struct mirror *fs, const struct writing *writing)
 {
 	struct writing **at = &fs->writings;
@@ -131,7 +135,7 @@ static void end_writing(struct mirror *fs, const struct writing *writing)
 	pthread_cond_broadcast(&fs->writings_wake);
 }
 
-// The local write failed, but the peer has the data already. Sends the peer what the local file really holds.
+// Sends the peer what the local file really holds, after a local write has failed whose data the peer has already.
 static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t offset, size_t size)
 {
 	AUTO_FREE char *data = bulk_alloc(size ? size : 1);
@@ -156,11 +160,12 @@ static void mend_peer(struct mirror *fs, struct inode *inode, int fd, uint64_t o
 	}
 }
 
+// Returns whether the file system of `fd` has less than NEARLY_FULL_BYTES free.
 static bool has_little_room(int fd)
 {
-	struct statfs found;
+	struct statfs usage;
 
-	return !fstatfs(fd, &found) && (uint64_t)found.f_bfree * (uint64_t)found.f_bsize < NEARLY_FULL_BYTES;
+	return !fstatfs(fd, &usage) && (uint64_t)usage.f_bfree * (uint64_t)usage.f_bsize < NEARLY_FULL_BYTES;
 }
 
 // Writes here and at the peer. Returns how many bytes were written; if not all, `*error` says why.
@@ -195,9 +200,10 @@ static size_t write_both(struct mirror *fs, struct inode *inode, int fd, const s
 	return done;
 }
 
-// The first sync after the mount syncs the whole file system: after a takeover a database relies on files that this
-// node received as secondary, and does not sync them itself. The sync of an excluded file, such as PostgreSQL's
-// postmaster.pid, syncs only that file: the next sync of a replicated file is then the first. 0 or -errno.
+// Syncs a file to this node's disk. The first sync after the mount syncs the whole file system: after a takeover a
+// database relies on files that this node received as secondary, and does not sync them itself. The sync of an excluded
+// file, such as PostgreSQL's postmaster.pid, syncs only that file: the next sync of a replicated file is then the
+// first. 0 or -errno.
 static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool data_only)
 {
 	if (!inode->excluded && !atomic_load(&fs->synced)) {
@@ -210,8 +216,8 @@ static int sync_here(struct mirror *fs, const struct inode *inode, int fd, bool 
 	return (data_only ? fdatasync(fd) : fsync(fd)) ? -errno : 0;
 }
 
-// The peer starts its sync first, so that both disks work at the same time. Calls inode_put() for `fd`, which
-// may be -errno. Returns 0 or -errno.
+// Syncs a file on both nodes. The peer starts its sync first, so that both disks work at the same time. Calls
+// inode_put() for `fd`, which may be -errno. Returns 0 or -errno.
 static int sync_both(struct mirror *fs, struct inode *inode, int fd, bool data_only, struct op *op)
 {
 	struct change change = {.frame = {.op = WIRE_SYNC, .flags = data_only ? WIRE_DATA_ONLY : 0},
@@ -232,6 +238,7 @@ static int sync_both(struct mirror *fs, struct inode *inode, int fd, bool data_o
 	return error;
 }
 
+// Syncs the file of a direct write with O_DSYNC or O_SYNC on both nodes. The last step of that write.
 static int sync_written(struct worker *worker, struct op *op)
 {
 	const struct fuse_write_in *in = (const void *)worker->body;
@@ -240,6 +247,7 @@ static int sync_written(struct worker *worker, struct op *op)
 	return sync_both(worker->fs, inode, inode_open(worker->fs, inode, false), (in->flags & O_SYNC) != O_SYNC, op);
 }
 
+// Carries out a write request on both nodes, and puts the count into the reply. A change_maker.
 static int write_data(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -269,8 +277,8 @@ void do_write(struct worker *worker)
 	change_data(worker, inode_of(worker->fs, worker->in->nodeid), in->offset, in->size, write_data);
 }
 
-// Calls inode_put() before it replies. Otherwise: 1. The program gets the reply and deletes the file, and the inode is
-// freed. 2. inode_put() uses the freed inode.
+// Answers an fsync request for a file or a directory. Calls inode_put() before it replies. Otherwise: 1. The program
+// gets the reply and deletes the file, and the inode is freed. 2. inode_put() uses the freed inode.
 static void sync_inode(struct worker *worker, struct inode *inode, int fd)
 {
 	bool data_only = ((const struct fuse_fsync_in *)worker->body)->fsync_flags & FUSE_FSYNC_FDATASYNC;

@@ -37,16 +37,16 @@ union kernel_handle {
 
 int handle_of(int fd, int part, struct mirror_handle *handle)
 {
-	union kernel_handle found;
+	union kernel_handle raw;
 	int mount;
 
-	found.head.handle_bytes = HANDLE_BYTES;
-	if (name_to_handle_at(fd, "", &found.head, &mount, AT_EMPTY_PATH))
+	raw.head.handle_bytes = HANDLE_BYTES;
+	if (name_to_handle_at(fd, "", &raw.head, &mount, AT_EMPTY_PATH))
 		return -errno;
-	handle->type = (uint32_t)found.head.handle_type | (uint32_t)part << PART_SHIFT;
-	handle->size = found.head.handle_bytes;
+	handle->type = (uint32_t)raw.head.handle_type | (uint32_t)part << PART_SHIFT;
+	handle->size = raw.head.handle_bytes;
 	memset(handle->bytes, 0, sizeof(handle->bytes));
-	memcpy(handle->bytes, found.head.f_handle, handle->size);
+	memcpy(handle->bytes, raw.head.f_handle, handle->size);
 	return 0;
 }
 
@@ -155,6 +155,7 @@ void inode_act_as(uid_t uid, gid_t gid, mode_t mask)
 	acting_umask = mask;
 }
 
+// Makes the system call that creates an inode for the wire operation `op`. 0 or -errno.
 static int make(int dir, int op, const char *name, const char *target, uint32_t mode, uint32_t rdev, int *fd)
 {
 	switch (op) {

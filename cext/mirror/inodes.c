@@ -17,6 +17,7 @@
 // truncated and written again, and XFS frees the space that it reserved.
 #define KEEP_AFTER_USES 8
 
+// Returns the bucket of an inode number in fs->table.
 static uint64_t slot_of(uint64_t ino)
 {
 	return (ino * 0x9e3779b97f4a7c15u) >> (64 - INODE_BUCKET_BITS);
@@ -37,15 +38,16 @@ pthread_rwlock_t *inode_stripe(struct mirror *fs, const struct inode *inode)
 	return &fs->stripes[inode->fid % STRIPES];
 }
 
-// The inode number that programs see. Inodes of two parts (../parts.h) may have the same number in their own file
-// systems, so the part goes into the uppermost bits, which no file system uses.
+// Returns the inode number that programs see. Inodes of two parts (../parts.h) may have the same number in their own
+// file systems, so the part goes into the uppermost bits, which no file system uses.
 uint64_t inode_ino(int part, uint64_t ino)
 {
 	return part > 1 ? ino ^ (uint64_t)(part - 1) << 56 : ino;
 }
 
-// A file with two hard links, one excluded and one replicated, gets a struct inode for each. With a shared one, the
-// link that was used first would decide for both, and the peer might never get writes through the replicated link.
+// Returns the known inode with this number and handle, or NULL. A file with two hard links, one excluded and one
+// replicated, gets a struct inode for each. With a shared one, the link that was used first would decide for both, and
+// the peer might never get writes through the replicated link.
 static struct inode *find(struct mirror *fs, uint64_t ino, const struct mirror_handle *handle, bool excluded)
 {
 	struct inode *inode = fs->table[slot_of(ino)];
@@ -56,6 +58,7 @@ static struct inode *find(struct mirror *fs, uint64_t ino, const struct mirror_h
 	return inode;
 }
 
+// Allocates an inode with a new fid, and adds it to the table. NULL: no memory.
 static struct inode *make(struct mirror *fs, const struct mirror_handle *handle, const struct stat *st)
 {
 	struct inode *inode = calloc(1, sizeof(*inode));
@@ -74,7 +77,7 @@ static struct inode *make(struct mirror *fs, const struct mirror_handle *handle,
 	return inode;
 }
 
-// Counts a look-up of the inode. `*fresh`: the inode was not in the table yet.
+// Finds or makes an inode, and counts a look-up of it. `*fresh`: the inode was not in the table yet.
 static struct inode *find_or_make(struct mirror *fs, const struct mirror_handle *handle, const struct stat *st,
 				  bool excluded, bool *fresh)
 {
@@ -92,6 +95,7 @@ static struct inode *find_or_make(struct mirror *fs, const struct mirror_handle 
 	return inode;
 }
 
+// Finds or makes the inode of `fd`, counts a look-up, and records `name` if the inode has none. 0 or -errno.
 static int look_up(struct mirror *fs, struct inode *parent, const char *name, int fd, struct stat *st, bool *fresh,
 		   struct inode **out)
 {
@@ -146,6 +150,7 @@ int inode_take_path_fd(struct mirror *fs, struct inode *parent, const char *name
 	return error;
 }
 
+// Takes an inode out of the table, closes its descriptor and frees it.
 static void destroy(struct mirror *fs, struct inode *inode)
 {
 	struct inode **at = &fs->table[slot_of(inode->ino)];

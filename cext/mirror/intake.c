@@ -23,7 +23,7 @@ int receiver_fail(struct receiver *receiver, int code, const char *why)
 	return -code;
 }
 
-// `wrong` is a text of wire_check() or wire_check_payload().
+// Fails the stream with EBADMSG. `wrong` is a text of wire_check() or wire_check_payload().
 static int refuse_frame(struct receiver *receiver, const char *wrong)
 {
 	char why[160];
@@ -32,6 +32,7 @@ static int refuse_frame(struct receiver *receiver, const char *wrong)
 	return receiver_fail(receiver, EBADMSG, why);
 }
 
+// Tells the primary that all frames so far are applied, unless it was told already. 0 or -errno.
 static int acknowledge(struct receiver *receiver, struct intake *intake)
 {
 	intake->ack_wanted = false;
@@ -42,7 +43,7 @@ static int acknowledge(struct receiver *receiver, struct intake *intake)
 	return send_ack(receiver, ACK_APPLIED, receiver->result->seq, 0, 0);
 }
 
-// Whether to acknowledge the frame as soon as it is applied. A sync gets its own ack when the disk has done it.
+// Returns whether to acknowledge the frame as soon as it is applied. A sync gets its own ack when the disk has done it.
 static bool wants_ack(const struct frame *frame)
 {
 	return frame->flags & WIRE_WANT_ACK && frame->op != WIRE_SYNC && frame->op != WIRE_SYNCFS;
@@ -53,7 +54,7 @@ static bool is_full(int error)
 	return error == -ENOSPC || error == -EDQUOT;
 }
 
-// Waits up to 200 ms. True: the primary has closed the connection, or this process is to end.
+// Waits up to 200 ms, and returns whether the primary has closed the connection or this process is to end.
 static bool is_over(struct receiver *receiver)
 {
 	struct pollfd waiting[2] = {{.fd = receiver->transport.fd, .events = POLLRDHUP},
@@ -79,6 +80,7 @@ static int apply_when_room(struct receiver *receiver, struct intake *intake, con
 	return error;
 }
 
+// Checks one frame's payload and applies the frame. A failure to apply it is sent to the primary, and ends the stream.
 static int apply_one(struct receiver *receiver, struct intake *intake, const struct frame *frame, const char *payload)
 {
 	const char *wrong = wire_check_payload(frame, payload, receiver->config->stream_id);
@@ -102,6 +104,7 @@ static int apply_one(struct receiver *receiver, struct intake *intake, const str
 	return 0;
 }
 
+// Checks and applies all whole frames in the buffer, and acknowledges them if that is due. 0 or -errno.
 static int apply_all(struct receiver *receiver, struct intake *intake)
 {
 	while (intake->end - intake->start >= sizeof(struct frame)) {
@@ -127,7 +130,8 @@ static int apply_all(struct receiver *receiver, struct intake *intake)
 	return 0;
 }
 
-// Nothing has arrived: waits, and after 2 ms acknowledges what was applied. 1 to go on, 0 if asked to end, else -errno.
+// Waits for more of the stream, and after 2 ms without any acknowledges what was applied. Returns 1 to go on, 0 if
+// asked to end, else -errno.
 static int wait_for_more(struct receiver *receiver, struct intake *intake)
 {
 	struct pollfd waiting[2] = {{.fd = receiver->transport.fd, .events = POLLIN},
@@ -144,8 +148,8 @@ static int wait_for_more(struct receiver *receiver, struct intake *intake)
 	return 1;
 }
 
-// 1 to go on, 0 at the end of the stream, -EAGAIN if nothing has arrived. Another negative number: the stream has
-// failed, and receiver->result says why.
+// Reads from the primary once, and applies the whole frames. Returns 1 to go on, 0 at the end of the stream, -EAGAIN if
+// nothing has arrived. Another negative number: the stream has failed, and receiver->result says why.
 static int take_in(struct receiver *receiver, struct intake *intake)
 {
 	size_t room;

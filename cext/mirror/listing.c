@@ -75,6 +75,7 @@ static ssize_t fill(struct worker *worker, int dir, bool plus, char *out, size_t
 	}
 }
 
+// Answers a request to read a directory; with `plus`, each entry has its attributes.
 static void list(struct worker *worker, bool plus)
 {
 	const struct fuse_read_in *in = (const void *)worker->body;

@@ -21,6 +21,7 @@ static int link_locally(struct mirror *fs, struct inode *inode, int dir, const c
 	return error;
 }
 
+// Makes a hard link locally, sends it, and puts the entry into the reply. 0 or -errno.
 static int make_link(struct worker *worker, struct inode *parent, struct inode *inode, const char *name, struct op *op)
 {
 	struct mirror *fs = worker->fs;
@@ -55,6 +56,7 @@ static int make_link(struct worker *worker, struct inode *parent, struct inode *
 	return error;
 }
 
+// Reports a new hard link to the activity log, and makes it. A change_maker; `context` is the linked inode.
 static int add_name(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	const struct fuse_link_in *in = (const void *)worker->body;
@@ -73,7 +75,7 @@ void do_link(struct worker *worker)
 	change_names(worker, add_name, inode_of(worker->fs, in->oldnodeid));
 }
 
-// The file is about to lose this name. Keeps it open, because a program may be using it. Returns the file's
+// Keeps the file open that is about to lose `name`, because a program may be using it. Returns the file's
 // inode_stripe(), or the parent's if the file is unknown. The caller holds that lock while it sends the removal, so
 // that a copy_file_range that is reading this file sends its frame first.
 static pthread_rwlock_t *keep_open(struct mirror *fs, struct inode *parent, const char *name)
@@ -98,6 +100,7 @@ static void bind_survivor(struct mirror *fs, struct inode *inode)
 		stream_bind(fs, inode);
 }
 
+// Sends an unlink or rmdir unless the name is excluded, and forgets the name.
 static void send_removal(struct mirror *fs, struct inode *parent, const char *name, int wire, struct op *op)
 {
 	struct change change = {
@@ -118,6 +121,7 @@ static void send_removal(struct mirror *fs, struct inode *parent, const char *na
 	times_note(fs, parent);
 }
 
+// Reports, makes and sends an unlink or rmdir. A change_maker; `context` says whether the name is a directory.
 static int remove_name(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -167,6 +171,7 @@ static int move_locally(struct mirror *fs, const struct move *move)
 	return error;
 }
 
+// Sends a rename unless the name is excluded, and updates the names that the data path knows.
 static void send_move(struct mirror *fs, const struct move *move, struct op *op)
 {
 	struct change change = {.frame = {.op = WIRE_RENAME, .mode = move->flags},
@@ -203,7 +208,7 @@ static void send_move(struct mirror *fs, const struct move *move, struct op *op)
 		times_note(fs, target);
 }
 
-// Whether the move would change what is excluded.
+// Returns whether the move would change what is excluded.
 static bool crosses_exclusion(struct mirror *fs, const struct move *move)
 {
 	bool before = move->from->excluded || excluded_name(fs, move->from, move->name);
@@ -213,6 +218,7 @@ static bool crosses_exclusion(struct mirror *fs, const struct move *move)
 	       excluded_below(fs, move->to, move->new_name);
 }
 
+// Reports, makes and sends a rename; -EXDEV if it would change what is excluded. A change_maker.
 static int make_move(struct worker *worker, struct inode *from, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -235,6 +241,7 @@ static int make_move(struct worker *worker, struct inode *from, struct op *op, v
 	return 0;
 }
 
+// Answers a rename request. `names` holds the old name and the new one, each ended by a zero byte.
 static void rename_names(struct worker *worker, uint64_t new_dir, uint32_t flags, const char *names)
 {
 	struct mirror *fs = worker->fs;

@@ -31,8 +31,8 @@ void fill_attr(struct fuse_attr *attr, const struct stat *st)
 	};
 }
 
-// The kernel may cache names and attributes forever, because every change to the backing directory comes through this
-// mount.
+// Fills in the kernel's entry for `inode`; NULL stands for a missing name. The kernel may cache names and attributes
+// forever, because every change to the backing directory comes through this mount.
 void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *inode, const struct stat *st)
 {
 	*out = (struct fuse_entry_out){.entry_valid = FOREVER_S, .attr_valid = FOREVER_S};
@@ -41,6 +41,7 @@ void fill_entry(struct mirror *fs, struct fuse_entry_out *out, struct inode *ino
 		fill_attr(&out->attr, st);
 }
 
+// Looks up `name` in `parent`, whose descriptor is `dir`, and counts the look-up. 0 or -errno.
 static int look(struct mirror *fs, struct inode *parent, int dir, const char *name, struct stat *st,
 		struct inode **inode)
 {
@@ -82,9 +83,8 @@ struct making { // what is needed to make a new inode
 	struct stat st;
 };
 
-// A new inode was made here and cannot be sent. So this drops the peer, and the next resync sends the inode. If the
-// disk has failed, the peer is not dropped: it must stay in sync, so that it can take over. change_run() reports that
-// failure.
+// Drops the peer after a new inode was made here that cannot be sent; the next resync sends the inode. If the disk has
+// failed, the peer is not dropped: it must stay in sync, so that it can take over. change_run() reports that failure.
 static void drop_peer_unless_disk_failed(struct mirror *fs, int code)
 {
 	if (code == EIO)
@@ -93,6 +93,7 @@ static void drop_peer_unless_disk_failed(struct mirror *fs, int code)
 	drop_peer(fs, code, "a new file could not be sent to the peer, so the peer needs a resync");
 }
 
+// Creates an inode as the requesting user, and sends it unless it is excluded. 0 or -errno.
 static int make_inode(struct worker *worker, struct making *making, struct op *op)
 {
 	struct mirror *fs = worker->fs;
@@ -132,6 +133,7 @@ static int make_inode(struct worker *worker, struct making *making, struct op *o
 	return 0;
 }
 
+// Reports a new name, creates its inode, and puts the entry into the reply. A change_maker.
 static int make_entry(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -162,15 +164,16 @@ static int make_entry(struct worker *worker, struct inode *parent, struct op *op
 	return error;
 }
 
-// The kernel does not lock the directory for O_TMPFILE. Without a lock: 1. The file inherits the directory's group or
-// default ACL here. 2. Another worker changes that group or ACL, and sends its frame first. 3. The peer's file inherits
-// the new group or ACL.
+// Creates an O_TMPFILE file under its directory's stripe. The kernel does not lock the directory for O_TMPFILE. Without
+// a lock: 1. The file inherits the directory's group or default ACL here. 2. Another worker changes that group or ACL,
+// and sends its frame first. 3. The peer's file inherits the new group or ACL.
 static int make_nameless(struct worker *worker, struct inode *parent, struct op *op, void *context)
 {
 	HOLD_READ_LOCK(inode_stripe(worker->fs, parent));
 	return make_entry(worker, parent, op, context);
 }
 
+// Answers a request to create a file, directory, special file or symbolic link.
 static void make(struct worker *worker, struct making *making)
 {
 	change_names(worker, making->wire == WIRE_TMPFILE ? make_nameless : make_entry, making);

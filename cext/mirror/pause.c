@@ -24,6 +24,7 @@ static pthread_mutex_t applying = PTHREAD_MUTEX_INITIALIZER; // the thread that 
 // that lock. So no change begins after receiver_pause() has returned, until the pause ends.
 static _Atomic uint64_t paused_until_ns;
 
+// Returns whether the stream is paused, and clears a pause that has run out.
 static bool is_paused(void)
 {
 	uint64_t until_ns;
@@ -36,7 +37,7 @@ static bool is_paused(void)
 	return false;
 }
 
-// `applying` held.
+// Waits until no pause lasts. The caller holds `applying`, which is released meanwhile.
 static void await_unpaused(void)
 {
 	while (is_paused()) {

@@ -69,6 +69,7 @@ void *peer_sender(void *context)
 	return NULL;
 }
 
+// Appends `pending` to the list whose last link is `*end`.
 static void append(struct pending *pending, struct pending ***end)
 {
 	pending->next = NULL;
@@ -76,8 +77,8 @@ static void append(struct pending *pending, struct pending ***end)
 	*end = &pending->next;
 }
 
-// The peer has applied all up to `seq`. Frames that wait for the peer's disk move to `syncs`, all others to `done`.
-// stream_lock held.
+// Handles the peer's ack that all frames up to `seq` are applied. Frames that wait for the peer's disk move to `syncs`,
+// all others to `done`. stream_lock held.
 static void take_applied(struct mirror *fs, uint64_t seq, struct pending ***done)
 {
 	while (fs->first_pending && fs->first_pending->seq <= seq) {
@@ -99,6 +100,7 @@ static void take_applied(struct mirror *fs, uint64_t seq, struct pending ***done
 	}
 }
 
+// Handles the peer's ack that the sync `seq` is on its disk: moves that frame to `done`, and reports a checkpoint.
 static void take_durable(struct mirror *fs, uint64_t seq, struct pending ***done)
 {
 	take_applied(fs, seq, done);
@@ -117,13 +119,13 @@ static void take_durable(struct mirror *fs, uint64_t seq, struct pending ***done
 	}
 }
 
-// Whether the peer has just said that it waits for room on its disk.
+// Returns whether the peer has just said that it waits for room on its disk.
 static bool waits_for_room(const struct mirror *fs, uint64_t now)
 {
 	return fs->full && now - fs->full_heard_ns < 1000000000;
 }
 
-// The peer says that it is alive. With a `code` its disk is full, and it waits for room.
+// Handles the peer's ACK_ALIVE. With a `code` its disk is full, and it waits for room.
 static void take_alive(struct mirror *fs, int code)
 {
 	if (!code)
@@ -138,6 +140,7 @@ static void take_alive(struct mirror *fs, int code)
 	fs->full = true;
 }
 
+// Checks and handles one acknowledgement. Drops the peer if the ack is invalid or reports an error.
 static void take_ack(struct mirror *fs, const struct ack *ack, struct pending ***done)
 {
 	char why[160];
@@ -166,7 +169,8 @@ static void take_ack(struct mirror *fs, const struct ack *ack, struct pending **
 	}
 }
 
-// `code` is the errno of the read, or 0 at the end of the stream. stream_lock held.
+// Drops the peer, whose connection has ended. `code` is the errno of the read, or 0 at the end of the stream.
+// stream_lock held.
 static void take_end(struct mirror *fs, int code)
 {
 	char why[160];
@@ -229,8 +233,9 @@ void *peer_acks(void *context)
 	return NULL;
 }
 
-// How long (ns) the peer has been silent about `pending`. The time counts from the sending of that frame, or from the
-// peer's last answer (`last_ns`), whichever is later. So a peer behind a slow network that makes progress is not lost.
+// Returns how long (ns) the peer has been silent about `pending`. The time counts from the sending of that frame, or
+// from the peer's last answer (`last_ns`), whichever is later. So a peer behind a slow network that makes progress is
+// not lost.
 static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint64_t now)
 {
 	uint64_t since = !pending ? now : pending->since_ns > last_ns ? pending->since_ns : last_ns;
@@ -238,14 +243,14 @@ static uint64_t silent_ns(const struct pending *pending, uint64_t last_ns, uint6
 	return now > since ? now - since : 0;
 }
 
-// How long (ns) the peer's disk has been busy with its oldest unfinished operation.
+// Returns how long (ns) the peer's disk has been busy with its oldest unfinished operation.
 static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 {
 	uint64_t longest = silent_ns(fs->first_pending, fs->progress_ns, now);
 
-	for (const struct pending *each = fs->syncs; each; each = each->next)
-		if (now > each->since_ns && now - each->since_ns > longest)
-			longest = now - each->since_ns;
+	for (const struct pending *pending = fs->syncs; pending; pending = pending->next)
+		if (now > pending->since_ns && now - pending->since_ns > longest)
+			longest = now - pending->since_ns;
 	// Also count how long the peer has waited for room on its disk, even in mode async, where changes wait only
 	// while the peer is too far behind.
 	if (waits_for_room(fs, now) && fs->full_heard_ns - fs->full_since_ns > longest)
@@ -253,8 +258,8 @@ static uint64_t busy_ns(const struct mirror *fs, uint64_t now)
 	return longest;
 }
 
-// How long (ns) the peer has held up a program's change. Checkpoints do not count, for no program waits for them. A
-// sync counts only from its end on this node's disk: one that is long on both nodes is not the peer's fault.
+// Returns how long (ns) the peer has held up a program's change. Checkpoints do not count, for no program waits for
+// them. A sync counts only from its end on this node's disk: one that is long on both nodes is not the peer's fault.
 static uint64_t stalled_ns(const struct mirror *fs, uint64_t now)
 {
 	const struct pending *oldest = fs->stats.waiting ? fs->first_pending : NULL;
@@ -263,11 +268,11 @@ static uint64_t stalled_ns(const struct mirror *fs, uint64_t now)
 	while (oldest && !oldest->op)
 		oldest = oldest->next;
 	longest = silent_ns(oldest, fs->progress_ns, now);
-	for (const struct pending *each = fs->syncs; each; each = each->next) {
-		uint64_t here_ns = each->op ? atomic_load(&each->op->synced_here_ns) : 0;
+	for (const struct pending *pending = fs->syncs; pending; pending = pending->next) {
+		uint64_t here_ns = pending->op ? atomic_load(&pending->op->synced_here_ns) : 0;
 
-		if (here_ns && silent_ns(each, here_ns, now) > longest)
-			longest = silent_ns(each, here_ns, now);
+		if (here_ns && silent_ns(pending, here_ns, now) > longest)
+			longest = silent_ns(pending, here_ns, now);
 	}
 	return longest;
 }

@@ -10,9 +10,9 @@
 // One copy_file_range copies at most this many bytes, because writes to both files wait for the copy.
 #define MAX_COPY (16ull << 20)
 
-// An fallocate() that runs out of room has done a part of its work, which the peer would not get: ext4 has made the
-// file longer, and ext4 and XFS have zeroed data. So this first reserves the room (KEEP_SIZE), which changes neither
-// size nor data.
+// Carries out an fallocate request on the local file. An fallocate() that runs out of room has done a part of its work,
+// which the peer would not get: ext4 has made the file longer, and ext4 and XFS have zeroed data. So this first
+// reserves the room (KEEP_SIZE), which changes neither size nor data.
 static int allocate(struct mirror *fs, const struct inode *inode, int fd, const struct fuse_fallocate_in *in)
 {
 	off_t offset = (off_t)in->offset, length = (off_t)in->length;
@@ -30,6 +30,7 @@ static int allocate(struct mirror *fs, const struct inode *inode, int fd, const 
 	return error;
 }
 
+// Carries out an fallocate request, and sends it to the peer. A change_maker.
 static int allocate_range(struct worker *worker, struct inode *inode, struct op *op, void *context)
 {
 	struct mirror *fs = worker->fs;
@@ -68,16 +69,16 @@ void do_lseek(struct worker *worker)
 	const struct fuse_lseek_in *in = (const void *)worker->body;
 	struct inode *inode = inode_of(worker->fs, worker->in->nodeid);
 	int fd = inode_open(worker->fs, inode, false);
-	off_t found = fd < 0 ? fd : lseek(fd, (off_t)in->offset, (int)in->whence);
-	struct fuse_lseek_out out = {.offset = (uint64_t)found};
+	off_t position = fd < 0 ? fd : lseek(fd, (off_t)in->offset, (int)in->whence);
+	struct fuse_lseek_out out = {.offset = (uint64_t)position};
 
-	if (fd >= 0 && found < 0)
-		found = -errno;
+	if (fd >= 0 && position < 0)
+		position = -errno;
 	inode_put(inode, fd);
-	reply(worker, found < 0 ? (int)found : 0, &out, sizeof(out));
+	reply(worker, position < 0 ? (int)position : 0, &out, sizeof(out));
 }
 
-// If a file has lost its name, the peer may no longer have that file, even if the peer knows its fid.
+// Returns whether the peer may lack a file. It may if the file has lost its name, even if it knows the fid.
 static bool peer_may_lack(struct mirror *fs, const struct inode *inode)
 {
 	HOLD_LOCK(&fs->stream_lock);
@@ -101,10 +102,10 @@ static ssize_t copy_and_send(struct mirror *fs, struct change *change, int from_
 	return done;
 }
 
-// The peer copies from its own file, so no write to either file may come between the copy here and its frame.
-// Nor may the frame that removes the source's name (moves.c).
-// Two files may have the same lock, which is taken once. The order of the locks is fixed. Else: 1. One copy locks the
-// first file, another copy the second. 2. Each waits for the other.
+// Calls copy_and_send() with the stripes of both files held. The peer copies from its own file, so no write to either
+// file may come between the copy here and its frame. Nor may the frame that removes the source's name (moves.c). Two
+// files may have the same lock, which is taken once. The order of the locks is fixed. Else: 1. One copy locks the first
+// file, another copy the second. 2. Each waits for the other.
 static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, int from_fd, int to_fd)
 {
 	pthread_rwlock_t *from_lock = inode_stripe(fs, change->other), *to_lock = inode_stripe(fs, change->inode);
@@ -116,6 +117,7 @@ static ssize_t copy_with_both_locked(struct mirror *fs, struct change *change, i
 	return copy_and_send(fs, change, from_fd, to_fd);
 }
 
+// Carries out a copy_file_range request on both nodes, and puts the count into the reply. 0 or -errno.
 static int copy_range(struct worker *worker, struct inode *from, struct inode *to, int to_fd, struct op *op)
 {
 	struct mirror *fs = worker->fs;
@@ -140,6 +142,7 @@ static int copy_range(struct worker *worker, struct inode *from, struct inode *t
 	return done < 0 ? (int)done : 0;
 }
 
+// Calls copy_range(), and gives back the target's descriptor. A change_maker.
 static int copy_and_put(struct worker *worker, struct inode *to, struct op *op, void *context)
 {
 	int fd = *(int *)context;

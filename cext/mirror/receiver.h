@@ -82,9 +82,9 @@ struct bound_inode *fid_find(struct receiver *receiver, uint64_t fid);
 int fid_add(struct receiver *receiver, uint64_t fid, int part, int fd, bool writable);
 void fid_drop(struct receiver *receiver, uint64_t fid);
 void fid_close(struct receiver *receiver, struct bound_inode *inode); // from now on it is opened by its handle
-// A descriptor for one operation, or -errno. fid_put() gives it back.
+// Returns a descriptor for one operation, or -errno. fid_put() gives it back.
 int fid_get(struct receiver *receiver, struct bound_inode *inode);
-// The same, open for reading and writing. -EINVAL unless the inode is a regular file.
+// Returns a descriptor as fid_get() does, but open for reading and writing. -EINVAL unless the inode is a regular file.
 int fid_get_data(struct receiver *receiver, struct bound_inode *inode);
 void fid_put(struct bound_inode *inode, int fd);
 

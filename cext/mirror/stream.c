@@ -36,7 +36,7 @@ void drop_peer(struct mirror *fs, int code, const char *why)
 	event_say(fs, MIRROR_EVENT_LOST, code, why);
 }
 
-// Room for `size` bytes at the end of the queue. NULL: no memory.
+// Reserves room for `size` bytes at the end of the queue. NULL: no memory.
 static char *queue_room(struct mirror *fs, size_t size)
 {
 	struct chunk *last = fs->queue ? fs->queue_last : NULL;
@@ -74,14 +74,16 @@ static void queue_rest(struct mirror *fs, const struct iovec *parts, int count, 
 	}
 }
 
-// Nothing can be sent any more. The peer's last message, not read yet, may say why. So this does not declare the peer
-// lost: the thread that reads acknowledgements does, as soon as it finds that message or the end of the connection.
+// Drops the queue and shuts the connection down, after a send has failed. The peer's last message, not read yet, may
+// say why. So this does not declare the peer lost: the thread that reads acknowledgements does, as soon as it finds
+// that message or the end of the connection.
 static void stop_sending(struct mirror *fs)
 {
 	stream_drop_queue(fs);
 	transport_shutdown(&fs->transport);
 }
 
+// Writes a frame to the socket, and queues the bytes that the socket does not take.
 static void send_now(struct mirror *fs, const struct iovec *parts, int count, size_t total)
 {
 	ssize_t sent = transport_send(&fs->transport, parts, count);
@@ -92,7 +94,8 @@ static void send_now(struct mirror *fs, const struct iovec *parts, int count, si
 		queue_rest(fs, parts, count, (size_t)sent, total);
 }
 
-// `hurry`: an operation, a checkpoint or a ping waits for the peer's answer.
+// Sends a frame at once if it is urgent or large, and else leaves it to the sender thread. `hurry`: an operation, a
+// checkpoint or a ping waits for the peer's answer.
 static void send_or_queue(struct mirror *fs, const struct iovec *parts, int count, bool hurry)
 {
 	size_t total = 0;
@@ -139,6 +142,7 @@ void mirror_set_ack_mode(struct mirror *fs, int ack_mode)
 	fs->ack_mode = ack_mode;
 }
 
+// Returns whether a change's reply must wait for the peer, by the ack mode and by how far the peer is behind.
 static bool must_wait(const struct mirror *fs, enum wait_for wait)
 {
 	bool behind = fs->lag_bytes > fs->config.lag_bytes || fs->lag_frames > LAG_FRAMES;
@@ -173,6 +177,8 @@ static void add_pending(struct mirror *fs, struct pending *pending, struct op *o
 	fs->pending_end = &pending->next;
 }
 
+// Lists the newest frame as unacknowledged; with `waits`, the change's reply waits for it. Drops the peer if memory is
+// short.
 static void expect_ack(struct mirror *fs, const struct change *change, uint32_t bytes, bool waits)
 {
 	struct pending *pending = waits ? &change->op->pending : malloc(sizeof(*pending));
@@ -212,6 +218,7 @@ static void send_frame(struct mirror *fs, struct frame *frame, const struct chan
 		send_or_queue(fs, parts, count + 1, frame->flags & WIRE_WANT_ACK);
 }
 
+// Returns whether the peer knows the inode's fid in this stream.
 static bool is_known(const struct mirror *fs, const struct inode *inode)
 {
 	return inode == fs->root || inode->bound == fs->stream_id;
@@ -223,7 +230,7 @@ bool stream_lacks(struct mirror *fs, const struct inode *inode)
 	return fs->state == MIRROR_PAIRED && !inode->name && !is_known(fs, inode) && !inode->excluded;
 }
 
-// The peer must know the inode's parent.
+// Tells the peer one inode's fid, by its directory and name. The peer must know the inode's parent.
 static void bind_one(struct mirror *fs, struct inode *inode)
 {
 	struct frame frame = {.op = WIRE_BIND};
@@ -237,7 +244,8 @@ static void bind_one(struct mirror *fs, struct inode *inode)
 	send_frame(fs, &frame, NULL, &name, 1, wire_hash(fs->stream_id, inode->name, frame.size));
 }
 
-// Any user can nest directories without limit, so this does not recurse.
+// Binds the inode, and first those of its ancestors that the peer does not know. Any user can nest directories without
+// limit, so this does not recurse.
 void stream_bind(struct mirror *fs, struct inode *inode)
 {
 	struct inode *first = NULL;
@@ -262,6 +270,7 @@ void stream_unbind(struct mirror *fs, struct inode *inode)
 	send_frame(fs, &frame, NULL, NULL, 0, wire_hash(fs->stream_id, NULL, 0));
 }
 
+// Returns the hash of a payload's parts, joined.
 static uint64_t hash_payload(uint64_t stream_id, const struct iovec *parts, int count)
 {
 	char joined[WIRE_PAYLOAD];
@@ -276,6 +285,7 @@ static uint64_t hash_payload(uint64_t stream_id, const struct iovec *parts, int 
 	return wire_hash(stream_id, joined, at);
 }
 
+// Lists a change's names and data in `parts`, and sets their lengths in its frame. Returns the number of parts.
 static int payload_of(struct change *change, struct iovec parts[3])
 {
 	int count = 0;
@@ -316,6 +326,7 @@ static bool bind_or_drop_peer(struct mirror *fs, struct inode *inode, struct op 
 	return fs->state == MIRROR_PAIRED && is_known(fs, inode);
 }
 
+// Binds the inodes that a change names, and sends its frame. stream_lock held.
 static void send_change(struct mirror *fs, struct change *change)
 {
 	struct iovec parts[3];

@@ -8,7 +8,8 @@
 #include <unistd.h>
 #include "receiver.h"
 
-// This works on a full disk, too: the agent has made the flag file (flagfile.py), and this only overwrites its start.
+// Sets the flag file `untrusted` durably. This works on a full disk, too: the agent has made the flag file
+// (flagfile.py), and this only overwrites its start.
 void distrust_replica(const struct receiver *receiver)
 {
 	int folder = receiver->config->receiver_folder;
@@ -35,6 +36,7 @@ int invalidate_old_record(struct receiver *receiver)
 	return 0;
 }
 
+// Carries out one fsync, fdatasync or syncfs. Returns 0 or a positive errno.
 static int sync_one(const struct receiver *receiver, const struct sync_job *job)
 {
 	int done;
@@ -45,9 +47,9 @@ static int sync_one(const struct receiver *receiver, const struct sync_job *job)
 	return done ? errno : 0;
 }
 
-// The syncs of one file run one after the other, and after a failure every sync fails. Else: 1. Two syncs share an open
-// file, and the kernel reports a lost write only to the first. 2. The second tells the primary that the write is
-// durable.
+// Carries out a sync, and returns 0 or a positive errno. The syncs of one file run one after the other, and after a
+// failure every sync fails. Else: 1. Two syncs share an open file, and the kernel reports a lost write only to the
+// first. 2. The second tells the primary that the write is durable.
 static int sync_in_turn(struct receiver *receiver, const struct sync_job *job)
 {
 	HOLD_LOCK(&receiver->sync_locks[job->fid % SYNC_LOCKS]);
@@ -70,7 +72,8 @@ void sync_finish(struct receiver *receiver, struct sync_job *job)
 	free(job);
 }
 
-// Whether a queued fsync does all that `frame` asks for. That fsync has not begun, so it covers all writes until now.
+// Returns whether a queued fsync does all that `frame` asks for. That fsync has not begun, so it covers all writes
+// until now.
 static bool is_queued(struct receiver *receiver, const struct frame *frame)
 {
 	HOLD_LOCK(&receiver->threads_lock);
@@ -115,9 +118,9 @@ struct sync_job *sync_next(struct receiver *receiver)
 	return job;
 }
 
-// In mode async the primary does not wait until a queued fsync is done. So the queue needs a limit. Else: 1. The queue
-// grows while this node's disk is slower than the primary's. 2. A checkpoint waits in the queue for so long that the
-// primary drops this node.
+// Carries out the oldest queued fsync if more than MOST_SYNCS wait. In mode async the primary does not wait until a
+// queued fsync is done. So the queue needs a limit. Else: 1. The queue grows while this node's disk is slower than the
+// primary's. 2. A checkpoint waits in the queue for so long that the primary drops this node.
 bool sync_if_behind(struct receiver *receiver)
 {
 	struct sync_job *job;

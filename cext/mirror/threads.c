@@ -85,6 +85,7 @@ static void *send_alive(void *context)
 	return NULL;
 }
 
+// Tells threads_start() that a helper thread is ready, or has failed with `error`.
 static void count_helper_ready(struct receiver *receiver, int error)
 {
 	HOLD_LOCK(&receiver->threads_lock);
@@ -94,6 +95,7 @@ static void count_helper_ready(struct receiver *receiver, int error)
 	pthread_cond_broadcast(&receiver->threads_wake);
 }
 
+// Prepares a helper thread, and lets it take turns at reading and syncing.
 static void *help(void *context)
 {
 	struct receiver *receiver = context;
@@ -106,7 +108,8 @@ static void *help(void *context)
 	return NULL;
 }
 
-// Sets `reading`, so that the helpers wait until the thread that calls threads_run() leaves them something to do.
+// Starts the helper threads and send_alive(), and waits until the helpers are ready. Sets `reading`, so that the
+// helpers wait until the thread that calls threads_run() leaves them something to do.
 int threads_start(struct receiver *receiver)
 {
 	pthread_mutex_init(&receiver->threads_lock, NULL);

@@ -22,8 +22,8 @@ void times_note(struct mirror *fs, struct inode *inode)
 	fs->times_count++;
 }
 
-// stream_lock held. Clears `times_dirty` before the caller reads the time. So no change is missed: if a change comes
-// later, times_note() finds the flag cleared, and lists the file again.
+// Takes an inode out of the list of times; stream_lock held. Clears `times_dirty` before the caller reads the time. So
+// no change is missed: if a change comes later, times_note() finds the flag cleared, and lists the file again.
 static void unlist(struct mirror *fs, struct inode *inode)
 {
 	*inode->times_at = inode->times_next;

@@ -25,14 +25,16 @@ struct mirror_tls {
 	struct tls_buffer buffer; // after the handshake
 };
 
-static void describe_failure(char *error, int size, const char *what)
+// Writes `summary` into `error`, with OpenSSL's reason if there is one.
+static void describe_failure(char *error, int size, const char *summary)
 {
 	unsigned long code = ERR_get_error();
 	const char *reason = code ? ERR_reason_error_string(code) : NULL;
 
-	snprintf(error, (size_t)size, "%s%s%s", what, reason ? ": " : "", reason ? reason : "");
+	snprintf(error, (size_t)size, "%s%s%s", summary, reason ? ": " : "", reason ? reason : "");
 }
 
+// Makes a TLS 1.3 context that demands the peer's certificate. On failure NULL, and a sentence in `error`.
 static SSL_CTX *context_of(const struct mirror_tls_config *config, char *error, int size)
 {
 	SSL_CTX *context = SSL_CTX_new(TLS_method());
@@ -58,6 +60,7 @@ static SSL_CTX *context_of(const struct mirror_tls_config *config, char *error, 
 	return NULL;
 }
 
+// Runs the TLS handshake within the configured time. Returns 0, or -errno and a sentence in `error`.
 static int shake_hands(struct mirror_tls *tls, const struct mirror_tls_config *config, char *error, int size)
 {
 	uint64_t end = steady_ns() + config->timeout_ms * 1000000ull;
@@ -81,6 +84,7 @@ static int shake_hands(struct mirror_tls *tls, const struct mirror_tls_config *c
 	}
 }
 
+// Sets up TLS, shakes hands, and puts the buffer before the socket. Returns 0, or -1 and a sentence in `error`.
 static int start_tls(struct mirror_tls *tls, const struct mirror_tls_config *config, char *error, int size)
 {
 	BIO *bio;

@@ -10,6 +10,7 @@
 // Bytes: room for one frame of a large write.
 #define ROOM (9 * (RECORD_DATA + OVERHEAD))
 
+// Appends OpenSSL's output to the buffer, or asks OpenSSL to try again if it does not fit.
 static int write_bio(BIO *bio, const char *data, int size)
 {
 	struct tls_buffer *buffer = BIO_get_data(bio);
@@ -24,6 +25,7 @@ static int write_bio(BIO *bio, const char *data, int size)
 	return size;
 }
 
+// Gives OpenSSL received bytes from the buffer, which is refilled from the socket when it is empty.
 static int read_bio(BIO *bio, char *data, int size)
 {
 	struct tls_buffer *buffer = BIO_get_data(bio);
@@ -53,10 +55,10 @@ static int read_bio(BIO *bio, char *data, int size)
 
 // Accepts OpenSSL's request to flush, but does nothing: tls_buffer_flush() decides when bytes are sent.
 // Must answer 0 to BIO_CTRL_EOF: tls_receive() relies on that to tell a closed connection from a protocol error.
-static long control_bio(BIO *bio, int what, long number, void *more)
+static long control_bio(BIO *bio, int command, long number, void *argument)
 {
-	(void)bio, (void)number, (void)more;
-	return what == BIO_CTRL_FLUSH;
+	(void)bio, (void)number, (void)argument;
+	return command == BIO_CTRL_FLUSH;
 }
 
 BIO *tls_buffer_open(struct tls_buffer *buffer, int fd)

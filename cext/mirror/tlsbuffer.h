@@ -20,7 +20,7 @@ struct tls_buffer {
 	} in, out;
 };
 
-// The BIO through which an SSL reads and writes; the SSL frees it. NULL if there is no memory.
+// Returns the BIO through which an SSL reads and writes; the SSL frees it. NULL if there is no memory.
 BIO *tls_buffer_open(struct tls_buffer *buffer, int fd);
 void tls_buffer_close(struct tls_buffer *buffer);	   // after the SSL is gone
 bool tls_buffer_has_room(const struct tls_buffer *buffer); // for a full record

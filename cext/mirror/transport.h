@@ -20,19 +20,19 @@ struct transport {
 
 // Makes the socket non-blocking, and sets its buffer sizes and TCP options.
 void transport_prepare(int fd);
-// Bytes taken, 0 if there is no room now, -errno if the peer is gone.
+// Sends without blocking. Returns the bytes taken, 0 if there is no room now, or -errno if the peer is gone.
 ssize_t transport_send(struct transport *transport, const struct iovec *parts, int count);
-// Bytes read, 0 at the end of the stream, -EAGAIN if nothing is here, else -errno.
+// Receives without blocking. Returns the bytes read, 0 at the end of the stream, -EAGAIN if none are here, or -errno.
 ssize_t transport_receive(struct transport *transport, void *buffer, size_t size);
 // Waits until the connection is ready for `events`: POLLIN or POLLOUT. Returns 1 then, 0 after `timeout_ms` or a
 // signal, or -errno.
 int transport_wait(struct transport *transport, short events, int timeout_ms);
-// Whether TCP repeats a segment that the peer's kernel has not acknowledged in time.
+// Returns whether TCP repeats a segment that the peer's kernel has not acknowledged in time.
 int transport_retransmits(const struct transport *transport);
 void transport_shutdown(struct transport *transport);
 
-// Whether transport_send() has accepted bytes that it has not yet written to the socket. Its next call sends them, even
-// a call without data.
+// Returns whether transport_send() has accepted bytes that it has not yet written to the socket. Its next call sends
+// them, even a call without data.
 int transport_pending(struct transport *transport);
 
 ssize_t tls_send(struct mirror_tls *tls, const struct iovec *parts, int count);

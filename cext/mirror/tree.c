@@ -5,6 +5,7 @@
 #include <string.h>
 #include "datapath.h"
 
+// Returns the head of the hash chain for `name` in `parent`.
 static struct inode **chain(struct mirror *fs, const struct inode *parent, const char *name)
 {
 	uint64_t hash = (uintptr_t)parent * 0x9e3779b97f4a7c15u;

@@ -9,7 +9,8 @@
 #include <string.h>
 #include "datapath.h"
 
-// Also counts excluded inodes, and those that have no name on the disk either.
+// Counts the inodes of which the data path knows no name. Also counts excluded inodes, and those that have no name on
+// the disk either.
 static uint64_t count_without_known_name(struct mirror *fs)
 {
 	HOLD_LOCK(&fs->stream_lock);
@@ -17,6 +18,7 @@ static uint64_t count_without_known_name(struct mirror *fs)
 	return fs->inode_count - 1 - fs->named; // the root needs no name
 }
 
+// Copies the handles of at most `room` replicated inodes without a known name. Returns how many.
 static int gather(struct mirror *fs, struct mirror_handle *out, uint64_t room)
 {
 	uint64_t count = 0;
@@ -32,18 +34,18 @@ static int gather(struct mirror *fs, struct mirror_handle *out, uint64_t room)
 
 int mirror_unknown_names(struct mirror *fs, struct mirror_handle *out, int room)
 {
-	uint64_t all = count_without_known_name(fs);
-	AUTO_FREE struct mirror_handle *handles = calloc(all + 1, sizeof(*handles));
-	int count, found = 0;
+	uint64_t nameless = count_without_known_name(fs);
+	AUTO_FREE struct mirror_handle *handles = calloc(nameless + 1, sizeof(*handles));
+	int count, listed = 0;
 
 	if (!handles)
 		return -ENOMEM;
-	count = gather(fs, handles, all);
-	for (int i = 0; i < count && found < room; i++) {
+	count = gather(fs, handles, nameless);
+	for (int i = 0; i < count && listed < room; i++) {
 		if (handle_has_names(&fs->parts, &handles[i], -1)) // also on an error: the file may have a name
-			out[found++] = handles[i];
+			out[listed++] = handles[i];
 	}
-	return found;
+	return listed;
 }
 
 int mirror_look_up(struct mirror *fs, const char *path)

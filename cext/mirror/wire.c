@@ -26,6 +26,7 @@ uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack)
 	return wire_hash(stream_id, ack, offsetof(struct ack, sum));
 }
 
+// Returns whether the payload of the wire operation `op` begins with a file name.
 static int op_has_name(int op)
 {
 	return op == WIRE_BIND || (op >= WIRE_CREATE && op <= WIRE_SYMLINK) || (op >= WIRE_LINK && op <= WIRE_RENAME);

@@ -89,6 +89,7 @@ enum ack_kind {
 #define FIRST_S (-(1ll << 31))
 #define LAST_S	(FIRST_S + (int64_t)(UINT64_MAX / 1000000000) - 1)
 
+// Converts a time to a frame's nanoseconds since FIRST_S.
 static inline uint64_t wire_time(const struct timespec *time)
 {
 	return (uint64_t)(time->tv_sec - FIRST_S) * 1000000000u + (uint64_t)time->tv_nsec;
@@ -105,13 +106,13 @@ struct ack {
 };
 
 uint64_t wire_hash(uint64_t stream_id, const void *data, size_t size);
-// A frame's sum is the hash of its header, in which `sum` holds the hash of the payload.
+// Returns a frame's checksum: the hash of its header, in which `sum` holds the hash of the payload.
 uint64_t wire_frame_sum(uint64_t stream_id, const struct frame *frame, uint64_t payload_hash);
 uint64_t wire_ack_sum(uint64_t stream_id, const struct ack *ack);
 
-// NULL, or what is wrong with this header. To be called before the payload is read.
+// Returns what is wrong with a frame's header, or NULL. To be called before the payload is read.
 const char *wire_check(const struct frame *frame, uint64_t seq, uint64_t epoch);
-// NULL, or what is wrong with the payload, or with the checksum of both.
+// Returns what is wrong with a frame's payload, or with the checksum of header and payload; else NULL.
 const char *wire_check_payload(const struct frame *frame, const char *payload, uint64_t stream_id);
 const char *wire_op_text(int op); // words for an error message, to follow "could not"
 
