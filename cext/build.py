@@ -45,6 +45,7 @@ def build_filter(root: Path) -> list[Path]:
 
 
 def _build_object(root: Path, name: str, *defines: str) -> Path:
+    """Compile one build of the filter into `farmd/filter/<name>`, unless that file is up to date."""
     target = root / "farmd" / "filter" / name
     sources = [*(root / "ebpf").glob("*.[ch]"), Path(__file__)]
     if _is_fresh(target, sources):
@@ -82,7 +83,7 @@ def build_binding(root: Path) -> Path:
 
 
 def build_checksum(root: Path = ROOT) -> Path:
-    """Compile the checksum engine and its cffi module, again for Python's stable ABI."""
+    """Compile the checksum engine and its cffi module, for Python's stable ABI."""
     target = root / "farmd" / "_checksum.abi3.so"
     folder = root / "cext" / "checksum"
     sources = sorted(folder.glob("*.c"))
@@ -103,7 +104,7 @@ def build_checksum(root: Path = ROOT) -> Path:
 
 
 def _python_compiler() -> tuple[list[str], Path]:
-    """A C compiler with the options that CC gives it, and where Python's headers are."""
+    """Return the C compiler's command, with the options from CC, and the folder of Python's headers."""
     compiler = shlex.split(os.environ.get("CC") or "cc")
     if shutil.which(compiler[0]) is None:
         raise BuildError(_missing("a C compiler", "gcc", "gcc"))
@@ -114,7 +115,7 @@ def _python_compiler() -> tuple[list[str], Path]:
 
 
 def build_mirrorfs(root: Path) -> Path:
-    """The mirror's write-through file system, its stream and its receiver: `farmd/_mirrorfs.abi3.so`."""
+    """Compile the mirror's file system, stream and receiver into `farmd/_mirrorfs.abi3.so`."""
     target = root / "farmd" / "_mirrorfs.abi3.so"
     folder = root / "cext" / "mirror"
     sources = sorted(folder.glob("*.c"))
@@ -136,6 +137,7 @@ def build_mirrorfs(root: Path) -> Path:
 
 
 def _mirrorfs_source(api: str) -> str:
+    """Return the C source that cffi generates for the mirror's declarations in `api`."""
     import cffi
 
     ffi = cffi.FFI()
@@ -150,18 +152,19 @@ def _mirrorfs_source(api: str) -> str:
 
 
 def abi_declarations(header: str) -> str:
-    """The text of `farm_abi.h` as cffi wants it: no preprocessor lines, fixed-width types by their C names."""
+    """Return a C header's text for cffi: no preprocessor lines, and fixed-width types by their C names."""
     text = "\n".join(line for line in header.splitlines() if not line.startswith("#"))
     text = text.replace("__u64", "unsigned long long").replace("__s64", "long long")
     return re.sub(r"__u(8|16|32)\b", r"uint\1_t", text)
 
 
 def _binding_source(module: str, declarations: list[str], glue: str) -> str:
+    """Return the C source that cffi generates for `module` from `declarations` and the C code `glue`."""
     import cffi  # only needed here: `build_filter` alone must work without it
 
     ffi = cffi.FFI()
-    for each in declarations:
-        ffi.cdef(each)
+    for declaration in declarations:
+        ffi.cdef(declaration)
     ffi.set_source(module, glue)
     with tempfile.TemporaryDirectory() as folder:
         generated = Path(folder) / "generated.c"
@@ -171,7 +174,9 @@ def _binding_source(module: str, declarations: list[str], glue: str) -> str:
 
 
 def _multiarch_includes() -> list[Path]:
-    """Where Debian keeps this machine's <asm/types.h>. Debian 13 has those of big-endian machines beside it.
+    """Return Debian's folder with this machine's <asm/types.h>, or no folder if there is none.
+
+    Debian 13 has the headers of big-endian machines beside that folder.
 
     Other distributions have it in /usr/include, where clang looks anyway.
     """
@@ -180,12 +185,14 @@ def _multiarch_includes() -> list[Path]:
 
 
 def _missing(what: str, apt_name: str, dnf_name: str) -> str:
+    """Return the message that a build dependency is missing, with the command that installs it."""
     return f"{what} is missing: " + (
         f"dnf install {dnf_name}" if shutil.which("dnf") else f"apt-get install {apt_name}"
     )
 
 
 def _is_fresh(target: Path, sources: list[Path]) -> bool:
+    """Return whether `target` exists and is newer than all `sources`."""
     return target.exists() and all(target.stat().st_mtime > source.stat().st_mtime for source in sources)
 
 
@@ -200,6 +207,7 @@ def _replace(target: Path, write: Callable[[Path], None]) -> None:
 
 
 def _run(command: list[str], folder: Path) -> None:
+    """Run a compiler `command` in `folder`. Raises BuildError with its error output if it fails."""
     if not (folder / ".venv").exists():  # Not a developer's clone: a newer compiler's warning must not stop a user.
         command = [word for word in command if word != "-Werror"]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
@@ -208,7 +216,7 @@ def _run(command: list[str], folder: Path) -> None:
 
 
 def main() -> int:
-    """Build in place and say what was built; 1 and one sentence if something is missing."""
+    """Build in place and print the built files. Return 1, after printing the error, if the build fails."""
     try:
         for path in build():
             print(path.relative_to(ROOT))

@@ -17,7 +17,7 @@ class FarmBuildHook(BuildHookInterface):  # type: ignore[type-arg]
     PLUGIN_NAME = "farmd"
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Called by hatchling before it collects files."""
+        """Compile the C code, add the manual to a wheel, and set its tag, before hatchling collects files."""
         path = Path(self.root) / "cext" / "build.py"
         spec = importlib.util.spec_from_file_location("farmd_build", path)
         assert spec is not None
