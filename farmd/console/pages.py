@@ -116,9 +116,9 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
     candidate = next(
         (
-            shown_service
-            for shown_service in services(seen)
-            if shown_service.kind is kind and shown_service.name == name
+            other_service
+            for other_service in services(seen)
+            if other_service.kind is kind and other_service.name == name
         ),
         None,
     )
