@@ -114,38 +114,34 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     """
     seen = await poller.poll(visit)
     kind, name = ServiceKind(wanted.path["kind"]), wanted.path["name"]
-    candidate = next(
-        (
-            other_service
-            for other_service in services(seen)
-            if other_service.kind is kind and other_service.name == name
-        ),
+    shown_service = next(
+        (candidate for candidate in services(seen) if candidate.kind is kind and candidate.name == name),
         None,
     )
-    if candidate is None:
+    if shown_service is None:
         raise NO_PAGE_OF_SERVICE.error(name=name)
-    answers = servicepage.answers(seen, candidate)
+    answers = servicepage.answers(seen, shown_service)
     replicas = pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
-    rows, checks = servicepage.rows(seen, candidate, visit.role), servicepage.checks(seen, candidate)
-    nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, candidate)
+    rows, checks = servicepage.rows(seen, shown_service, visit.role), servicepage.checks(seen, shown_service)
+    nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, shown_service)
     took = [(f"{node} {check['resource']}", drawn) for node, check, drawn in checks]
     values: dict[str, Any] = {
-        "service": candidate,
+        "service": shown_service,
         "rows": rows,
-        "traffic": traffic.by_node(seen, candidate, await poller.history(visit, seen, traffic.SPARK_S)),
+        "traffic": traffic.by_node(seen, shown_service, await poller.history(visit, seen, traffic.SPARK_S)),
         **await _chart(poller, visit, seen, wanted, nodes, stories, name),
-        "pair": None if replicas is None else servicepage.halves(seen, candidate, replicas),
-        "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, candidate, replicas),
+        "pair": None if replicas is None else servicepage.halves(seen, shown_service, replicas),
+        "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, shown_service, replicas),
         "rules": rules,
         "in_sync": replicas is not None and replicas.in_sync,
         "is_stopped": is_stopped(seen, name),
         "compared": None if replicas is None else comparison(replicas),
-        "takeovers": servicepage.takeovers(seen, candidate),
-        "rehearsals": servicepage.rehearsals(seen, candidate),
+        "takeovers": servicepage.takeovers(seen, shown_service),
+        "rehearsals": servicepage.rehearsals(seen, shown_service),
         "checks": checks,
         "took": numbers(say("chart.took_ms"), say("chart.checks_ago"), took),
-        "decisions": servicepage.decisions(seen, candidate),
+        "decisions": servicepage.decisions(seen, shown_service),
         "client": client,
         "who": None,
     }
@@ -156,7 +152,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
             values["who"] = servicepage.who_answers(seen, explained)
         except FarmError as error:
             values["failure"] = error
-    title = f"{candidate.title}: {answers[0].says}"
+    title = f"{shown_service.title}: {answers[0].says}"
     return Page("service.html", title, seen, values=values, answers=answers)
 
 
