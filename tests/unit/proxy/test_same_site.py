@@ -69,7 +69,9 @@ async def test_a_redirect_within_the_site_names_the_public_url_and_others_stay()
             assert reply.headers["location"] == (public or location)
 
 
-@pytest.mark.parametrize("url", [f"http://{VIP}:{APPLICATION_PORT}/", f"https://{VIP}:{TLS_PORT}/"])
+@pytest.mark.parametrize(
+    "url", [f"http://{VIP}:{APPLICATION_PORT}/", f"https://{VIP}:{TLS_PORT}/"], ids=["http", "https"]
+)
 async def test_a_check_arrives_with_the_headers_of_a_visitors_request(url):
     requests = []
     async with site_answering(lambda _, headers: requests.append(headers) or "200 OK") as rig:

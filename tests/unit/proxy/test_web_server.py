@@ -161,7 +161,9 @@ def test_a_site_that_would_redirect_in_a_circle_is_left_as_it_was(nginx):
     assert nginx.client_seen(NODE1) == NODE1
 
 
-@pytest.mark.parametrize(("own_lines", "fault"), [("", TrustFault.NOT_SET_UP), (f"set_real_ip_from {NODE1};", None)])
+@pytest.mark.parametrize(
+    ("own_lines", "fault"), [("", TrustFault.NOT_SET_UP), (f"set_real_ip_from {NODE1};", None)], ids=["bare", "by hand"]
+)
 def test_a_server_without_a_folder_for_the_file_has_to_be_set_up_by_hand(nginx, own_lines, fault):
     nginx.start(own_lines, main=MAIN.replace("*.conf", "shop.conf"))
     assert nginx.set_up(NODE1).fault is fault
