@@ -160,9 +160,8 @@ def _examine_for_peers(session: Session, node: str, port: int, peers: Sequence[s
 def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
     """Show the ports that the firewalls of `servers` close, and open them if the user agrees or `yes` is set.
 
-    Returns True if opening was agreed to.
-
-    This never fails, and never waits without a terminal: the ports may be open in a way that farmd does not see.
+    Returns whether opening was agreed to. Never fails, and never waits without a terminal: the ports may be open in a
+    way that farmd does not see.
     """
     from concurrent.futures import ThreadPoolExecutor
 

@@ -131,7 +131,8 @@ def plain_farm(text: str) -> str:
 def without_farm(path: FilePath) -> ServerConfig | None:
     """Return the settings of a server that is in no cluster: the default file is missing, or has only a `[node]` table.
 
-    None if there is a farm in it, or an error that `load` will report. Raises ConfigError for an error in `[node]`.
+    Returns None if the file at `path` describes a cluster, or has an error that `load` will report. Raises ConfigError
+    for an error in `[node]`.
     """
     text = ""
     if path != DEFAULT_CONFIG or path.exists():

@@ -56,7 +56,8 @@ _T = TypeVar("_T", bound=str)
 def refuse(what: str, next_step: str, means: object = None) -> PydanticCustomError:
     """Build the error that a validator raises. `what` follows the key's name ("is ..."), and `next_step` is a sentence.
 
-    `means`: the value is only another spelling of this one, which the reader then takes (`farmd.config.spellings`).
+    `means` is the canonical spelling of the refused value, if it has one. The reader then takes that instead
+    (`farmd.config.spellings`).
     """
     return PydanticCustomError("farm", "{what}", {"what": what, "next_step": next_step, "means": means})
 

@@ -121,9 +121,8 @@ class Timing:
     def longest_pause_ns(self) -> int:
         """The longest pause of a node that its lease survives.
 
-        The lease may be two heartbeats old when the pause starts, and its renewal takes another.
-
-        That takes one more if the node is no longer listed as heard (`Settings.contact_ns`).
+        The lease may be two heartbeats old when the pause starts, and its renewal takes another. It takes one more if
+        the node is no longer listed as heard (`Settings.contact_ns`).
         """
         while_heard_ns = min(self.lease_ns - 3 * self.heartbeat_ns, self.lease_ns * 3 // 5 - self.heartbeat_ns)
         return max(while_heard_ns, self.lease_ns - 4 * self.heartbeat_ns)

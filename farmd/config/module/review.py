@@ -78,9 +78,9 @@ def build_fault(check: ModuleCheck) -> Finding | None:
 
 
 def check_rules(module: ModuleConfig) -> None:
-    """Refuse a failover rule about a check that the module does not have: it would never do anything.
+    """Raise BadRequest if a failover rule of `module` names a check that it does not have, and so would never fire.
 
-    Packages of SafeKit name what only that has.
+    SafeKit packages are not checked, since their rules name resources that only SafeKit has.
     """
     known = [check.resource for check in module.checks]
     for rule in parse_rules(module.failover) if module.source == MODULE_FILE else ():

@@ -124,8 +124,8 @@ def check_beside_others(config: FarmConfig, staged: Path) -> None:
 def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> Iterator[None]:
     """Restore the previous files of the module `name` if farmd refuses the change that the `with` block makes.
 
-    Else each later change of anything would bring them along, and be refused, too.
-    `kept_as` names the folder for the refused files, beside the module's earlier versions.
+    Otherwise every later change would include the refused files, and be refused too. `kept_as` names the folder for the
+    refused files, beside the module's earlier versions.
     """
     folder = farm_toml.absolute().parent / MODULES
     current, refused = folder / name, folder / _OLD / name / kept_as
@@ -216,10 +216,11 @@ def _check_units(config: FarmConfig, name: str) -> None:
 
 
 def _check_data(config: FarmConfig, name: str, current: Path) -> None:
-    """Raise FarmError if the mirror module `name` changes a fixed setting of its `current` folder, or lacks a
-    directory.
+    """Raise FarmError if the mirror module `name` changes a fixed setting, or a directory of it is missing on this
+    node.
 
-    A mistyped one would be made and replicated, and the data would not.
+    `current` is the folder of the module's present version. A mistyped directory would be created and replicated, and
+    the real data would not.
     """
     pair = next(module.pair for module in config.modules if module.name == name)
     with suppress(ConfigError):  # What is wrong with the current version may be fixed just now.

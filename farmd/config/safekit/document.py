@@ -154,8 +154,7 @@ class _TreeReader:
 def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mapping[str, str]) -> dict[str, str]:
     """Replace each `%NAME%` in the tree `root`, and return the macros with their values.
 
-    What is `given` counts before what the file says, and that before the environment. Raises XmlError for one that
-    nobody has defined.
+    The values in `given` override the file's, and those override `environment`. Raises XmlError for an undefined macro.
     """
     lacking = _lacking(root)
     _complete(root, [name for name in lacking if given.get(name)])
