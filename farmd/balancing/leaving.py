@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Decides when a kept connection may be reset, on a node whose new clients go to other nodes. Pure.
+"""Decides when a keep-alive connection may be reset, on a node whose new clients go to other nodes. Pure.
 
 Browsers and proxies open another connection, and repeat a GET that got no answer. They do not repeat a POST, and a
 download breaks. So a connection goes between two requests, or when its request is lost anyway.

@@ -368,7 +368,7 @@ class OutputData(TypedDict):
 
 
 class CatalogueData(TypedDict):
-    """kind ModuleCatalogue: ready modules by name, with what they are for."""
+    """kind ModuleCatalogue: templates by name, with what they are for."""
 
     modules: dict[str, str]
     """Each template's `title`, which has the form `WHAT` or `WHAT: REMARK`."""

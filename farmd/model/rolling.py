@@ -63,7 +63,7 @@ class RollStage(StrEnum):
     SERVING = "serving"
     """The lease only keeps other rolling operations away."""
     DRAINING = "draining"
-    """It gets new clients only as a last resort, and moves its kept connections."""
+    """It gets new clients only as a last resort, and moves its keep-alive connections."""
     OUT = "out"
     """It gets no new clients, and failed checks restart nothing."""
     CANARY = "canary"

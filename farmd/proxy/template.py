@@ -72,7 +72,7 @@ defaults
     timeout connect 1s
     timeout server {timeout_ms}
     timeout tunnel 1h
-    # At a reload, an idle connection gets one more answer. Its next request could cross the goodbye.
+    # At a reload, an idle connection gets one more answer. Its next request could cross the graceful reload.
     option idle-close-on-response
     balance {balance}
     retries 1

@@ -39,30 +39,30 @@ AddArgument = Annotated[
     typer.Argument(
         metavar="SOURCE",
         readable=False,
-        help="A folder with a module.toml, a .safe package, or a ready module  [default: list the ready ones]",
+        help="A folder with a module.toml, a .safe package, or a template  [default: list the templates]",
     ),
 ]
-VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Ready module: its virtual IP")]
+VipOption = Annotated[str, typer.Option("--vip", metavar="ADDRESS", help="Template: its virtual IP")]
 ServiceOption = Annotated[
-    str, typer.Option("--service", metavar="UNIT", help="Ready module: its systemd unit, if farmd does not find it")
+    str, typer.Option("--service", metavar="UNIT", help="Template: its systemd unit, if farmd does not find it")
 ]
 PortOption = Annotated[
     list[str] | None,
     typer.Option(
         "--port",
         metavar="PORT[/udp]",
-        help="Ready module: its ports  [default: all on which the service listens]; repeatable",
+        help="Template: its ports  [default: all on which the service listens]; repeatable",
     ),
 ]
 WithOption = Annotated[
-    str, typer.Option("--with", metavar="NODE", help="Ready module with data: the node that gets the second replica")
+    str, typer.Option("--with", metavar="NODE", help="Template with data: the node that gets the second replica")
 ]
 DirectoryOption = Annotated[
     list[str] | None,
     typer.Option(
         "--directory",
         metavar="PATH",
-        help="Ready module with data: a directory to mirror (farmd finds those of a database); repeatable",
+        help="Template with data: a directory to mirror (farmd finds those of a database); repeatable",
     ),
 ]
 AccessLogOption = Annotated[
@@ -70,14 +70,12 @@ AccessLogOption = Annotated[
     typer.Option(
         "--access-log",
         metavar="PATH",
-        help="Ready module on all nodes: an access log in which farmd looks for HTTP errors; repeatable",
+        help="Template on all nodes: an access log in which farmd looks for HTTP errors; repeatable",
     ),
 ]
-ToOption = Annotated[
-    str, typer.Option("--to", metavar="MODULE:PORT", help="Ready module proxy: the application behind it")
-]
+ToOption = Annotated[str, typer.Option("--to", metavar="MODULE:PORT", help="Template proxy: the application behind it")]
 ImageOption = Annotated[
-    str, typer.Option("--image", metavar="SIZE", help="Ready module with data: keep the data in an image, e.g. 20G")
+    str, typer.Option("--image", metavar="SIZE", help="Template with data: keep the data in an image, e.g. 20G")
 ]
 
 
@@ -181,9 +179,9 @@ def add(
 ) -> None:
     """Add a module to all nodes, and start it. A database runs on one node at a time.
 
-    A ready module is a template that comes with farmd, such as `nginx`. Without SOURCE, farmctl lists them.
+    Templates, such as `nginx`, come with farmd. Without SOURCE, farmctl lists them.
 
-    If the module exists, a ready module adds what it lacks, such as ports and sites, and shows the difference. Your
+    If the module exists, a template adds what it lacks, such as ports and sites, and shows the difference. Your
     settings and files stay, but --affinity changes its rules. A module of mode mirror, or for another application, is
     refused.
 

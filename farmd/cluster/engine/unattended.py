@@ -181,7 +181,7 @@ class Unattended:
         if steps_aside and not self._steps_aside:
             text = (
                 "the other nodes wait for this node to undo the unconfirmed change of the configuration. "
-                "It gives all its clients away, so that they can go on without it"
+                "It takes no new clients, so that they can go on without it"
             )
             self._emit(Event(EventType.UNDO_LATE, text, {}))
         self._steps_aside = steps_aside

@@ -166,7 +166,7 @@ TAGS: dict[str, SafeTag] = {
         _DONE,
         "the interface that clients come by",
         {
-            "check": _idle("a node whose service network is down gives its clients away by itself"),
+            "check": _idle("a node whose service network is down takes no new clients by itself"),
             "arpreroute": _ANNOUNCE,
             "arpinterval": _ANNOUNCE,
             "arpelapse": _ANNOUNCE,

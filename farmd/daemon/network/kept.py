@@ -210,7 +210,7 @@ class KeptConnections(Controller):
         if departure.has_said_goodbye:
             departure.goodbye_s = now_s
             name = self._config.groups[group].name
-            text = f"{self._config.me.name} reloads {listed(units)}, so that the kept connections of {name} move"
+            text = f"{self._config.me.name} reloads {listed(units)}, so that the keep-alive connections of {name} move"
             self._emit(EventType.CONNECTIONS_GOODBYE, text, {"group": name, "count": len(kept)})
 
     def _find_streams(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
@@ -258,7 +258,7 @@ class KeptConnections(Controller):
         departure = self._departures[group]
         if departure.resets and departure.failing_since_s < inf:
             name = self._config.groups[group].name
-            summary = f"{counted(departure.resets, 'kept connection')} of {name}"
+            summary = f"{counted(departure.resets, 'keep-alive connection')} of {name}"
             text = f"{self._config.me.name} has reset {summary}, so that their clients go to a node that serves them"
             self._emit(EventType.CONNECTIONS_RESET, text, {"group": name, "count": departure.resets})
         departure.resets = 0

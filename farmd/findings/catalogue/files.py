@@ -190,10 +190,10 @@ NO_EARLIER_VERSION = refusal(
     raises=NotFound,
 )
 
-# ---- ready modules ----
+# ---- templates ----
 
 NO_READY_MODULE = NO_SUCH_MODULE.variant(
-    text="there is no such folder, package or ready module", remedy="The ready modules are {known:,}"
+    text="there is no such folder, package or template", remedy="The templates are {known:,}"
 )
 IMAGE_WITHOUT_MIRROR = COMMAND_IS_FOR_ONE_NODE.variant(
     about="--image", text="{module} copies no data to another node", remedy="Leave --image out"

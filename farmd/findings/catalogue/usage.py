@@ -68,7 +68,7 @@ AUTHENTICATOR_IS_LOCAL = _DOES_NOT_APPLY(
 )
 OPTIONS_NEED_READY_MODULE = _DOES_NOT_APPLY(
     about="{source}",
-    text="it is not one of the ready modules",
+    text="it is not one of the templates",
     remedy="Leave out --vip and similar options: the module's files set those, and --set fills a package's macros",
 )
 
