@@ -195,17 +195,17 @@ class Client:
 
     def drain(self, member: str, *, force: bool = False, reason: str | None = None) -> Answer[Operation]:
         """Give `member` no new clients."""
-        return self._change(member, "drain", {"force": force, "reason": reason})
+        return self._post_member_command(member, "drain", {"force": force, "reason": reason})
 
     def ready(self, member: str, *, alone: bool = False) -> Answer[Operation]:
         """End the drain of `member`. With `alone` the member serves even without a majority of the voters."""
-        return self._change(member, "ready", {"alone": True} if alone else {})
+        return self._post_member_command(member, "ready", {"alone": True} if alone else {})
 
     undrain = ready
 
     def set_weight(self, member: str, weight: int, group: str | None = None) -> Answer[Operation]:
         """Set the weight of `member` in `group`, or in every group."""
-        return self._change(member, "weight", {"weight": weight, "group": group})
+        return self._post_member_command(member, "weight", {"weight": weight, "group": group})
 
     def blocks(self) -> Answer[BlockList]:
         """Return the blocked addresses and networks, which all nodes refuse."""
@@ -564,7 +564,7 @@ class Client:
         query = f"?{urlencode({'vips': ','.join(vips)})}" if vips else ""
         return self._call("POST", f"/v1/firewall{query}", "Firewall", body, extra_s=80.0)
 
-    def _change(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
+    def _post_member_command(self, member: str, what: str, body: dict[str, Any]) -> Answer[Operation]:
         """Post the command `what`, such as `drain`, for the node `member`."""
         return self._call("POST", f"/v1/members/{quote(member, safe='')}/{what}", "Operation", body)
 
@@ -587,11 +587,11 @@ class Client:
         try:
             status, raw = self._exchange(method, target, headers, payload, within_s)
         except TimeoutError as error:
-            raise self._timed_out(method) from error
+            raise self._timeout_error(method) from error
         except PermissionError as error:
             raise SOCKET_FORBIDDEN.error(socket=self.path) from error
         except OSError as error:
-            raise self._unreachable(error) from error
+            raise self._unreachable_error(error) from error
         return read_answer(status, raw, f"socket {self.path}", kind)
 
     def _exchange(
@@ -616,13 +616,13 @@ class Client:
             raise OSError("the answer is incomplete or not HTTP")
         return int(status[1]), body
 
-    def _timed_out(self, method: str) -> FarmError:
+    def _timeout_error(self, method: str) -> FarmError:
         """Return the error for a request that timed out. Unless `method` is GET, it says that the request may have
         worked.
         """
         return FARMD_TIMED_OUT.error(socket=self.path, within_s=self.timeout_s, may_be_done=method != "GET")
 
-    def _unreachable(self, error: OSError) -> FarmError:
+    def _unreachable_error(self, error: OSError) -> FarmError:
         """Translate the socket's `error` into a FarmError that says why farmd cannot be reached."""
         kind = ANSWER_LOST
         if isinstance(error, FileNotFoundError):

@@ -171,7 +171,7 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
     changelog += f" -- {words['MAINTAINER']}  {email.utils.formatdate(localtime=True)}\n"
     _write(tree / "usr/share/doc/farmd/changelog.gz", gzip.compress(changelog.encode(), mtime=0))
     _write(tree / "usr/share/lintian/overrides/farmd", (debian / "lintian-overrides").read_bytes())
-    layout.note_kind(tree, Kind.DEB)
+    layout.write_installed_kind(tree, Kind.DEB)
     conffile = layout.below(tree, layout.NEEDRESTART)  # dpkg keeps its sum elsewhere.
     files = [file for top in ("etc", "usr") for file in _files(tree / top) if file != conffile]
     sums = (f"{hashlib.md5(file.read_bytes()).hexdigest()}  {file.relative_to(tree)}\n" for file in files)
@@ -192,7 +192,7 @@ def _deb(tree: Path, architecture: str, words: dict[str, str], out: Path, compre
 
 
 def _rpm(tree: Path, architecture: str, words: dict[str, str], out: Path) -> None:
-    layout.note_kind(tree, Kind.RPM)
+    layout.write_installed_kind(tree, Kind.RPM)
     listed = []
     for path in sorted((tree / "usr").rglob("*")):
         place = "/" / path.relative_to(tree)

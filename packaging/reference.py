@@ -21,7 +21,7 @@ import typer.main
 from pydantic.fields import FieldInfo
 
 from farmd.base.manual import title_of, topics
-from farmd.cli.command_line import build
+from farmd.cli.command_line import build_app
 from farmd.cli.command_table import ALIASES
 from farmd.cli.errors import exit_code_table
 from farmd.config.durations import duration_text
@@ -194,7 +194,7 @@ class Command:
 
 def commands() -> Iterator[Command]:
     """farmctl itself, then each command that its help lists."""
-    yield from _walk(typer.main.get_command(build()), None, "farmctl")
+    yield from _walk(typer.main.get_command(build_app()), None, "farmctl")
 
 
 def _walk(command: Any, parent: Any, name: str) -> Iterator[Command]:

@@ -54,7 +54,7 @@ class Account:
 Accounts = Mapping[str, Account]
 
 
-def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
+def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
     """Return a copy of `accounts` in which the account `name` is added or changed.
 
     A `role` or `secret` of None keeps the old value. Raises BadRequest, NotFound, Refused.
@@ -70,16 +70,16 @@ def changed(accounts: Accounts, name: str, role: AccessRole | None, secret: str 
     if new.is_program != old.is_program:
         kind, secret_kind = ("program", "token") if old.is_program else ("person", "password")
         raise ACCOUNT_OF_OTHER_KIND.error(name=name, kind=kind, secret=secret_kind)
-    return _kept_admin(accounts, dict(accounts) | {name: new})
+    return _require_admin(accounts, dict(accounts) | {name: new})
 
 
-def removed(accounts: Accounts, name: str) -> dict[str, Account]:
+def without_account(accounts: Accounts, name: str) -> dict[str, Account]:
     """Return a copy of `accounts` in which the account `name` is marked as removed. Raises NotFound, Refused."""
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NO_SUCH_USER.error(name=name)
     gone = replace(old, role=AccessRole.NOBODY, secret="", revision=(old.removals + 1) * _REMOVAL)
-    return _kept_admin(accounts, dict(accounts) | {name: gone})
+    return _require_admin(accounts, dict(accounts) | {name: gone})
 
 
 def merged(ours: Accounts, theirs: Accounts) -> dict[str, Account]:
@@ -110,7 +110,7 @@ def parse(text: str) -> dict[str, Account]:
     return {account.name: account for account in accounts}
 
 
-def _kept_admin(before: Accounts, after: dict[str, Account]) -> dict[str, Account]:
+def _require_admin(before: Accounts, after: dict[str, Account]) -> dict[str, Account]:
     """Return the accounts `after`, or raise Refused if they lack an administrator and `before` had one."""
 
     def has_admin(accounts: Accounts) -> bool:

@@ -55,7 +55,7 @@ class Authenticator:
             account, _ = self.session(text)
             return Caller(account.name, account.role), ""
         if text.startswith(_TOKEN):
-            return self._program(text.removeprefix(_TOKEN)), ""
+            return self._token_caller(text.removeprefix(_TOKEN)), ""
         return passes.read(self._ring, text, time.time())
 
     def log_in(self, name: str, password: str) -> str | None:
@@ -65,9 +65,9 @@ class Authenticator:
         account = self.accounts.get(name)
         if not secrets.is_password(password, None if account is None else account.secret or None):
             return None
-        return self.let_in(name)[1]
+        return self.start_session(name)[1]
 
-    def let_in(self, name: str) -> tuple[Account, str]:
+    def start_session(self, name: str) -> tuple[Account, str]:
         """Start a session for the person `name`, whose identity is already proven, and return account and session text.
 
         Raises NotPermitted if there is no such person's account.
@@ -76,7 +76,7 @@ class Authenticator:
         if self._ring is None or account is None or not account.is_there or account.is_program:
             raise NO_ACCOUNT_FOR_LOGIN.error(name=name)
         now_s = int(time.time())
-        return account, self._text(account, LoginSession(name, now_s, now_s))
+        return account, self._session_text(account, LoginSession(name, now_s, now_s))
 
     def session(self, text: str) -> tuple[Account, LoginSession]:
         """Return the account and the session that the session `text` stands for. NotPermitted if it has ended."""
@@ -89,7 +89,7 @@ class Authenticator:
         NotPermitted if it has ended.
         """
         account, session = self.session(text)
-        return self._text(account, replace(session, seen_s=int(time.time())))
+        return self._session_text(account, replace(session, seen_s=int(time.time())))
 
     def ticket(self, text: str, address: str) -> str:
         """Return a ticket with which the session `text` can be continued at another node, from the same `address`."""
@@ -97,21 +97,21 @@ class Authenticator:
         assert self._ring is not None
         return passes.session_text(self._ring, account, replace(session, seen_s=int(time.time())), address)
 
-    def admitted(self, ticket: str, address: str) -> tuple[Account, str]:
+    def redeem_ticket(self, ticket: str, address: str) -> tuple[Account, str]:
         """Exchange a `ticket` for its account and a session text. NotPermitted if invalid, or from
         another `address`.
         """
         if self._ring is None or not address:
             raise TICKET_UNCHECKABLE.error()
         account, session = passes.read_session(self._ring, self.accounts, ticket, time.time(), address)
-        return account, self._text(account, session)
+        return account, self._session_text(account, session)
 
-    def _text(self, account: Account, session: LoginSession) -> str:
+    def _session_text(self, account: Account, session: LoginSession) -> str:
         """Return the sealed text of `session`, with the prefix that marks it as a session."""
         assert self._ring is not None
         return _SESSION + passes.session_text(self._ring, account, session)
 
-    def _program(self, text: str) -> Caller:
+    def _token_caller(self, text: str) -> Caller:
         """Return the caller for a program's API token `text`, written NAME.TOKEN. NotPermitted if it is invalid."""
         name, _, token = text.rpartition(".")
         account = self.accounts.get(name)

@@ -99,7 +99,7 @@ async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) ->
     query = {"response_type": "code", "scope": "openid profile email", "client_id": provider.client}
     query |= {"redirect_uri": redirect, "state": mark, "nonce": mark}
     query |= {"code_challenge": mark, "code_challenge_method": "S256"}
-    endpoint = await _place(provider, "authorization_endpoint")
+    endpoint = await _endpoint_url(provider, "authorization_endpoint")
     return f"{endpoint}{'&' if '?' in endpoint else '?'}{urlencode(query)}"
 
 
@@ -114,7 +114,9 @@ async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: s
         "Authorization": f"Basic {base64.b64encode(credentials.encode()).decode()}",
         "Content-Type": "application/x-www-form-urlencoded",
     }
-    answer = await _ask("POST", await _place(provider, "token_endpoint"), headers, urlencode(form).encode())
+    answer = await _request_json(
+        "POST", await _endpoint_url(provider, "token_endpoint"), headers, urlencode(form).encode()
+    )
     claims = claims_in(provider, str(answer.get("id_token", "")), challenge(verifier), time.time())
     subject = claims["sub"]
     if not _has_name(provider, claims):
@@ -165,33 +167,33 @@ async def _user_info(provider: OpenIdProvider, access_token: str, subject: str) 
 
     The code flow puts names and addresses there (OpenID Connect Core, 5.4).
     """
-    if not access_token or "userinfo_endpoint" not in await _description(provider):
+    if not access_token or "userinfo_endpoint" not in await _fetch_discovery(provider):
         return {}
     headers = {"Authorization": f"Bearer {access_token}", "Accept": "application/json"}
-    claims = await _ask("GET", await _place(provider, "userinfo_endpoint"), headers)
+    claims = await _request_json("GET", await _endpoint_url(provider, "userinfo_endpoint"), headers)
     if claims.get("sub") != subject:  # Core, 5.3.2.
         raise USERINFO_OF_ANOTHER.error()
     return claims
 
 
-async def _description(provider: OpenIdProvider) -> Mapping[str, Any]:
+async def _fetch_discovery(provider: OpenIdProvider) -> Mapping[str, Any]:
     """Fetch the provider's discovery document, `.well-known/openid-configuration`."""
-    return await _ask("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
+    return await _request_json("GET", f"{provider.issuer.rstrip('/')}/.well-known/openid-configuration", {})
 
 
-async def _place(provider: OpenIdProvider, name: str) -> str:
+async def _endpoint_url(provider: OpenIdProvider, name: str) -> str:
     """Return the HTTPS URL of the endpoint `name` from the provider's discovery document.
 
     Raises an error if the document names another issuer, or has no such URL.
     """
-    discovery = await _description(provider)
+    discovery = await _fetch_discovery(provider)
     url = str(discovery.get(name, ""))
     if discovery.get("issuer") != provider.issuer or not url.startswith("https://"):
         raise PROVIDER_OF_OTHER_ISSUER.error(issuer=provider.issuer, file=FILE)
     return url
 
 
-async def _ask(method: str, url: str, headers: Mapping[str, str], body: bytes = b"") -> Mapping[str, Any]:
+async def _request_json(method: str, url: str, headers: Mapping[str, str], body: bytes = b"") -> Mapping[str, Any]:
     """Make an HTTPS request to the provider, and return its JSON object. Raises an error unless it answers 200."""
     parts = urlsplit(url)
     host, target = parts.hostname or "", (parts.path or "/") + (f"?{parts.query}" if parts.query else "")

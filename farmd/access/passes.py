@@ -97,7 +97,7 @@ def read_session(
 
     Raises NotPermitted if it is invalid or has ended.
     """
-    account = accounts.get(_name(text))
+    account = accounts.get(_claimed_name(text))
     opened = None if account is None else _opened(ring, _kind(account, address), text)
     if account is None or opened is None or not account.is_there:
         raise SESSION_INVALID.error()
@@ -137,7 +137,7 @@ def _opened(ring: KeyRing, kind: str, text: str) -> tuple[int, list[Any]] | None
     return None
 
 
-def _name(text: str) -> str:
+def _claimed_name(text: str) -> str:
     """Return the account name in the claims of `text`, without checking the seal; empty if it is malformed."""
     try:
         return str(json.loads(base64.urlsafe_b64decode(text.partition(".")[0]))[0])

@@ -18,7 +18,7 @@ _MEMORY_KIB, _ROUNDS = 19456, 2
 _NOBODYS = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAAAAAAAAAAAAAAAA$AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"
 
 
-def of_password(password: str) -> str:
+def hash_password(password: str) -> str:
     """Return the salted Argon2id hash of `password`, to be stored. Raises BadRequest if it is too short."""
     from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 

@@ -27,7 +27,7 @@ class LoginTries:
 
     def check(self, address: str, now_s: float) -> None:
         """Raise NotPermitted if `address` has sent too many wrong passwords and must still wait."""
-        key = _place(address)
+        key = _counting_key(address)
         count, last_s = self._wrong.get(key, (0, 0.0))
         left_s = last_s + WAIT_S - now_s
         if left_s <= 0:
@@ -35,9 +35,9 @@ class LoginTries:
         elif count >= FREE:
             raise TOO_MANY_LOGINS.error(count=count, left_s=left_s)
 
-    def wrong(self, address: str, now_s: float) -> None:
+    def count_wrong_password(self, address: str, now_s: float) -> None:
         """Count a wrong password from `address`."""
-        key = _place(address)
+        key = _counting_key(address)
         self._wrong[key] = (self._wrong.get(key, (0, 0.0))[0] + 1, now_s)
         self._wrong.move_to_end(key)
         while len(self._wrong) > _MOST_ADDRESSES:
@@ -66,7 +66,7 @@ class FailedLogins:
         return count, *self._last
 
 
-def _place(address: str) -> str:
+def _counting_key(address: str) -> str:
     """Return the key under which wrong passwords from `address` are counted: its /64 for IPv6, else itself."""
     try:
         ipv6 = IPv6Address(address)

@@ -122,7 +122,7 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     The peers are the other nodes that serve the group, or that take no clients by their own decision.
     """
     now_s = own.at_s
-    state = _forget(state, own, peers)
+    state = _drop_expired(state, own, peers)
     if (watch := state.watch) and _failures(peers, watch.symptom) >= watch.peers_failures:
         return ShareState(moved_s=now_s, is_rising=True, blames_clients=True)
     full = [peer for peer in peers if peer.percent == FULL]
@@ -130,7 +130,11 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     if state.percent < (least := _least_percent(own, peers, [peer for peer in peers if peer.node < own.node])):
         return replace(_move(state, now_s, least), floor=least, floor_s=now_s)
     has_relieved = state.floor > 0 and state.is_rising and now_s - state.moved_s < _RELIEF_S
-    if state.percent < FULL and not has_relieved and _suffer(state, full, _STRAIN if state.overloads else _OVERLOAD):
+    if (
+        state.percent < FULL
+        and not has_relieved
+        and _are_peers_overloaded(state, full, _STRAIN if state.overloads else _OVERLOAD)
+    ):
         floor = _above(state.percent) if state.floor else FULL
         return replace(_move(state, now_s, floor), floor=floor, floor_s=now_s, overloads=state.overloads + 1)
     if not state.percent:
@@ -138,8 +142,8 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
         return replace(_move(state, now_s, STEPS[1]), failed_s=now_s) if is_due else state
 
     has_sessions = any(node.has_sessions for node in (own, *peers))
-    state = _clear(state, own)
-    suspicion = _suspect(state, own, peers, has_sessions=has_sessions)
+    state = _clear_failure(state, own)
+    suspicion = _current_evidence(state, own, peers, has_sessions=has_sessions)
     state, evidence = _confirm(state, own, suspicion, full, has_sessions=has_sessions)
     if evidence is not None:
         if evidence.criterion.counts_requests and state.percent == FULL:
@@ -155,7 +159,7 @@ def next_share(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) 
     return _rise(state, now_s, _STEP_WITH_SESSIONS_S if has_sessions else _STEP_S)
 
 
-def _forget(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
+def _drop_expired(state: ShareState, own: NodeReport, peers: Sequence[NodeReport]) -> ShareState:
     """Return `state` without what has expired: a failure watch, blame on clients, an old floor, or all history."""
     now_s = own.at_s
     if state.watch and now_s > state.watch.until_s:
@@ -174,7 +178,7 @@ def _failures(nodes: Sequence[NodeReport], symptom: Symptom) -> int:
     return sum(node.failures[COUNTED.index(symptom)] for node in nodes)
 
 
-def _clear(state: ShareState, own: NodeReport) -> ShareState:
+def _clear_failure(state: ShareState, own: NodeReport) -> ShareState:
     """Return `state` with its failure marked as over, once most clients get good answers again.
 
     Without clients nothing is known, and the state stays.
@@ -187,7 +191,9 @@ def _clear(state: ShareState, own: NodeReport) -> ShareState:
     return replace(state, is_cleared=True) if are_enough and votes.fraction < 0.5 else state
 
 
-def _suspect(state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool) -> Evidence | None:
+def _current_evidence(
+    state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool
+) -> Evidence | None:
     """Return the evidence that this node now serves its clients worse than its peers; None if there is none."""
     full = [peer.tallies for peer in peers if peer.percent == FULL]
     certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
@@ -249,7 +255,7 @@ def _shed(state: ShareState, now_s: float, evidence: Evidence, peers: Sequence[N
     The share stays while the last move has not settled.
     """
     # A node that is out needs its hold-down to return, which is too long for peers whose queues grow.
-    is_needed = any(_suffer(state, [peer], _STRAIN) for peer in peers)
+    is_needed = any(_are_peers_overloaded(state, [peer], _STRAIN) for peer in peers)
     may_eject = evidence.criterion.is_failure and evidence.votes.fraction >= 0.5 and not is_needed
     percent = max(min(evidence.criterion.percent, _below(state.percent)), least, 0 if may_eject else STEPS[1])
     is_settled = state.is_rising or now_s - state.moved_s >= _SETTLE_S or state.percent > evidence.criterion.percent
@@ -296,7 +302,7 @@ def _least_percent(own: NodeReport, peers: Sequence[NodeReport], shedding: Seque
     return next(step for step in STEPS if own.ceiling * (FULL - step) <= room)
 
 
-def _suffer(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[Symptom]) -> bool:
+def _are_peers_overloaded(state: ShareState, peers: Sequence[NodeReport], symptoms: Sequence[Symptom]) -> bool:
     """Return whether at least half of `peers` have developed one of `symptoms` since this node began to shed.
 
     `symptoms` is a prefix of `_STRAIN`.
@@ -372,7 +378,7 @@ class GroupBalancer:
         """Record one sample: the clients' outcomes by symptom, and the `requests` for the symptoms of `COUNTED`."""
         self._recent.add(now_s, symptoms)
         for symptom, streak in self._streaks.items():
-            streak.add(now_s, requests.get(symptom, Votes()))
+            streak.add_sample(now_s, requests.get(symptom, Votes()))
         if any(symptoms[symptom].bad for symptom in ERRORS if symptom in symptoms):
             self._erred_s = now_s
         self._has_clients = any(outcomes.good or outcomes.bad for outcomes in symptoms.values())

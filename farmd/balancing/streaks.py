@@ -51,7 +51,7 @@ class FailureStreak:
         """The time at which the streak began, however short the streak is; infinite if there is no streak."""
         return self._began_s if self._votes.bad else inf
 
-    def add(self, now_s: float, requests: Votes) -> None:
+    def add_sample(self, now_s: float, requests: Votes) -> None:
         """Count the requests of one sample, and end the streak if the failures have stopped or become rare."""
         while self._recent and now_s - self._recent[0][0] > _MEMORY_S:
             self._recent.popleft()

@@ -7,7 +7,7 @@ import os
 from contextlib import suppress
 
 
-def stamp() -> tuple[int, int]:
+def installation_fingerprint() -> tuple[int, int]:
     """Return the inode and mtime of this file, as a fingerprint that changes whenever farmd is installed anew.
 
     That holds for the same version too: every installer makes new files. Returns (0, 0) if the file is gone.

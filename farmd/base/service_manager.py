@@ -14,7 +14,7 @@ HANG_S = 30.0
 """systemd ends a farmd that says nothing for this long, and starts another: before the engine leaves the farm."""
 
 
-async def show_life(slack: int = 1) -> None:
+async def feed_watchdog(slack: int = 1) -> None:
     """Feed systemd's watchdog until cancelled. systemd ends a process that is silent for `slack` times `HANG_S`."""
     notify_systemd(f"WATCHDOG_USEC={slack * HANG_S * 1e6:.0f}")
     while True:

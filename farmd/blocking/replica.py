@@ -76,32 +76,32 @@ class BlockReplica:
 
         Raises Refused: see `orders.hold`.
         """
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             return orders.hold(ledger, order, self._config.me.name, time.time_ns())
 
     def unblock(self, order: BlockOrder) -> int:
         """End the hold of the source in `order` on its networks. Return how many of them the source held."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             return orders.release(ledger, order, self._config.me.name, time.time_ns())
 
     def held_by(self, source: BlockSource) -> set[PackedNetwork]:
         """Return the networks that a source holds."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             return set(ledger.held_by(source))
 
     def node_networks(self) -> set[PackedNetwork]:
         """Return the addresses of all nodes, and the networks of those addresses as far as the nodes have told them."""
-        with self._current():
+        with self._locked_ledger():
             return self._node_addresses().union(self.own_networks, *(peer.networks for peer in self._peers.values()))
 
     def expire(self) -> float:
         """End the blocks whose time is over. Returns the seconds until the next one ends."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             return (ledger.expire(time.time_ns()) - time.time_ns()) / 1e9
 
     def blocks(self) -> list[BlockData]:
         """Return all blocks and allowances, the oldest first."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             running = [change for change in ledger.changes.values() if change.until_ns > time.time_ns()]
             running.sort(key=lambda change: change.at_ns)
             return [_block_data(change, change.networks) for change in running]
@@ -122,17 +122,17 @@ class BlockReplica:
 
     def copy_networks(self) -> tuple[frozenset[PackedNetwork], frozenset[PackedNetwork]]:
         """Return the networks that the filter refuses, and those that pass even so."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             return frozenset(ledger.blocked), frozenset(self._passing_networks())
 
     def serial_of(self, peer: str) -> int:
         """Return the serial up to which this node has merged the changes of `peer`."""
-        with self._current():
+        with self._locked_ledger():
             return self._peers.get(peer, BlockPeer()).serial
 
     def page_after(self, serial: int) -> ChangesPage:
         """Return the next page of this node's changes after `serial`, for a peer that fetches them."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             if serial > ledger.last_serial:  # This node has lost changes, and its clock may have gone back.
                 serial = 0
             page = ChangesPage(changes=[], serial=serial, has_more=False, addresses=_encoded(self.own_addresses))
@@ -150,7 +150,7 @@ class BlockReplica:
 
     def merge(self, peer: str, page: ChangesPage) -> None:
         """Merge the `page` of changes that `peer` has returned from `page_after`, and record the peer's addresses."""
-        with self._current() as ledger:
+        with self._locked_ledger() as ledger:
             for at_ns, node, author, until_ns, networks in page["changes"]:
                 ledger.merge(decode_change((at_ns, node, author, until_ns, b64decode(networks))), time.time_ns())
             addresses, node_networks = _decoded(page["addresses"]), _decoded(page.get("networks", ""))
@@ -179,7 +179,7 @@ class BlockReplica:
                 raise
 
     @contextmanager
-    def _current(self) -> Iterator[BlockLedger]:
+    def _locked_ledger(self) -> Iterator[BlockLedger]:
         """Yield the ledger under the lock, and afterwards write its changes to the filter."""
         with self._lock:
             if not self._is_loaded:

@@ -84,11 +84,11 @@ class HttpCheck(ModuleProbe):
         """Request the page, and return its status and response time as text. Raises CheckFailed for a bad answer."""
         began = time.monotonic()
         asked = [self._path]
-        answer = await self._ask(self._path)
+        answer = await self._get(self._path)
         # A circle is no failure: the site may want a cookie.
         while (target := self._redirect(asked[-1], answer)) and target not in asked and len(asked) <= _MOST_REDIRECTS:
             asked.append(target)
-            answer = await self._ask(target)
+            answer = await self._get(target)
         page = with_private_query(f"{self._name}{asked[-1]}")
         took_s = time.monotonic() - began
         status, body = answer.status, answer.body
@@ -112,7 +112,7 @@ class HttpCheck(ModuleProbe):
         target = self._target_of(path, answer).partition("?")[0]
         self.blinding_redirect = target if self._redirected_polls >= _BLIND_POLLS else ""
 
-    async def _ask(self, path: str) -> HttpAnswer:
+    async def _get(self, path: str) -> HttpAnswer:
         """Send one GET for `path` on a new connection, and return the answer. Raises CheckFailed."""
         reader, writer = await self._connect()
         try:

@@ -64,24 +64,24 @@ class LoopingScript:
         """Record the `state` that the script reports. A "down" waits while farmd holds up the application's writes."""
         if state is ResourceState.DOWN and self._was_held is not None:
             if self._doubting is None or self._doubting.done():
-                self._doubting = asyncio.create_task(self._take_down(self._was_held), name="checker")
+                self._doubting = asyncio.create_task(self._record_down_unless_held(self._was_held), name="checker")
         else:
-            self._end_doubt()
-            self._take(state)
+            self._cancel_pending_down()
+            self._record_state(state)
 
-    async def _take_down(self, was_held: WasHeld) -> None:
+    async def _record_down_unless_held(self, was_held: WasHeld) -> None:
         """Record the state "down" once `was_held` says that farmd has not held up the application's writes lately."""
         while await was_held(_ROUND_S):  # noqa: ASYNC110 - another process knows
             await asyncio.sleep(_ASK_S)
-        self._take(ResourceState.DOWN)
+        self._record_state(ResourceState.DOWN)
 
-    def _end_doubt(self) -> None:
+    def _cancel_pending_down(self) -> None:
         """Cancel a report of "down" that is still waiting to count."""
         doubting, self._doubting = self._doubting, None
         if doubting is not None:
             doubting.cancel()
 
-    def _take(self, state: ResourceState) -> None:
+    def _record_state(self, state: ResourceState) -> None:
         """Apply the reported `state`, and notify the owner. A "down" during the application's start is put off."""
         self._heard_s = time.monotonic()
         self.text = f"{Path(self._argv[0]).name} says {state}"
@@ -95,7 +95,7 @@ class LoopingScript:
     def stop(self) -> None:
         """Kill the checker script and its children, and stop restarting it."""
         self._task.cancel()
-        self._end_doubt()
+        self._cancel_pending_down()
         self._group.end()
         if self._process is not None:
             self._process.kill()
@@ -118,7 +118,7 @@ class LoopingScript:
                 self._heard_s = time.monotonic()  # After "down", the next run gets `_SILENT_S` to speak.
             self.state, self.good = ResourceState.UNKNOWN, None
             self._news()
-            self._bear_silence()
+            self._apply_timeouts()
             await asyncio.sleep(_AGAIN_S)
 
     async def _end_of(self, pid: int) -> None:
@@ -130,12 +130,12 @@ class LoopingScript:
             with suppress(OSError):  # The next round looks again.
                 if any(processes.state_of(pid) == "T" for pid in self._group.processes()):
                     self._group.end()  # A stopped checker checks nothing: end it, and `_run` starts a new one.
-            self._bear_silence()
+            self._apply_timeouts()
 
-    def _bear_silence(self) -> None:
+    def _apply_timeouts(self) -> None:
         """Apply the timeouts: count an early "down" once the start is over, and a long silence as a pass."""
         if self._is_early and time.monotonic() >= self._starts_until_s:
-            self._take(ResourceState.DOWN)
+            self._record_state(ResourceState.DOWN)
         if self.good is None and time.monotonic() - self._heard_s > _SILENT_S:
             self.good = True
             self.text += f"; it has reported no state for {_SILENT_S:.0f} s, so farmd treats it as passed"

@@ -32,7 +32,7 @@ class PingCheck(ModuleProbe):
         request, reply = _ECHO[self._address.version]
         self._sequence = self._sequence + 1 & 0xFFFF
         token = os.urandom(8)
-        packet = _packet(request, self._sequence, token, checksum=self._address.version == 4)
+        packet = _echo_request(request, self._sequence, token, checksum=self._address.version == 4)
         loop = asyncio.get_running_loop()
         try:
             with socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol) as wire:
@@ -46,7 +46,7 @@ class PingCheck(ModuleProbe):
             raise CheckFailed(f"{self._address} cannot be reached: {reason(error)}") from None
 
 
-def _packet(kind: int, sequence: int, token: bytes, *, checksum: bool) -> bytes:
+def _echo_request(kind: int, sequence: int, token: bytes, *, checksum: bool) -> bytes:
     """Return an ICMP echo request of type `kind` with `token` as its payload.
 
     `checksum` is False for ICMPv6, where the kernel fills it in.

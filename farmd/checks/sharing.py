@@ -55,7 +55,7 @@ class _CommonRuns:
         self._run: asyncio.Task[str] | None = None
         self._waiters = 0
 
-    async def serve_all(self) -> bool:
+    async def can_be_shared(self) -> bool:
         """Return whether several modules have this command, and would all get the same result."""
         now_s = asyncio.get_running_loop().time
         async with self._asking:
@@ -100,7 +100,7 @@ class _SharedProbe(ModuleProbe):
         """Return the result of a shared run that this module has not counted yet, or else run the
         module's own probe.
         """
-        if not await self._runs.serve_all():
+        if not await self._runs.can_be_shared():
             self.expire()
             return await self._own.poll()
         number, run = await self._runs.after(self._spent)

@@ -96,16 +96,16 @@ class Standstill:
 
     def __exit__(self, *_: object) -> None:
         self._next.cancel()
-        self._note()
+        self._add_delay()
         took_s = max(self._loop.time() - self._began_s, _BEAT_S)
         self.went_s, self.part = took_s - self._stood_s, self._stood_s / took_s
 
     def _beat(self) -> None:
         """Measure how late this timer has fired, and set the next one."""
-        self._note()
+        self._add_delay()
         self._next = self._loop.call_later(_BEAT_S, self._beat)
 
-    def _note(self) -> None:
+    def _add_delay(self) -> None:
         """Add the delay of the pending timer to the time in which the event loop stood still."""
         if (late_s := self._loop.time() - self._next.when()) > _LATE_S:
             self._stood_s += late_s

@@ -11,7 +11,7 @@ import typer
 
 from farmd.base.terminal import printable
 from farmd.cli.output import local_clock
-from farmd.cli.session import Session, amended, verb
+from farmd.cli.session import Session, verb, with_json_data
 from farmd.config.network_list import NetworkList, read_networks
 from farmd.findings.catalogue import blocking as catalogue
 from farmd.model.networks import contains, network_text, networks_around, pack_network
@@ -70,7 +70,7 @@ def block(
     if show + remove + bool(for_s) > 1 or (show and (file or allow)):
         raise catalogue.BLOCK_USAGE.error()
     if show:
-        _list(session, networks or [], name, jail)
+        _show_blocks(session, networks or [], name, jail)
         return
     if not (networks or file or (remove and (name or jail))):
         raise catalogue.BLOCK_USAGE.error()
@@ -79,7 +79,9 @@ def block(
     if (count := len(networks or ()) + len(listing.entries)) > MAX_BLOCKED:
         raise catalogue.TOO_MANY_BLOCKS.error(count=f"{count:,}", most=f"{MAX_BLOCKED:,}")
     if remove:
-        session.show(session.client().unblock(networks or [], file_entries=entries, name=name, jail=jail, allow=allow))
+        session.print_answer(
+            session.client().unblock(networks or [], file_entries=entries, name=name, jail=jail, allow=allow)
+        )
         return
     if name and listing.cut_off_cause and not force:
         raise catalogue.LIST_CUT_OFF.error(name=name, cause=listing.cut_off_cause)
@@ -93,7 +95,7 @@ def block(
         force=force,
         lacks_line_end=bool(name) and listing.lacks_line_end,
     )
-    session.show(answer, "\n".join([answer.data["text"], *_left_out_lines(answer.data.get("left_out", []))]))
+    session.print_answer(answer, "\n".join([answer.data["text"], *_left_out_lines(answer.data.get("left_out", []))]))
 
 
 def _left_out_lines(left_out: Sequence[LeftOutData]) -> list[str]:
@@ -114,7 +116,7 @@ def _left_out_lines(left_out: Sequence[LeftOutData]) -> list[str]:
     return lines if len(lines) <= _MOST_LEFT_OUT_LINES else [*lines[:_MOST_LEFT_OUT_LINES], "  ... --json names more"]
 
 
-def _list(session: Session, clients: Sequence[str], name: str | None, jail: str | None) -> None:
+def _show_blocks(session: Session, clients: Sequence[str], name: str | None, jail: str | None) -> None:
     """Print the blocks that cover `clients` and belong to the list `name` or to `jail`. Without filters, print all."""
     covering_networks: set[str] = set()
     for client in clients:
@@ -124,8 +126,8 @@ def _list(session: Session, clients: Sequence[str], name: str | None, jail: str 
             raise catalogue.NOT_A_NETWORK.error(text=repr(client[:60]), cause=str(error)) from None
     source = (SourceKind.LIST, name) if name else (SourceKind.JAIL, jail) if jail else None
     answer = session.client().blocks()
-    blocks = _selected(answer.data["blocks"], covering_networks, source)
-    allowed = _selected(answer.data.get("allowed", []), covering_networks, source)
+    blocks = _filter_blocks(answer.data["blocks"], covering_networks, source)
+    allowed = _filter_blocks(answer.data.get("allowed", []), covering_networks, source)
     lines = []
     for entry in blocks:
         comment = block_text(entry)
@@ -134,10 +136,12 @@ def _list(session: Session, clients: Sequence[str], name: str | None, jail: str 
         lines.append("# no such block" if covering_networks or source else "# nothing is blocked")
     for entry in allowed:  # As comments, so that loading this output blocks none of them.
         lines += [f"# allowed: {network} {block_text(entry)}" for network in entry["networks"]]
-    session.show(amended(answer, blocks=blocks, allowed=allowed), "\n".join(lines))
+    session.print_answer(with_json_data(answer, blocks=blocks, allowed=allowed), "\n".join(lines))
 
 
-def _selected(entries: list[BlockData], around: Set[str], source: tuple[SourceKind, str] | None) -> list[BlockData]:
+def _filter_blocks(
+    entries: list[BlockData], around: Set[str], source: tuple[SourceKind, str] | None
+) -> list[BlockData]:
     """Return the entries of `source`, reduced to their networks in `around`. An empty filter selects everything."""
     selected = []
     for entry in entries:

@@ -18,7 +18,7 @@ import typer
 
 from farmd.base.errors import writing
 from farmd.base.places import DEFAULT_CONFIG
-from farmd.cli.output import note, say
+from farmd.cli.output import print_note, say
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import LossOption
 from farmd.config.module.sharing import CERTBOT_CHALLENGES, certbot_module
@@ -73,15 +73,15 @@ def certbot(
         raise AUTHENTICATOR_IS_LOCAL.error(option=local_authenticators[0])
     if shutil.which("certbot") is None:
         raise CERTBOT_MISSING.error()
-    if _directory(session) is None:
-        _add_module(session, yes)
-    if not session.follow(wait(lambda: _directory(session) is not None, _AGENT_S, what="the sync agent")):
+    if _certbot_directory(session) is None:
+        _add_certbot_module(session, yes)
+    if not session.follow(wait(lambda: _certbot_directory(session) is not None, _AGENT_S, what="the sync agent")):
         raise CERTBOT_NOT_SHARED_YET.error()
-    folder = _directory(session)
+    folder = _certbot_directory(session)
     assert folder is not None
     session.follow(sync(session, "publish", [str(folder)], accept=accept, note="before certbot"))
     environment = os.environ | {"FARMCTL_SOCKET": str(session.socket)} | ({"FARMD_CONSOLE": "1"} if console else {})
-    status = subprocess.run(_command(folder, arguments or ()), env=environment, check=False).returncode
+    status = subprocess.run(_certbot_command(folder, arguments or ()), env=environment, check=False).returncode
     # certbot goes on if a hook fails. And it calls none if it keeps a certificate, or fails early.
     session.follow(sync(session, "publish", [str(folder)], note="after certbot"))
     if status:
@@ -90,7 +90,7 @@ def certbot(
         raise CERTIFICATE_NOT_RENEWED.error()
 
 
-def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
+def _certbot_command(folder: Path, arguments: Sequence[str]) -> list[str]:
     """Build the `certbot certonly` command line, with farmctl's hooks and `folder` as certbot's directory.
 
     certbot stores the hooks with the certificate, so a plain `certbot renew` uses them, too.
@@ -102,13 +102,13 @@ def _command(folder: Path, arguments: Sequence[str]) -> list[str]:
     return [*words, *arguments]
 
 
-def _directory(session: Session) -> Path | None:
+def _certbot_directory(session: Session) -> Path | None:
     """Return this node's directory of certbot's shared path, or None if farmd reports no such path."""
     paths = session.client().sync().data["paths"]
     return next((Path(path["directory"]) for path in paths if path["is_certbots"]), None)
 
 
-def _add_module(session: Session, yes: bool) -> None:
+def _add_certbot_module(session: Session, yes: bool) -> None:
     """Add the module that shares certbot's directory and runs its timer, unless a shared path is certbot's already.
 
     Prints the module.toml, and asks first unless `yes` is set.
@@ -129,7 +129,7 @@ def _add_module(session: Session, yes: bool) -> None:
     name = next(candidate for candidate in names if candidate not in taken)
     say(text := certbot_module(installed[0], config.shared))
     if "reload_command" not in tables(text)["shared"][0] and not config.proxied:
-        note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
+        print_note(f"farmctl: no shared path has a reload_command. Add one with `farmctl module edit {name}`")
     if not yes:
         operator.agree("Add this module?", default=True)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as folder:
@@ -142,7 +142,7 @@ def _run_hook(session: Session, hook: str) -> None:
 
     Prints nothing, since certbot reports all output of a hook.
     """
-    if (folder := _directory(session)) is None:
+    if (folder := _certbot_directory(session)) is None:
         raise CERTBOT_NOT_SHARED.error()
     with writing(folder, "Make room there"):
         if hook == "deploy":

@@ -13,13 +13,13 @@ from typer.core import TyperGroup
 
 from farmd import __version__
 from farmd.base.phrases import paragraph
-from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS, place_of
+from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS, implementation_of
 from farmd.cli.errors import ExitCode
 from farmd.cli.options import ColourOption, JsonOption, NodeOption, SocketOption, TimeoutOption, add_verb
-from farmd.cli.output import note, say
-from farmd.cli.overview import HELP_OPTIONS, guesses, overview, path_in, plain_words
+from farmd.cli.output import print_note, say
+from farmd.cli.overview import HELP_OPTIONS, command_path_in, overview, positional_words, suggest_commands
 from farmd.cli.session import Session
-from farmd.cli.waiting import spelled_out
+from farmd.cli.waiting import normalize_durations
 
 # Typer exports no name for the class of all usage errors; it is the parent of the one that it does export.
 _UsageError: type[Exception] = typer.BadParameter.__bases__[0]
@@ -36,22 +36,22 @@ class _Group(TyperGroup):
         """Parse `args`. Insert the group's default verb first, unless they begin with a command or a typo of one."""
         default, first = DEFAULT_VERBS.get(self.name or ""), "".join(args[:1])
         if default and not ctx.resilient_parsing and first not in (*self.commands, *HELP_OPTIONS):
-            is_mistyped = first.isalpha() and guesses(first, self.name or "")
+            is_mistyped = first.isalpha() and suggest_commands(first, self.name or "")
             args = args if is_mistyped else [default, *args]
-        return super().parse_args(ctx, spelled_out(ctx, args, {}))
+        return super().parse_args(ctx, normalize_durations(ctx, args, {}))
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
         """Look up the command that `args` begin with. For an unknown one, fail and suggest similar commands."""
         word = args[0]
         if word not in self.commands and not word.startswith("-") and not ctx.resilient_parsing:
             suggestions = " or ".join(
-                f"`farmctl {path}`" for path in guesses(word, ctx.info_name if ctx.parent else "")
+                f"`farmctl {path}`" for path in suggest_commands(word, ctx.info_name if ctx.parent else "")
             )
             ctx.fail(f"No such command {word!r}." + (f" Did you mean {suggestions}?" if suggestions else ""))
         return super().resolve_command(ctx, args)
 
 
-def build(arguments: Sequence[str] | None = None) -> typer.Typer:
+def build_app(arguments: Sequence[str] | None = None) -> typer.Typer:
     """Build the Typer app with the commands that `arguments` need; without `arguments`, with all."""
     app = typer.Typer(
         name="farmctl",
@@ -64,18 +64,18 @@ def build(arguments: Sequence[str] | None = None) -> typer.Typer:
     )
     app.callback(invoke_without_command=True)(farmctl)
     groups = {"": app}
-    for path in _needed(arguments):
+    for path in _needed_commands(arguments):
         group, _, name = path.rpartition(" ")
         if group not in groups:
             groups[group] = typer.Typer(cls=_Group, help=GROUPS[group], rich_markup_mode=None)
             groups[group].callback(invoke_without_command=True)(_help_if_alone)
             app.add_typer(groups[group], name=group)
-        module, function = place_of(path)
-        add_verb(groups[group], getattr(import_module(module), function), name=name, **_listing(path))
+        module, function = implementation_of(path)
+        add_verb(groups[group], getattr(import_module(module), function), name=name, **_registration_options(path))
     return app
 
 
-def _listing(path: str) -> dict[str, Any]:
+def _registration_options(path: str) -> dict[str, Any]:
     """Return the keyword arguments of `add_verb` for the command `path`: its help epilog, and an alias's settings."""
     if (alias := ALIASES.get(path)) is None:
         return {"epilog": f"\b\nExample:\n  farmctl {path} {COMMANDS[path].example}".rstrip()}
@@ -83,15 +83,15 @@ def _listing(path: str) -> dict[str, Any]:
     return {"epilog": f"The usual command for this is `farmctl {alias.shown}`.", "hidden": True, "implied": implied}
 
 
-def _needed(arguments: Sequence[str] | None) -> list[str]:
+def _needed_commands(arguments: Sequence[str] | None) -> list[str]:
     """Return the commands that Typer must know to parse `arguments`; all for None. Each one costs an import."""
     paths = [*COMMANDS, *ALIASES]
     if arguments is None:
         return paths
-    words = plain_words(arguments)
-    wanted = {path_in(words)}
+    words = positional_words(arguments)
+    wanted = {command_path_in(words)}
     if wanted == {"help"}:
-        wanted.add(path_in(" ".join(words[1:]).lower().split()))
+        wanted.add(command_path_in(" ".join(words[1:]).lower().split()))
     return [path for path in paths if wanted & {path, path.split()[0]}]
 
 
@@ -118,22 +118,22 @@ def farmctl(
     _help_if_alone(ctx)
 
 
-def carry_out(arguments: Sequence[str]) -> int:
+def run_command_line(arguments: Sequence[str]) -> int:
     """Parse `arguments` with Typer, run the command and return its exit code. Raises FarmError and
     KeyboardInterrupt.
     """
     try:
-        app = build(arguments)
+        app = build_app(arguments)
         code = app(list(arguments), prog_name="farmctl", standalone_mode=False)
     except typer.Abort as error:
         raise KeyboardInterrupt from error
     except _UsageError as error:
-        note(_usage(error))
+        print_note(_format_usage_error(error))
         return ExitCode.USAGE
     return code if isinstance(code, int) else ExitCode.OK
 
 
-def _usage(error: Exception) -> str:
+def _format_usage_error(error: Exception) -> str:
     """Format one of Typer's usage errors as a message with the command, the cause and a pointer to `--help`."""
     context = getattr(error, "ctx", None)
     command = context.command_path if context else "farmctl"

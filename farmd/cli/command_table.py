@@ -183,17 +183,17 @@ COMMANDS = {
 """All commands, in the order of the help."""
 
 
-def _moved(group: str, names: str) -> dict[str, Alias]:
+def _aliases_into_group(group: str, names: str) -> dict[str, Alias]:
     """Return an alias for each space-separated command in `names` that has moved from the top level into `group`."""
     return {name: Alias(f"{group} {name}") for name in names.split()}
 
 
 ALIASES = {
-    **_moved("node", "weight promote leave remove replace reload firewall bgp version install uninstall"),
-    **_moved("cluster", "confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
-    **_moved("debug", "explain trace counters support check-config"),
-    **_moved("module", "drill"),
-    **_moved("lab", "demo"),
+    **_aliases_into_group("node", "weight promote leave remove replace reload firewall bgp version install uninstall"),
+    **_aliases_into_group("cluster", "confirm backup restore tiebreaker metrics certbot certificate rekey keygen"),
+    **_aliases_into_group("debug", "explain trace counters support check-config"),
+    **_aliases_into_group("module", "drill"),
+    **_aliases_into_group("lab", "demo"),
     "ready": Alias("undrain"),
     "third-vote": Alias("cluster tiebreaker"),
     "diff": Alias("apply --dry-run"),
@@ -238,7 +238,7 @@ SYNONYMS = {
 """Words that people know from other tools, and the command that farmctl suggests for each."""
 
 
-def place_of(path: str) -> tuple[str, str]:
+def implementation_of(path: str) -> tuple[str, str]:
     """Return the module and the name of the function that carries out a command or an alias."""
     if path in ALIASES and not ALIASES[path].place:
         path = ALIASES[path].command

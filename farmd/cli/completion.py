@@ -16,7 +16,7 @@ from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
 from farmd.cli.command_table import ALIASES, COMMANDS, DEFAULT_VERBS, GROUPS
 from farmd.cli.output import say
-from farmd.cli.overview import path_in, plain_words
+from farmd.cli.overview import command_path_in, positional_words
 from farmd.cli.session import ALL, Session
 
 _TEMPLATES = Path(__file__).parents[1] / "modules/ready"
@@ -36,7 +36,7 @@ def complete(request: str) -> int | None:
     Returns None if Typer must answer instead.
     """
     *before, prefix = typed_words()
-    candidates = _options(before) if prefix.startswith("-") else _candidates(before)
+    candidates = _option_candidates(before) if prefix.startswith("-") else _word_candidates(before)
     if request not in ("complete_bash", "complete_zsh", "complete_fish") or candidates is None:
         return None
     # zsh evaluates the answer, so it has only plain words.
@@ -50,12 +50,12 @@ def complete(request: str) -> int | None:
     return 0
 
 
-def _options(before: Sequence[str]) -> list[str] | None:
+def _option_candidates(before: Sequence[str]) -> list[str] | None:
     """Return the long options of the command in the words `before`, with the global options.
 
     They are read from the manual's reference page. Returns None if that page is missing or lacks the command.
     """
-    path = path_in(plain_words(before))
+    path = command_path_in(positional_words(before))
     path = f"{path} {DEFAULT_VERBS[path]}" if path in DEFAULT_VERBS else path
     with suppress(OSError):
         common, *sections = (manual() / "reference/commands.md").read_text(encoding="utf-8").split("\n## ")
@@ -66,26 +66,26 @@ def _options(before: Sequence[str]) -> list[str] | None:
     return None
 
 
-def _candidates(before: Sequence[str]) -> list[str]:
+def _word_candidates(before: Sequence[str]) -> list[str]:
     """Return the subcommands or names that may follow the words `before` on the command line."""
-    previous, words = "".join(before[-1:]), plain_words(before)
+    previous, words = "".join(before[-1:]), positional_words(before)
     if previous in ("--node", "--with"):
-        return _names("node") + [ALL] * (previous == "--node")
+        return _names_of_kind("node") + [ALL] * (previous == "--node")
     path = " ".join(words)
     if path == "" or path in GROUPS:
         subcommands = (command.split()[len(words)] for command in COMMANDS if command.split()[: len(words)] == words)
         return list(dict.fromkeys(subcommands))
-    if path != path_in(words):  # It has its first argument.
+    if path != command_path_in(words):  # It has its first argument.
         return []
-    return _names(COMMANDS[ALIASES[path].command if path in ALIASES else path].completes)
+    return _names_of_kind(COMMANDS[ALIASES[path].command if path in ALIASES else path].completes)
 
 
-def _names(kind: str) -> list[str]:
+def _names_of_kind(kind: str) -> list[str]:
     """Return the names to offer for `kind`, a value of `Listed.completes`. Empty if farmd does not answer at once."""
     if kind == "template":
         return sorted(file.stem for file in _TEMPLATES.glob("*.toml"))
     if kind == "topic":
-        return [*topics(manual()), *_candidates([])]
+        return [*topics(manual()), *_word_candidates([])]
     if kind:
         from farmd.client import Client
 

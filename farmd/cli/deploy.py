@@ -15,7 +15,7 @@ from farmd.base.errors import reason
 from farmd.base.files.links import real_path
 from farmd.base.terminal import printable
 from farmd.cli.options import CheckTimeoutOption, LastNodeOption, WithinOption
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.cli.sync import NoteOption
 from farmd.findings.catalogue.releases import BAD_ARCHIVE, DEPLOY_USAGE
@@ -74,7 +74,7 @@ def deploy(
     if is_unpacked := str(directory) == "-":
         if target:  # A mistake shows before the upload.
             find_target(session, "-", target)
-        source = _unpack()
+        source = _unpack_stdin()
     else:
         source = _real_folder(directory)
     with ExitStack() as unpacked:
@@ -112,11 +112,11 @@ def _real_folder(directory: Path) -> str:
         raise NOT_A_RELEASE.error(source=directory, cause=reason(error)) from error
 
 
-def _unpack() -> str:
+def _unpack_stdin() -> str:
     """Unpack the tar or zip archive on standard input, and return the folder that holds the release."""
     if sys.stdin is None or sys.stdin.isatty():
         raise BAD_ARCHIVE.error(cause="none was piped into farmctl")
     folder, name = archive.unpack(sys.stdin.buffer)
     if name:
-        note(f"the release is the archive's folder {printable(name)}")
+        print_note(f"the release is the archive's folder {printable(name)}")
     return str(folder)

@@ -43,7 +43,7 @@ def check_config(
         if session.json:
             say_json(envelope("ConfigReport", {"valid": False, "problems": list(map(asdict, error.problems))}))
         raise
-    session.emit("ConfigReport", {"valid": True, "problems": []}, f"{file}: valid. {_summary(config)}")
+    session.emit("ConfigReport", {"valid": True, "problems": []}, f"{file}: valid. {_config_summary(config)}")
 
 
 @verb()
@@ -76,7 +76,7 @@ def write_new(path: Path, data: bytes) -> None:
         raise NEW_FILE_UNWRITABLE.error(path=path, cause=reason(error)) from error
 
 
-def _summary(config: FarmConfig) -> str:
+def _config_summary(config: FarmConfig) -> str:
     """Summarize `config`: the numbers of nodes, VIPs and rules, and the timing if it is not the default."""
     from farmd.config.farm.values import TIMINGS
 

@@ -43,16 +43,16 @@ def help(  # noqa: A001 - the command's name
     """
     root, pages = context.find_root(), topics(manual())
     query = " ".join(words or ()).strip("[]").lower()
-    parts = [_of_command(root, query.split())]
+    parts = [_command_help(root, query.split())]
     if query == "topics":
-        parts.append(_index(pages))
+        parts.append(_topic_index(pages))
     elif query == "exit-codes":
         parts.append(exit_code_table())
     else:
         kinds = kinds_by_code().get(query, []) if query else []
-        parts.append(_of_finding(kinds))
+        parts.append(_finding_help(kinds))
         wanted = dict.fromkeys([query.replace(" ", "-"), *(kind.runbook for kind in kinds)])
-        parts += [_rendered(session, pages[topic], pages) for topic in wanted if topic in pages]
+        parts += [_render_page(session, pages[topic], pages) for topic in wanted if topic in pages]
     if not any(parts):
         commands = [path.split()[0] for path in (*COMMANDS, *ALIASES)]
         close_matches = difflib.get_close_matches(query, list(dict.fromkeys([*pages, *commands, *kinds_by_code()])))
@@ -63,7 +63,7 @@ def help(  # noqa: A001 - the command's name
     session.emit("Help", {"topic": query, "text": text}, text)
 
 
-def _of_command(context: Any, words: list[str]) -> str:
+def _command_help(context: Any, words: list[str]) -> str:
     """Return the help text of the command that `words` name, or "" if there is no such command."""
     for word in words:
         if (command := getattr(context.command, "commands", {}).get(word)) is None:
@@ -72,7 +72,7 @@ def _of_command(context: Any, words: list[str]) -> str:
     return str(context.get_help())
 
 
-def _of_finding(kinds: list[FindingKind]) -> str:
+def _finding_help(kinds: list[FindingKind]) -> str:
     """Return the catalogue's text and remedy for each of `kinds`, the findings that share one code."""
     wordings = (
         paragraph(
@@ -85,7 +85,7 @@ def _of_finding(kinds: list[FindingKind]) -> str:
     return "\n".join(dict.fromkeys(wordings))
 
 
-def _index(pages: dict[str, Path]) -> str:
+def _topic_index(pages: dict[str, Path]) -> str:
     """Return the list of the manual's topics with their titles, grouped by folder."""
     width = max(map(len, pages), default=0)
     return "\n\n".join(
@@ -94,7 +94,7 @@ def _index(pages: dict[str, Path]) -> str:
     )
 
 
-def _rendered(session: Session, page: Path, pages: dict[str, Path]) -> str:
+def _render_page(session: Session, page: Path, pages: dict[str, Path]) -> str:
     """Render the manual's Markdown `page` as text for this terminal, with links as `farmctl help` commands."""
     from farmd.cli.terminal_text import TerminalText
 

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 
 from farmd.base.errors import FarmError
-from farmd.cli.output import note, table
+from farmd.cli.output import print_note, table
 from farmd.cli.session import Session, verb
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
@@ -125,19 +125,19 @@ def up(
         edge=edge,
     )
     lab = Lab(plan)
-    lab.up(note)
+    lab.up(print_note)
     if plan.servers:
-        _install(lab, files)
+        _install_packages(lab, files)
         step = f"Work on a server: farmctl lab exec --name {name} node1 bash"
     else:
         step = f"Ask a node: farmctl lab exec --name {name} node1 farmctl status --wait"
         if not console:
-            note("farm-web does not run: for `apply` or `--node`, build the lab with --console")
+            print_note("farm-web does not run: for `apply` or `--node`, build the lab with --console")
     text = f"lab {name} is up. {step}"
     if console:
         _show_console(session, lab, text)
     else:
-        _done(session, name, "up", text)
+        _report_change(session, name, "up", text)
 
 
 def _show_console(session: Session, lab: Lab, text: str) -> None:
@@ -150,7 +150,7 @@ def _show_console(session: Session, lab: Lab, text: str) -> None:
     if lab.plan.servers:
         lines.append("Each answers once its server is in a cluster. Make a login there with `farmctl user add`")
     else:
-        note("waiting for the nodes")
+        print_note("waiting for the nodes")
         password = console.make_login(lab)
         data |= {"user": console.USER, "password": password}
         lines.append(f"Sign in as {console.USER} with the password {password}")
@@ -166,11 +166,11 @@ def _package_files(packages: Sequence[str]) -> list[Path]:
     return files
 
 
-def _install(lab: Lab, files: Sequence[Path]) -> None:
+def _install_packages(lab: Lab, files: Sequence[Path]) -> None:
     """Install the .deb `files` on every server of `lab`."""
     for host in lab.plan.members:
         for file in files:
-            note(f"installing {file.name} on {host.name}")
+            print_note(f"installing {file.name} on {host.name}")
             lab.server(host.name).install(file)
 
 
@@ -183,7 +183,7 @@ def down(session: Session, name: NameOption = "lab") -> None:
         # The lab's plan is missing, or another version wrote it. The lab's name is enough to find what is left.
         lab = Lab(LabPlan(name=name))
     lab.down()
-    _done(session, name, "down", f"lab {name} is gone")
+    _report_change(session, name, "down", f"lab {name} is gone")
 
 
 @verb()
@@ -229,28 +229,28 @@ def kill(
     """Kill a node's farmd and engine with SIGKILL. Its filter must stop by itself when the lease is over."""
     lab = Lab.open(name)
     (lab.kill_daemon if daemon else lab.kill)(node)
-    _done(session, name, "kill", f"farmd on {node} is killed")
+    _report_change(session, name, "kill", f"farmd on {node} is killed")
 
 
 @verb()
 def stop(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Ask a node's farmd to end, as systemd does (SIGTERM)."""
     Lab.open(name).stop(node)
-    _done(session, name, "stop", f"farmd on {node} was asked to stop")
+    _report_change(session, name, "stop", f"farmd on {node} was asked to stop")
 
 
 @verb()
 def freeze(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Freeze a node's farmd and engine (SIGSTOP). Its filter must stop by itself when the lease is over."""
     Lab.open(name).freeze(node)
-    _done(session, name, "freeze", f"farmd on {node} is frozen")
+    _report_change(session, name, "freeze", f"farmd on {node} is frozen")
 
 
 @verb()
 def thaw(session: Session, node: HostArgument, name: NameOption = "lab") -> None:
     """Let a frozen node go on (SIGCONT)."""
     Lab.open(name).thaw(node)
-    _done(session, name, "thaw", f"farmd on {node} goes on")
+    _report_change(session, name, "thaw", f"farmd on {node} goes on")
 
 
 @verb()
@@ -260,7 +260,7 @@ def start(session: Session, node: HostArgument, name: NameOption = "lab") -> Non
     That also brings a node back after `farmctl node leave`.
     """
     Lab.open(name).start(node)
-    _done(session, name, "start", f"farmd on {node} is started")
+    _report_change(session, name, "start", f"farmd on {node} is started")
 
 
 @verb()
@@ -278,7 +278,7 @@ def power(
     Then run `link-up` before you switch it on.
     """
     Lab.open(name).power(host, change)
-    _done(session, name, "power", f"{host}: {change}")
+    _report_change(session, name, "power", f"{host}: {change}")
 
 
 @verb()
@@ -290,7 +290,7 @@ def cut(
 ) -> None:
     """Drop packets from host FROM to host TO, in that direction only."""
     Lab.open(name).cut(source, target)
-    _done(session, name, "cut", f"{source} -> {target} is cut")
+    _report_change(session, name, "cut", f"{source} -> {target} is cut")
 
 
 @verb()
@@ -306,31 +306,31 @@ def split(
     Hosts of different groups no longer reach each other. Hosts that you do not name belong to the first group.
     """
     Lab.open(name).split([group.split(",") for group in groups])
-    _done(session, name, "split", f"split: {' | '.join(groups)}")
+    _report_change(session, name, "split", f"split: {' | '.join(groups)}")
 
 
 @verb()
 def link_down(session: Session, host: HostArgument, name: NameOption = "lab", network: NetworkOption = 0) -> None:
     """Pull a host's cable."""
     Lab.open(name).link_down(host, network)
-    _done(session, name, "link-down", f"the link of {host} is down")
+    _report_change(session, name, "link-down", f"the link of {host} is down")
 
 
 @verb()
 def link_up(session: Session, host: HostArgument, name: NameOption = "lab", network: NetworkOption = 0) -> None:
     """Plug a host's cable in again."""
     Lab.open(name).link_up(host, network)
-    _done(session, name, "link-up", f"the link of {host} is up")
+    _report_change(session, name, "link-up", f"the link of {host} is up")
 
 
 @verb()
 def heal(session: Session, name: NameOption = "lab") -> None:
     """Undo every cut and split, and plug every cable in."""
     Lab.open(name).heal()
-    _done(session, name, "heal", "the network is whole")
+    _report_change(session, name, "heal", "the network is whole")
 
 
-def _done(session: Session, name: str, change: str, text: str) -> None:
+def _report_change(session: Session, name: str, change: str, text: str) -> None:
     """Print `text`, or with --json the lab's `name` and the `change` that was made to it."""
     session.emit("Lab", {"name": name, "change": change}, text)
 

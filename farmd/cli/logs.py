@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from farmd.base.terminal import printable
-from farmd.cli.output import ReaderGone, note, say, say_json
+from farmd.cli.output import ReaderGone, print_note, say, say_json
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import JOURNALCTL_FAILED, JOURNALCTL_MISSING
 from farmd.findings.catalogue.usage import JOURNAL_IS_LOCAL
@@ -67,7 +67,7 @@ def _print_output(session: Session, module: str, follow: bool, lines: int | None
     while True:
         data = answer.data
         if data["run"] != current_run:
-            note(f"--- {data['run']}")
+            print_note(f"--- {data['run']}")
             current_run = data["run"]
         if data["text"]:
             written = printable(data["text"]).rstrip("\n").split("\n")

@@ -15,11 +15,11 @@ from typing import NoReturn
 
 from farmd import __version__
 from farmd.base.errors import FarmError
-from farmd.cli.command_table import place_of
+from farmd.cli.command_table import implementation_of
 from farmd.cli.errors import ExitCode, exit_code, print_error, print_error_json
 from farmd.cli.output import ReaderGone, say
 from farmd.cli.overview import overview
-from farmd.cli.session import ALL, Session, on_all
+from farmd.cli.session import ALL, Session, run_on_all_nodes
 
 _EVERYDAY = ("status", "why", "events", "story", "module list", "module status")
 """Commands that people and their scripts run all day."""
@@ -28,7 +28,7 @@ _EVERYDAY = ("status", "why", "events", "story", "module list", "module status")
 def run(arguments: Sequence[str]) -> int:
     """Run farmctl with `arguments` (without the program's name) and return its exit code."""
     try:
-        code = _carry_out(arguments)
+        code = _dispatch(arguments)
         sys.stdout.flush()
     except FarmError as error:
         print_error(error)
@@ -45,7 +45,7 @@ def run(arguments: Sequence[str]) -> int:
     return code
 
 
-def _carry_out(arguments: Sequence[str]) -> int:
+def _dispatch(arguments: Sequence[str]) -> int:
     """Run the command in `arguments`, and return its exit code.
 
     Completion, the overview and everyday commands bypass Typer, whose import takes longer than they do.
@@ -59,15 +59,15 @@ def _carry_out(arguments: Sequence[str]) -> int:
     elif list(arguments) in ([], ["-h"], ["--help"], ["help"], ["--version"]):
         say(f"farmctl {__version__}" if "--version" in arguments else overview())
         return ExitCode.OK
-    elif command := everyday(arguments):
+    elif command := parse_everyday_command(arguments):
         command()
         return ExitCode.OK
-    from farmd.cli.command_line import carry_out
+    from farmd.cli.command_line import run_command_line
 
-    return carry_out(arguments)
+    return run_command_line(arguments)
 
 
-def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
+def parse_everyday_command(arguments: Sequence[str]) -> Callable[[], None] | None:
     """Parse `arguments` without Typer, and return a function that runs the command.
 
     This works for the commands in `_EVERYDAY`, with global options and switches only. Returns None if Typer must parse
@@ -93,14 +93,14 @@ def everyday(arguments: Sequence[str]) -> Callable[[], None] | None:
             words.append(word)
     if " ".join(words) not in _EVERYDAY:
         return None
-    module, name = place_of(" ".join(words))
+    module, name = implementation_of(" ".join(words))
     function = getattr(import_module(module), name)
     defaults = function.__defaults__ or ()
     names = function.__code__.co_varnames[: function.__code__.co_argcount][-len(defaults) :]
     if not switches <= {name for name, default in zip(names, defaults, strict=False) if default is False}:
         return None
     command = partial(function, **dict.fromkeys(switches, True))
-    return partial(on_all, session, command) if session.node == ALL else partial(command, session)
+    return partial(run_on_all_nodes, session, command) if session.node == ALL else partial(command, session)
 
 
 def main() -> NoReturn:

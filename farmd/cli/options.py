@@ -13,9 +13,9 @@ from typing import Annotated, Any
 import typer
 from typer.core import TyperCommand
 
-from farmd.cli.output import note
-from farmd.cli.session import ALL, VERBS, Session, on_all
-from farmd.cli.waiting import Waiting, spelled_out
+from farmd.cli.output import print_note
+from farmd.cli.session import ALL, VERBS, Session, run_on_all_nodes
+from farmd.cli.waiting import Waiting, normalize_durations
 from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
 from farmd.model.rules import Affinity
 
@@ -72,7 +72,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     own_parameters = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own_parameters}
     if waiting := Waiting.of(own_parameters):
-        own_parameters = [waiting.offered(parameter) for parameter in own_parameters]
+        own_parameters = [waiting.as_option(parameter) for parameter in own_parameters]
     added = [parameter for parameter in _COMMON if parameter.name not in taken]
     settings = {"name": function.__name__.replace("_", "-"), **listing, **VERBS[function]}
     any_node, one_node = settings.pop("any_node"), settings.pop("one_node", False)
@@ -85,7 +85,7 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
 
         def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
             """Parse `args` after adding the implied options and converting durations to seconds."""
-            return super().parse_args(ctx, spelled_out(ctx, [*implied, *args], bare_s))
+            return super().parse_args(ctx, normalize_durations(ctx, [*implied, *args], bare_s))
 
     if not any_node:  # The help must not offer `--node`. It is still parsed, so that the refusal can say why.
         added = [option.replace(annotation=_HiddenNode) if option.name == "node" else option for option in added]
@@ -99,9 +99,9 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
         if session.node == ALL and (one_node or (one_node_without and arguments[one_node_without] is None)):
             raise COMMAND_IS_FOR_ONE_NODE.error()
         if waiting:
-            arguments = waiting.arguments(arguments)
+            arguments = waiting.verb_arguments(arguments)
         if session.node == ALL and not in_turn:
-            on_all(session, lambda on_node: function(on_node, **arguments))
+            run_on_all_nodes(session, lambda on_node: function(on_node, **arguments))
         else:
             function(session, **arguments)
 
@@ -113,22 +113,22 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
     app.command(cls=VerbCommand, **settings)(run)
 
 
-def ask_before_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
+def confirm_accept_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
     """At a terminal, ask the user to confirm `--accept first`.
 
     On the wrong node that option replaces the only data by an empty replica.
     """
     if accept == "first" and not yes and sys.stdin.isatty():
         node = session.node or platform.node()
-        agree(f"{node}'s files of {what} replace the other node's. Go on?")
+        require_consent(f"{node}'s files of {what} replace the other node's. Go on?")
 
 
-def promotion(accept: str, *, force: bool) -> dict[str, Any]:
+def promotion_body(accept: str, *, force: bool) -> dict[str, Any]:
     """Return the body of the API request that promotes a node to primary."""
     return {"accept": accept, "force": True} if force else {"accept": accept}
 
 
-def agree(question: str, *, default: bool = False) -> None:
+def require_consent(question: str, *, default: bool = False) -> None:
     """Ask the yes/no `question`, and return only if the user says yes.
 
     Raises typer.Abort on no, and BadRequest if nobody can answer, as in a script.
@@ -138,7 +138,7 @@ def agree(question: str, *, default: bool = False) -> None:
     except typer.Abort:
         if sys.stdin.isatty():
             raise
-        note("")
+        print_note("")
         raise CONSENT_NEEDED.error() from None
     if not agreed:
         raise typer.Abort
@@ -170,7 +170,7 @@ def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
     """
     if yes or session.json or not sys.stdin.isatty():
         return None
-    note(
+    print_note(
         "A site that keeps logins or carts in a node's memory or files needs each visitor to stay on one node. "
         "Otherwise farmd can spread connections more evenly, and move them off a slow node."
     )
@@ -179,7 +179,7 @@ def ask_affinity(session: Session, *, yes: bool) -> Affinity | None:
     except typer.Abort as abort:
         if not isinstance(abort.__context__, EOFError):
             raise
-        note("")
+        print_note("")
         return None  # A script with a terminal, as under `ssh -t`.
     return Affinity.CLIENT_IP if has_sessions else Affinity.CLIENT_IP_PORT
 

@@ -54,7 +54,7 @@ _captured: ContextVar[HeldLines | None] = ContextVar("captured", default=None)
 
 @contextlib.contextmanager
 def captured() -> Iterator[HeldLines]:
-    """Capture what this thread passes to `say` and `note`, instead of printing it."""
+    """Capture what this thread passes to `say` and `print_note`, instead of printing it."""
     held: HeldLines = []
     token = _captured.set(held)
     try:
@@ -74,10 +74,10 @@ def say(text: str) -> None:
         raise ReaderGone from error
 
 
-def note(text: str) -> None:
+def print_note(text: str) -> None:
     """Print a remark for people to stderr."""
     if (held_lines := _captured.get()) is not None:
-        held_lines.append(partial(note, text))
+        held_lines.append(partial(print_note, text))
         return
     print(text, file=sys.stderr, flush=True)
 
@@ -85,7 +85,7 @@ def note(text: str) -> None:
 def warn(warnings: Sequence[str]) -> None:
     """Print the warnings of an answer to stderr."""
     for warning in warnings:
-        note(f"farmctl: warning: {warning}")
+        print_note(f"farmctl: warning: {warning}")
 
 
 def say_json(value: Any, *, stream: bool = False) -> None:

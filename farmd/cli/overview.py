@@ -24,7 +24,7 @@ def overview() -> str:
     return "\n".join([*lines, "", _FOOTER])
 
 
-def plain_words(arguments: Sequence[str]) -> list[str]:
+def positional_words(arguments: Sequence[str]) -> list[str]:
     """Return the arguments before any `--help`, without options and the values of global options."""
     words = []
     rest = iter(arguments)
@@ -38,7 +38,7 @@ def plain_words(arguments: Sequence[str]) -> list[str]:
     return words
 
 
-def path_in(words: Sequence[str]) -> str:
+def command_path_in(words: Sequence[str]) -> str:
     """Return the command, alias or group with which `words` begin; "" if there is none."""
     for path in (" ".join(words[:2]), " ".join(words[:1])):
         if path in COMMANDS or path in ALIASES or path in GROUPS:
@@ -46,7 +46,7 @@ def path_in(words: Sequence[str]) -> str:
     return ""
 
 
-def guesses(word: str, group: str = "") -> list[str]:
+def suggest_commands(word: str, group: str = "") -> list[str]:
     """Return the commands that somebody may mean by the unknown `word`, typed alone or after `group`."""
     from difflib import get_close_matches
 

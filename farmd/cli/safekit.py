@@ -81,7 +81,12 @@ def run(arguments: Sequence[str]) -> int:
         cause = f"{call.options['-i']} ordered it" if "-i" in call.options else ""
         _client().order_module(call.module, verb, {"cause": cause})
         return 0
-    handler = {"set": _set, "get": _get, "state": _state, "xpath-get": _xpath}.get(verb)
+    handler = {
+        "set": _set_resource,
+        "get": _print_resource,
+        "state": _report_state,
+        "xpath-get": _print_xpath_matches,
+    }.get(verb)
     if handler is None:
         raise NO_SUCH_SAFEKIT_COMMAND.error(verb=verb)
     return handler(call)
@@ -92,14 +97,14 @@ def _client() -> Client:
     return Client(Path(os.environ.get("FARMCTL_SOCKET") or DEFAULT_SOCKET))
 
 
-def _set(call: _Call) -> int:
+def _set_resource(call: _Call) -> int:
     """Run `safekit set`: set the module's resource `-r` to the state `-v`. Return the exit status 0."""
     body = {"resource": call.options.get("-r", ""), "state": call.options.get("-v", "")}
     _client().order_module(call.module, "resources", body)
     return 0
 
 
-def _get(call: _Call) -> int:
+def _print_resource(call: _Call) -> int:
     """Run `safekit get`: print the state of the module's resource `-r`, or "unknown". Return the exit status 0."""
     wanted = call.options.get("-r", "")
     checks = _client().module(call.module).data["checks"]
@@ -108,7 +113,7 @@ def _get(call: _Call) -> int:
     return 0
 
 
-def _state(call: _Call) -> int:
+def _report_state(call: _Call) -> int:
     """Run `safekit state`: print the module's state, or with `-q` or `-lq` return it as the exit status."""
     data = _client().module(call.module).data
     if "-lq" in call.options or "-q" in call.options:
@@ -117,7 +122,7 @@ def _state(call: _Call) -> int:
     return 0
 
 
-def _xpath(call: _Call) -> int:
+def _print_xpath_matches(call: _Call) -> int:
     """Print each match of an XPath such as `//a/b[@name='X']/@value` in a file. Returns 1 if no element matches."""
     from xml.etree import ElementTree  # The file is `safeconf.xml`, which farmd wrote.
 

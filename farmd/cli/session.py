@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.cli.output import HeldLines, Style, captured, envelope, note, say, say_json, wants_colour, warn
+from farmd.cli.output import HeldLines, Style, captured, envelope, print_note, say, say_json, wants_colour, warn
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, run, wait_until
 
@@ -84,11 +84,11 @@ class Session(Clients):
             if self.json and progress.answer is not None:
                 say_json(progress.answer, stream=stream)
             elif progress.text and not (self.json and (progress.kind == "result" or progress.is_in_answer)):
-                (say if progress.kind == "result" else note)(progress.line)
+                (say if progress.kind == "result" else print_note)(progress.line)
 
         return run(steps, print_progress)
 
-    def show(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
+    def print_answer(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
         """Print the warnings of `answer`, then `text` or else the answer's own text. With --json,
         print the raw answer.
         """
@@ -120,7 +120,7 @@ def names_in(status: FarmStatus) -> list[str]:
     return list(dict.fromkeys(names))
 
 
-def amended(answer: Answer[T], **data: Any) -> Answer[T]:
+def with_json_data(answer: Answer[T], **data: Any) -> Answer[T]:
     """Return a copy of `answer` with `data` merged into the data of its raw JSON, which --json prints."""
     return replace(answer, raw={**answer.raw, "data": {**answer.raw["data"], **data}})
 
@@ -134,10 +134,12 @@ def wait_for_start(socket: Path) -> None:
     from farmd.client import why_not_started
 
     if socket == DEFAULT_SOCKET:
-        wait_until(lambda: os.path.exists(socket) or bool(why_not_started(socket)) or not _is_unit_active(), _START_S)
+        wait_until(
+            lambda: os.path.exists(socket) or bool(why_not_started(socket)) or not _is_farmd_unit_active(), _START_S
+        )
 
 
-def _is_unit_active() -> bool:
+def _is_farmd_unit_active() -> bool:
     """Return whether systemd reports farmd.service as active; False if systemctl cannot be run."""
     from farmd.base import programs
 
@@ -163,7 +165,7 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
     return register
 
 
-def on_all(session: Session, verb: Callable[[Session], None]) -> None:
+def run_on_all_nodes(session: Session, verb: Callable[[Session], None]) -> None:
     """Run `verb` for every node at once, and print the outputs in the order of the members.
 
     Raises the first FarmError when all members are done. Further errors are printed. A member that lacks a module, as a
@@ -191,16 +193,16 @@ def on_all(session: Session, verb: Callable[[Session], None]) -> None:
     lacking = 0
     with ThreadPoolExecutor(len(names)) as workers:
         for name, (held, error) in zip(names, workers.map(on_member, names), strict=True):
-            note(session.style(f"-- {name}", "bold"))
+            print_note(session.style(f"-- {name}", "bold"))
             for print_line in held:
                 print_line()
             if error is not None and NO_SUCH_MODULE.matches(error):
                 lacking += 1
                 if lacking < len(names):
-                    note(f"{error.subject}: {error.cause}")
+                    print_note(f"{error.subject}: {error.cause}")
                     continue
             if error is not None and first_error is not None:
-                note(f"farmctl: {error}")
+                print_note(f"farmctl: {error}")
             first_error = first_error or error
     if first_error is not None:
         raise first_error

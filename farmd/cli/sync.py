@@ -14,7 +14,7 @@ from farmd.cli.module_text import shared_paths_table
 from farmd.cli.session import Session, verb
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations import sync as operation
-from farmd.operations.attach import in_turn_if_needed
+from farmd.operations.attach import publish_or_roll_back
 
 PathsArgument = Annotated[
     list[str] | None,
@@ -32,7 +32,7 @@ LossOption = Annotated[
 NoteOption = Annotated[str, typer.Option("--message", "-m", metavar="TEXT", help="A note for the history")]
 
 
-def _named(paths: list[str] | None) -> list[str]:
+def _resolve_dot_paths(paths: list[str] | None) -> list[str]:
     """Return `paths` with those that begin with "." made absolute. The others stay as they were typed."""
     return [os.path.abspath(path) if path.startswith(".") else path for path in paths or ()]
 
@@ -59,10 +59,12 @@ def publish(
     """
     if dry_run or together:
         action = "compare" if dry_run else "publish"
-        session.follow(operation.sync(session, action, _named(paths), note=message, accept=accept, scan=scan))
+        session.follow(
+            operation.sync(session, action, _resolve_dot_paths(paths), note=message, accept=accept, scan=scan)
+        )
     else:
-        order = ReleaseOrder("publish", _named(paths), note=message, accept=accept)
-        session.follow(in_turn_if_needed(session, order, scan=scan))
+        order = ReleaseOrder("publish", _resolve_dot_paths(paths), note=message, accept=accept)
+        session.follow(publish_or_roll_back(session, order, scan=scan))
 
 
 @verb(any_node=True, one_node=True)
@@ -97,20 +99,20 @@ def rollback(
     Without VERSION it never goes to a version that farmd has rejected, and changes nothing right after such an undo.
     certbot's directory is left as it is, unless --path names it.
     """
-    go_back(session, version or 0, paths or (), message, accept or ())
+    roll_back_release(session, version or 0, paths or (), message, accept or ())
 
 
-def go_back(
+def roll_back_release(
     session: Session, version: int = 0, paths: Sequence[str] = (), note: str = "", accept: Sequence[str] = ()
 ) -> None:
     """Deploy an earlier `version` of the shared `paths` node by node, with checks. 0 means the one
     before the newest.
     """
-    order = ReleaseOrder("rollback", _named(list(paths)), version=version, note=note, accept=list(accept))
-    session.follow(in_turn_if_needed(session, order))
+    order = ReleaseOrder("rollback", _resolve_dot_paths(list(paths)), version=version, note=note, accept=list(accept))
+    session.follow(publish_or_roll_back(session, order))
 
 
 @verb(any_node=True)
 def discard(session: Session, paths: PathsArgument = None) -> None:
     """Undo what was changed on this node only. The changed files are kept in /var/lib/farmd/sync/kept."""
-    session.follow(operation.sync(session, "discard", _named(paths), scan=True))
+    session.follow(operation.sync(session, "discard", _resolve_dot_paths(paths), scan=True))

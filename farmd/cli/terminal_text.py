@@ -29,44 +29,44 @@ class TerminalText:
     def render(self, markdown: str, width: int) -> str:
         """Render `markdown` as plain text, in lines of at most `width` characters where its words allow."""
         tree = SyntaxTreeNode(MarkdownIt("commonmark").enable("table").parse(markdown))
-        return self._blocks(tree.children, width).replace(_GLUE, " ")
+        return self._render_blocks(tree.children, width).replace(_GLUE, " ")
 
-    def _blocks(self, nodes: Sequence[SyntaxTreeNode], width: int) -> str:
+    def _render_blocks(self, nodes: Sequence[SyntaxTreeNode], width: int) -> str:
         """Render the Markdown blocks `nodes`, with a blank line between them."""
-        return "\n\n".join(filter(None, (self._block(node, width) for node in nodes)))
+        return "\n\n".join(filter(None, (self._render_block(node, width) for node in nodes)))
 
-    def _block(self, node: SyntaxTreeNode, width: int) -> str:
+    def _render_block(self, node: SyntaxTreeNode, width: int) -> str:
         """Render one Markdown block, such as a heading, paragraph, list or table; "" for an unsupported kind."""
         match node.type:
             case "heading":
-                text = self._words(node)
+                text = self._render_inline(node)
                 return f"{self.style(text, 'bold')}\n{('=' if node.tag == 'h1' else '-') * min(len(text), width)}"
             case "paragraph":
-                return _wrapped(self._words(node), width)
+                return _wrapped(self._render_inline(node), width)
             case "fence" | "code_block":
                 return textwrap.indent(node.content.rstrip(), "    ")
             case "bullet_list" | "ordered_list":
-                return "\n".join(self._items(node, width))
+                return "\n".join(self._render_list_items(node, width))
             case "table":
-                return "\n\n".join(self._records(node, width))
+                return "\n\n".join(self._render_table_rows(node, width))
             case "blockquote":
-                return textwrap.indent(self._blocks(node.children, width - 2), "| ")
+                return textwrap.indent(self._render_blocks(node.children, width - 2), "| ")
         return ""
 
-    def _items(self, node: SyntaxTreeNode, width: int) -> Iterator[str]:
+    def _render_list_items(self, node: SyntaxTreeNode, width: int) -> Iterator[str]:
         """Yield each item of the Markdown list `node` as indented text, with its bullet or number."""
         for number, item in enumerate(node.children, int(node.attrs.get("start", 1))):
             mark = f"{number}. " if node.type == "ordered_list" else "- "
-            text = self._blocks(item.children, width - len(mark))
+            text = self._render_blocks(item.children, width - len(mark))
             gap = "\n" if "\n\n" in text and item.next_sibling else ""
             yield mark + textwrap.indent(text, " " * len(mark)).lstrip() + gap
 
-    def _records(self, table: SyntaxTreeNode, width: int) -> Iterator[str]:
+    def _render_table_rows(self, table: SyntaxTreeNode, width: int) -> Iterator[str]:
         """Yield each row of a Markdown `table` as a paragraph, since columns of sentences do not
         fit into a terminal.
         """
         heads, *rows = (
-            [self._words(cell) for cell in row.children] for part in table.children for row in part.children
+            [self._render_inline(cell) for cell in row.children] for part in table.children for row in part.children
         )
         for first, *cells in rows:
             fields = (f"{head}: {cell}" if head else cell for head, cell in zip(heads[1:], cells, strict=True) if cell)
@@ -74,9 +74,9 @@ class TerminalText:
                 [_wrapped(first, width), *(textwrap.indent(_wrapped(field, width - 4), "    ") for field in fields)]
             )
 
-    def _words(self, node: SyntaxTreeNode) -> str:
+    def _render_inline(self, node: SyntaxTreeNode) -> str:
         """Return the inline content of `node` as unwrapped text. Spaces in code and link targets become `_GLUE`."""
-        inner = "".join(self._words(child) for child in node.children)
+        inner = "".join(self._render_inline(child) for child in node.children)
         match node.type:
             case "text":
                 return node.content

@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,7 +32,7 @@ class Waiting:
             return None
         return cls(defaults.get("wait_duration", defaults["wait"]), is_switch="wait_duration" in defaults)
 
-    def offered(self, parameter: inspect.Parameter) -> inspect.Parameter:
+    def as_option(self, parameter: inspect.Parameter) -> inspect.Parameter:
         """Return `parameter` as a Typer option if it is `wait` or `wait_duration`; any other parameter unchanged."""
         if parameter.name == "wait":
             limit = "no limit" if math.isinf(self.limit_s) else f"{self.limit_s:g}"
@@ -48,7 +48,7 @@ class Waiting:
             return parameter
         return parameter.replace(annotation=Annotated[float | None, option], default=None)
 
-    def arguments(self, given: dict[str, Any]) -> dict[str, Any]:
+    def verb_arguments(self, given: dict[str, Any]) -> dict[str, Any]:
         """Convert the parsed options `given` into the verb's arguments, filling in the default time to wait."""
         wait_s = self.limit_s if given["wait"] is None else given["wait"]
         if not self.is_switch:
@@ -57,7 +57,7 @@ class Waiting:
         return given | {"wait": bool(given["wait"]), "wait_duration": duration_s}
 
 
-def spelled_out(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:
+def normalize_durations(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:
     """Rewrite a command's `words` so that Typer can parse them: it knows neither units nor optional values.
 
     An option of SECONDS may have a unit, as in `--within 5m`. Those in `bare_s` get that value if they have none.
@@ -86,5 +86,5 @@ def _in_seconds(text: str) -> str:
         float(text)
         return text
     with suppress(ValueError):
-        return str(seconds(text, "ms")).removesuffix(".0")
+        return str(parse_seconds(text, "ms")).removesuffix(".0")
     return ""

@@ -36,7 +36,7 @@ def unpack(node: SyncNode, tree: SharedTree, version: Manifest | None) -> copyin
     owner_ids = {
         (file_stat.st_uid, file_stat.st_gid)
         for name in trees.covered(root, None)
-        if (file_stat := trees.about(root, name))
+        if (file_stat := trees.lstat_or_none(root, name))
     }
     return {
         "user": {user: uid for uid, _ in owner_ids if isinstance(user := names.user(uid), str)},

@@ -63,7 +63,7 @@ def _before(version: Manifest, undo: Path, path: str) -> Manifest:
     """
     old = undo / "tree"
     _, changes = _read(undo)
-    moved = {name: kind for name, kind in changes.items() if kind is ChangeKind.ADDED or trees.about(old, name)}
+    moved = {name: kind for name, kind in changes.items() if kind is ChangeKind.ADDED or trees.lstat_or_none(old, name)}
     folders = dict.fromkeys(directories_of(changes), ChangeKind.PERMISSIONS)
     return TreeRecorder(version.packs, old, path, ()).changed(version, folders | moved)
 

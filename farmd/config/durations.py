@@ -11,7 +11,7 @@ MAX_S = 10 * 365 * 86400.0
 _PART = re.compile(r"(\d{1,12}(?:\.\d{1,6})?)(ms|us|d|h|m|s)")
 
 
-def seconds(text: str, unit: str = "s") -> float:
+def parse_seconds(text: str, unit: str = "s") -> float:
     """Parse the duration `text` into seconds. A bare number counts in `unit`.
 
     Raises ValueError with a message that continues a sentence about the key: "is ...".
@@ -35,7 +35,7 @@ def seconds(text: str, unit: str = "s") -> float:
 
 
 def duration_text(duration_s: float) -> str:
-    """Return the duration in the largest unit that makes it a whole number, such as `90s`. The inverse of `seconds`."""
+    """Return the duration in the largest unit that makes it a whole number, such as `90s`. The inverse of `parse_seconds`."""
     for unit, unit_s in UNITS.items():
         if duration_s >= unit_s and abs(duration_s / unit_s - round(duration_s / unit_s)) < 1e-9:
             return f"{round(duration_s / unit_s)}{unit}"

@@ -76,9 +76,9 @@ def edit(text: str, *edits: TomlEdit, file: str = "farm.toml") -> str:
     expected = values_of(text)
     for change in edits:
         draft = _Draft(body + newline if body else "", newline)
-        _make(change, draft, expected)
+        _apply_edit(change, draft, expected)
         body = draft.text.rstrip(_SPACE)
-        _check(body, expected, change.path, file)
+        _verify_edit(body, expected, change.path, file)
     return mark + body + ending
 
 
@@ -93,7 +93,7 @@ def with_spellings(text: str, values: Mapping[Path, object]) -> str:
         if entry.path in values and not isinstance(_value_at(expected, entry.path), dict | list):
             _value_at(expected, entry.path[:-1])[entry.path[-1]] = values[entry.path]
             text = text[: entry.value_start] + inline(values[entry.path]) + text[entry.end :]
-    _check(text, expected, next(iter(values), ()), "the file")
+    _verify_edit(text, expected, next(iter(values), ()), "the file")
     return text
 
 
@@ -102,36 +102,38 @@ def values_of(text: str) -> dict[str, Any]:
     return tables(text.removeprefix(_MARK))
 
 
-def means(text: str, values: Mapping[str, Any]) -> bool:
+def parses_to(text: str, values: Mapping[str, Any]) -> bool:
     """Return whether `text` is valid TOML that parses to exactly `values`."""
     with suppress(ConfigError):
-        return _same(values_of(text), values)
+        return _is_same_value(values_of(text), values)
     return False
 
 
 def section_text(text: str, path: Path) -> str:
     """Return the lines of the table `path` in the valid `text`; "" if it has no header."""
     draft = _Draft(f"{text.removeprefix(_MARK)}\n", "\n")
-    return "".join(draft.text[draft.lines(entry)] for entry in draft.below(path) if entry.kind is EntryKind.SECTION)
+    return "".join(
+        draft.text[draft.line_span(entry)] for entry in draft.entries_under(path) if entry.kind is EntryKind.SECTION
+    )
 
 
-def _check(text: str, meant: Mapping[str, Any], path: Path, file: str) -> None:
+def _verify_edit(text: str, meant: Mapping[str, Any], path: Path, file: str) -> None:
     """Raise FarmError about the key `path` in `file` unless the edited `text` parses to the values `meant`."""
-    if not means(text, meant):
+    if not parses_to(text, meant):
         raise KEY_NOT_REWRITTEN.error(file=file, key=_dotted(path))
 
 
-def _make(change: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
+def _apply_edit(change: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
     """Apply one edit twice: to the text in `draft`, and to the parsed values `meant`."""
     path = change.path
     old = _value_at(meant, path)
     match change:
         case Set():
             draft.set(path, old, change.value)
-            _parent(meant, path)[path[-1]] = _copy(change.value)
+            _parent(meant, path)[path[-1]] = _deep_copy(change.value)
         case Append():
             draft.append(path, change.value, change.written)
-            _parent(meant, path)[path[-1]] = [*(old or ()), _copy(change.value)]
+            _parent(meant, path)[path[-1]] = [*(old or ()), _deep_copy(change.value)]
         case Rename():
             draft.rename(path, change.name, change.part)
             parent = _parent(meant, path)
@@ -143,7 +145,7 @@ def _make(change: TomlEdit, draft: _Draft, meant: dict[str, Any]) -> None:
             draft.remove(path, as_comment=change.as_comment)
             del _parent(meant, path)[path[-1]]
             # A table that only dotted keys made ends with the last of them, and so does an array of [[tables]].
-            while (path := path[:-1]) and not _value_at(meant, path) and not draft.below(path):
+            while (path := path[:-1]) and not _value_at(meant, path) and not draft.entries_under(path):
                 del _parent(meant, path)[path[-1]]
 
 
@@ -164,14 +166,14 @@ def _parent(values: Any, path: Path) -> Any:
     return values
 
 
-def _copy(value: object) -> object:
+def _deep_copy(value: object) -> object:
     """Return a deep copy of the TOML `value`, with tuples turned into lists."""
     if isinstance(value, dict):
-        return {key: _copy(inner) for key, inner in value.items()}
-    return list(map(_copy, value)) if isinstance(value, list | tuple) else value
+        return {key: _deep_copy(inner) for key, inner in value.items()}
+    return list(map(_deep_copy, value)) if isinstance(value, list | tuple) else value
 
 
-def _same(first: object, other: object) -> bool:
+def _is_same_value(first: object, other: object) -> bool:
     """Return whether two TOML values are equal in both type and content."""
     # For `==`, true is 1, and nan is not nan.
     return json.dumps(first, sort_keys=True, default=repr) == json.dumps(other, sort_keys=True, default=repr)
@@ -182,7 +184,7 @@ def _dotted(path: Path) -> str:
     return ".".join(key_text(step) for step in path if isinstance(step, str))
 
 
-def _section(header: str, values: Mapping[str, object]) -> str:
+def _render_section(header: str, values: Mapping[str, object]) -> str:
     """Return the text of a TOML table: its `header`, then a `key = value` line for each of `values`."""
     return f"{header}\n" + "".join(f"{key_text(key)} = {inline(value)}\n" for key, value in values.items())
 
@@ -194,11 +196,11 @@ class _Draft:
         self.text = text
         self._newline = newline
 
-    def below(self, path: Path) -> list[TomlEntry]:
+    def entries_under(self, path: Path) -> list[TomlEntry]:
         """Return the entry at `path` and all entries nested in it."""
         return [entry for entry in scan(self.text) if entry.path[: len(path)] == path]
 
-    def lines(self, entry: TomlEntry) -> slice:
+    def line_span(self, entry: TomlEntry) -> slice:
         """Return the slice of the text that covers the whole lines on which `entry` stands."""
         return slice(self.text.rfind("\n", 0, entry.start) + 1, self.text.index("\n", entry.end) + 1)
 
@@ -206,10 +208,10 @@ class _Draft:
         """Change the value at `path` from `old` to `new`, or add the key. In a table, only the differing keys are
         rewritten.
         """
-        if _same(old, new):
+        if _is_same_value(old, new):
             return
-        if entry := self._value(path):
-            self._put(entry.value_start, entry.end, inline(new))
+        if entry := self._value_entry(path):
+            self._splice(entry.value_start, entry.end, inline(new))
             return
         if isinstance(old, dict) and isinstance(new, dict):
             for key, value in new.items():
@@ -218,45 +220,47 @@ class _Draft:
                 self.remove((*path, key))
         else:
             self.remove(path)
-        if not self.below(path):
+        if not self.entries_under(path):
             self._add_key(path, new)
 
     def append(self, path: Path, value: object, written: str) -> None:
         """Append `value` to the array at `path`, creating it if needed. `written` is the text for a new `[[table]]`, if
         given.
         """
-        if array := self._value(path):
+        if array := self._value_entry(path):
             self._add_item(array, inline(value))
         elif isinstance(value, dict) and len(path) == 1:
-            self._add_section(written or _section(f"[[{_dotted(path)}]]", value))
+            self._add_section(written or _render_section(f"[[{_dotted(path)}]]", value))
         else:
             self._add_key(path, [value])
 
     def rename(self, path: Path, name: str, part: EntryPart) -> None:
         """Replace the key or the string value at `path`, as `part` says, by `name`. The kind of quotes is kept."""
-        if entry := self._value(path):
+        if entry := self._value_entry(path):
             span = entry.keys[-1] if part is EntryPart.KEY else slice(entry.value_start, entry.end)
             old = self.text[span]
             quotes = old.removesuffix(old.lstrip("\"'"))
-            self._put(span.start, span.stop, f"{quotes}{name}{quotes}" if quotes else key_text(name))
+            self._splice(span.start, span.stop, f"{quotes}{name}{quotes}" if quotes else key_text(name))
 
     def remove(self, path: Path, *, as_comment: bool = False) -> None:
         """Remove the entry at `path` with everything in it. With `as_comment`, its keys' lines are commented out
         instead.
         """
-        outermost = [candidate for candidate in self.below(path) if len(candidate.holder) < len(path)]
+        outermost = [candidate for candidate in self.entries_under(path) if len(candidate.holder) < len(path)]
         for entry in reversed(outermost):
-            lines = self.lines(entry)
+            lines = self.line_span(entry)
             if entry.kind is EntryKind.ITEM:
                 self._remove_item(entry)
             elif entry.kind is EntryKind.SECTION:
                 self.text = self.text[: lines.start] + self.text[lines.stop :].lstrip("\r\n")
             else:
-                self._put(lines.start, lines.stop, re.sub(r"(?m)^(?=.)", "#", self.text[lines]) if as_comment else "")
+                self._splice(
+                    lines.start, lines.stop, re.sub(r"(?m)^(?=.)", "#", self.text[lines]) if as_comment else ""
+                )
 
     def _add_section(self, section: str) -> None:
         """Append the table text `section` to the end of the file, after a blank line."""
-        self._put(len(self.text), len(self.text), f"\n{section}" if self.text else section)
+        self._splice(len(self.text), len(self.text), f"\n{section}" if self.text else section)
 
     def _add_key(self, path: Path, value: object) -> None:
         """Add the missing key `path` with `value` to the innermost existing table that holds it, or in a new table."""
@@ -266,65 +270,70 @@ class _Draft:
         pair = f"{_dotted(path[len(holder_path) :])} = {inline(value)}"
         if holder and holder.kind is not EntryKind.SECTION:
             self._add_item(holder, pair)
-        elif len(path) > 1 and not self.below(path[:1]):
-            self._add_section(_section(f"[{_dotted(path[:-1])}]", {str(path[-1]): value}))
-        elif last := next(reversed(self._held(holder_path)), holder):
+        elif len(path) > 1 and not self.entries_under(path[:1]):
+            self._add_section(_render_section(f"[{_dotted(path[:-1])}]", {str(path[-1]): value}))
+        elif last := next(reversed(self._children(holder_path)), holder):
             self._add_line(last, pair)
         else:
-            self._put(0, 0, f"{pair}\n")
+            self._splice(0, 0, f"{pair}\n")
 
     def _add_line(self, after: TomlEntry, line: str) -> None:
         """Insert `line` below the entry `after`, with the same indentation."""
-        end = self.lines(after).stop
-        self._put(end, end, f"{self._before(after)}{line}\n")
+        end = self.line_span(after).stop
+        self._splice(end, end, f"{self._line_prefix(after)}{line}\n")
 
     def _add_item(self, holder: TomlEntry, item: str) -> None:
         """Append the text `item` to the array or inline table `holder`, in the layout of its last item."""
-        last = next(reversed(self._held(holder.path)), None)
+        last = next(reversed(self._children(holder.path)), None)
         if last is None:
-            self._put(holder.value_start + 1, holder.value_start + 1, item)
+            self._splice(holder.value_start + 1, holder.value_start + 1, item)
         elif not self._has_own_lines(last):
-            self._put(last.end, last.end, f", {item}")
+            self._splice(last.end, last.end, f", {item}")
         elif last.comma:
             self._add_line(last, f"{item},")
         else:
             self._add_line(last, item)
-            self._put(last.end, last.end, ",")
+            self._splice(last.end, last.end, ",")
 
     def _remove_item(self, entry: TomlEntry) -> None:
         """Remove the item `entry` from its array or inline table, along with its comma."""
         # The removal of the next item may have taken this one's comma.
-        *earlier, item = (sibling for sibling in self._held(entry.holder) if sibling.start <= entry.start)
+        *earlier, item = (sibling for sibling in self._children(entry.holder) if sibling.start <= entry.start)
         if self._has_own_lines(item):
-            lines = self.lines(item)
-            self._put(lines.start, lines.stop, "")
+            lines = self.line_span(item)
+            self._splice(lines.start, lines.stop, "")
         elif item.comma:
             between = self.text[item.end : item.comma].strip(" \t")
             self.text = self.text[: item.start] + between + self.text[item.comma + 1 :].lstrip(" \t")
         elif earlier and (comma := earlier[-1].comma):
-            self._put(comma, item.end, self.text[comma + 1 : item.start].rstrip(" \t"))
+            self._splice(comma, item.end, self.text[comma + 1 : item.start].rstrip(" \t"))
         else:
-            self._put(item.start, item.end, "")
+            self._splice(item.start, item.end, "")
 
     def _has_own_lines(self, item: TomlEntry) -> bool:
         """Return whether `item` shares its lines with nothing but its own comma and a comment."""
-        after = self.text[item.end : self.lines(item).stop].partition("#")[0].strip()
-        return not self._before(item).strip() and after == ("," if item.comma else "")
+        after = self.text[item.end : self.line_span(item).stop].partition("#")[0].strip()
+        return not self._line_prefix(item).strip() and after == ("," if item.comma else "")
 
-    def _before(self, entry: TomlEntry) -> str:
+    def _line_prefix(self, entry: TomlEntry) -> str:
         """Return the text that stands before `entry` on its first line."""
-        return self.text[self.lines(entry).start : entry.start]
+        return self.text[self.line_span(entry).start : entry.start]
 
-    def _value(self, path: Path) -> TomlEntry | None:
+    def _value_entry(self, path: Path) -> TomlEntry | None:
         """Return the key or item at exactly `path`; None if it is missing or is a table with a header."""
         return next(
-            (entry for entry in self.below(path) if entry.path == path and entry.kind is not EntryKind.SECTION), None
+            (entry for entry in self.entries_under(path) if entry.path == path and entry.kind is not EntryKind.SECTION),
+            None,
         )
 
-    def _held(self, holder: Path) -> list[TomlEntry]:
+    def _children(self, holder: Path) -> list[TomlEntry]:
         """Return the keys or items that stand directly in the table or array at the path `holder`."""
-        return [entry for entry in self.below(holder) if entry.holder == holder and entry.kind is not EntryKind.SECTION]
+        return [
+            entry
+            for entry in self.entries_under(holder)
+            if entry.holder == holder and entry.kind is not EntryKind.SECTION
+        ]
 
-    def _put(self, start: int, end: int, new: str) -> None:
+    def _splice(self, start: int, end: int, new: str) -> None:
         """Replace the text from `start` to `end` by `new`, converted to the file's line ends."""
         self.text = self.text[:start] + re.sub(r"\r?\n", self._newline, new) + self.text[end:]

@@ -25,7 +25,7 @@ def render(error: ConfigError, text: str | None = None) -> str:
     blocks = []
     for problem in error.problems:
         if problem.file not in sources:
-            sources[problem.file] = (text if text is not None else _read(problem.file)).split("\n")
+            sources[problem.file] = (text if text is not None else _read_or_empty(problem.file)).split("\n")
         blocks.append("\n".join([printable(str(problem)), *_excerpt(problem, sources[problem.file])]))
     return "\n".join(blocks)
 
@@ -46,7 +46,7 @@ def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
     return [f"{number} | {line[:MAX_WIDTH]}", f"{'':>5} | {' ' * (problem.column - 1)}{'^' * width}"]
 
 
-def _read(file: str) -> str:
+def _read_or_empty(file: str) -> str:
     """Return the text of `file`, or "" if it is no regular file or cannot be read."""
     try:
         return decode_anyhow(read_bytes(Path(file))) if os.path.isfile(file) else ""

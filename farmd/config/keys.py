@@ -31,12 +31,12 @@ def _frozen(value: Any) -> Any:
     return value.value() if isinstance(value, BaseModel) else value  # type: ignore[attr-defined]
 
 
-def _spelt(value: Any) -> Any:
+def _toml_value(value: Any) -> Any:
     """Return an attribute's value as a TOML file has it. A float is a duration."""
     if isinstance(value, tuple):
-        return list(map(_spelt, value))
+        return list(map(_toml_value, value))
     if isinstance(value, Mapping):
-        return {name: _spelt(entry) for name, entry in value.items()}
+        return {name: _toml_value(entry) for name, entry in value.items()}
     if isinstance(value, float):
         return duration_text(value)
     return str(value) if isinstance(value, Path) else value
@@ -50,7 +50,7 @@ class Key:
     """The attribute that the key fills, if that has another name."""
     read: Callable[[Any], Any] = _frozen
     """Makes the attribute's value of the key's."""
-    write: Callable[[Any], Any] = _spelt
+    write: Callable[[Any], Any] = _toml_value
     """The inverse of `read`."""
     modes: tuple[str, ...] = ()
     """The modes of a module in which the key is allowed; empty for all."""

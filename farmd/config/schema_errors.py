@@ -16,7 +16,7 @@ from pydantic_core import ErrorDetails
 from farmd.base.errors import ConfigError
 from farmd.base.phrases import closest, listed, suggestion
 from farmd.config import spellings
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 from farmd.config.edit import with_spellings
 from farmd.config.farm.schema import FarmFile, Table, known_keys, shown, tables_of
 from farmd.config.positions import EntryPart, Path, ValidationError
@@ -53,8 +53,8 @@ _BOUNDS = {
 def read_shape(shape: type[_T], text: str, path: FilePath) -> _T:
     """Parse `text`, the content of `path`, into the schema `shape`. Raises ConfigError with the place of each error."""
     with suppress(ConfigError):
-        return cast(_T, _read_once(shape, text)[0])
-    return _read(shape, text, path)[0]  # For an error that names the file.
+        return cast(_T, _validate_cached(shape, text)[0])
+    return _validate(shape, text, path)[0]  # For an error that names the file.
 
 
 def plainly(shape: type[Table], text: str) -> str:
@@ -63,21 +63,21 @@ def plainly(shape: type[Table], text: str) -> str:
     A text that has only plain spellings, or has an error, comes back as it is.
     """
     with suppress(ConfigError):
-        if respelt := _read_once(shape, text)[1]:
+        if respelt := _validate_cached(shape, text)[1]:
             return with_spellings(text, respelt)
     return text
 
 
 @lru_cache(64)
-def _read_once(shape: type[Table], text: str) -> tuple[Table, dict[Path, object]]:
+def _validate_cached(shape: type[Table], text: str) -> tuple[Table, dict[Path, object]]:
     """Parse and validate `text` against `shape`, and return the model and the values that were respelt.
 
     The result is cached, since one change reads the same texts dozens of times, from several folders.
     """
-    return _read(shape, text, FilePath())
+    return _validate(shape, text, FilePath())
 
 
-def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, object]]:
+def _validate(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, object]]:
     """Parse and validate `text` against `shape`, retrying refused values in their canonical spellings.
 
     Returns the model, and the respelt values by path. Raises ConfigError.
@@ -89,7 +89,9 @@ def _read(shape: type[_T], text: str, path: FilePath) -> tuple[_T, dict[Path, ob
             return shape.model_validate(data), {value_path: _value_at(data, value_path) for value_path in tried}
         except PydanticError as error:
             details = error.errors(include_url=False)
-        respellings = {tuple(detail["loc"]): value for detail in details if (value := _meant(detail)) is not None}
+        respellings = {
+            tuple(detail["loc"]): value for detail in details if (value := _canonical_spelling(detail)) is not None
+        }
         if not (fresh := respellings.keys() - tried):  # Each value gets one try, so this ends.
             raise config_error(_shape_errors(details[:MAX_PROBLEMS], data, shape), text, path)
         for value_path in fresh:
@@ -102,7 +104,7 @@ def _value_at(data: Any, path: Path) -> Any:
     return reduce(getitem, path, data)
 
 
-def _meant(detail: ErrorDetails) -> object:
+def _canonical_spelling(detail: ErrorDetails) -> object:
     """Return the canonical spelling of the value that pydantic's error `detail` refuses; None if it has none."""
     given, key = detail["input"], detail["loc"][-1]
     match detail["type"]:
@@ -115,7 +117,7 @@ def _meant(detail: ErrorDetails) -> object:
         case "float_type":
             if isinstance(given, str) and str(key).endswith("_s") and (plain := spellings.duration(given)):
                 with suppress(ValueError):
-                    return seconds(plain, "ms")
+                    return parse_seconds(plain, "ms")
             return spellings.number(given)
         case "list_type" if isinstance(given, str) and re.fullmatch(r"[!-+\--~]+", given):
             return [given]  # With a comma or a space it could be one entry or several.
@@ -132,16 +134,16 @@ def _shape_errors(details: list[ErrorDetails], data: dict[str, Any], shape: type
     for detail in details:
         path: Path = tuple(detail["loc"])
         if detail["type"] != "missing" or path not in misspelt:
-            errors.append(_shape_finding(detail, data, shape))
+            errors.append(_reworded_error(detail, data, shape))
     return errors
 
 
-def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> ValidationError:
+def _reworded_error(detail: ErrorDetails, data: dict[str, Any], shape: type[Table]) -> ValidationError:
     """Reword pydantic's error `detail` about `data` as a cause and a next step in the terms of the TOML file."""
     path: Path = tuple(detail["loc"])
     key, context = path[-1], detail.get("ctx", {})
     named = next(step for step in reversed(path) if isinstance(step, str))
-    where = _label(path, data)
+    where = _table_label(path, data)
     if detail["type"] == "extra_forbidden":
         return _unknown_key(path, where, shape)
     if detail["type"] == "missing":
@@ -150,7 +152,7 @@ def _shape_finding(detail: ErrorDetails, data: dict[str, Any], shape: type[Table
         if len(path) == 1:
             header = f"[{key}]" if key == "farm" else f"[[{key}]]"
             return ValidationError(
-                (), f"there is no {header} table", f"Add {header} with {_required(str(key), shape)}."
+                (), f"there is no {header} table", f"Add {header} with {_required_keys_text(str(key), shape)}."
             )
         return ValidationError(path, f"{where} has no {key}", f"Add {key} = ... to it.", EntryPart.KEY)
     if detail["type"] == "farm":
@@ -181,7 +183,7 @@ def _not_a_table(path: Path, table: str, value: object) -> ValidationError:
     )
 
 
-def _required(table: str, shape: type[Table]) -> str:
+def _required_keys_text(table: str, shape: type[Table]) -> str:
     """List the required keys of `table` in the schema `shape`, as part of a sentence."""
     return listed([name for name, field in tables_of(shape)[table].model_fields.items() if field.is_required()])
 
@@ -204,7 +206,7 @@ def _unknown_key(path: Path, where: str, shape: type[Table]) -> ValidationError:
     return ValidationError(path, f'unknown key "{key}" in {where}', suggestion(key, known, choices), EntryPart.KEY)
 
 
-def _label(path: Path, data: dict[str, Any]) -> str:
+def _table_label(path: Path, data: dict[str, Any]) -> str:
     """Return the name by which a message calls the table that `path` leads into: `[farm]`, or `[[rule]] "web"`."""
     table = str(path[0])
     if len(path) < 2 or not isinstance(path[1], int):

@@ -63,7 +63,7 @@ def shared_errors(
     known = list(taken)
     for i, table in enumerate(shared):
         for j, pattern in enumerate(table.exclude):
-            if (fault := exclusions.fault(pattern)) is not None:
+            if (fault := exclusions.pattern_fault(pattern)) is not None:
                 yield ValidationError(("shared", i, "exclude", j), fault, 'Write one such as "*.tmp" or "/cache".')
         place, key_path = (folder or Path()) / table.path, ("shared", i, "path")
         if not place.is_absolute() or ".." in place.parts or len(place.parts) < 2 or _is_system(place):

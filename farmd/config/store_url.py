@@ -13,7 +13,7 @@ CREDENTIALS = "third-vote.key"
 FORMS = "file:/FOLDER, https://HOST/BUCKET or etcd://HOST:2379"
 
 
-def part_of(place: str, now: str) -> str:
+def cluster_store_url(place: str, now: str) -> str:
     """Return a URL for this cluster's own part of the store `place`, with a random suffix.
 
     Other clusters of the same name may use that store, too. The cluster's current URL `now` is kept if it is `place` or

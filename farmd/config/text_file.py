@@ -56,11 +56,11 @@ def decode(data: bytes, path: Path) -> str:
     """
     encoding = encoding_of(data)
     try:
-        return _text(data.decode(encoding))
+        return _normalize_text(data.decode(encoding))
     except UnicodeDecodeError as error:
-        if (declared := _as_declared(data)) is not None:
-            return _text(declared)
-        before = _text(data[: error.start].decode(encoding, "replace"))
+        if (declared := _decode_as_declared(data)) is not None:
+            return _normalize_text(declared)
+        before = _normalize_text(data[: error.start].decode(encoding, "replace"))
         line, column = before.count("\n") + 1, len(before) - before.rfind("\n")
         cause = f"byte 0x{data[error.start]:02x} is not {encoding.upper()}"
         raise ConfigError((Problem(str(path), line, column, cause, "Save the file as UTF-8."),)) from None
@@ -71,7 +71,7 @@ def decode_anyhow(data: bytes) -> str:
     try:
         return decode(data, Path())
     except ConfigError:
-        return _text(_as_windows(data))
+        return _normalize_text(_decode_windows_1252(data))
 
 
 def encoding_of(data: bytes) -> str:
@@ -112,7 +112,7 @@ def naming_characters(problem: Problem, text: str) -> Problem:
     return Problem(problem.file, problem.line, problem.column, f"{problem.cause}; the line has {odd}", step)
 
 
-def _text(text: str) -> str:
+def _normalize_text(text: str) -> str:
     """Return `text` without a byte order mark, with each lone CR as LF and a doubly converted CRLF as one CRLF."""
     return _LINE_END.sub(_line_end, text.lstrip("\ufeff"))
 
@@ -122,17 +122,17 @@ def _line_end(match: re.Match[str]) -> str:
     return "\r\n" if match[0].endswith("\n") else "\n" * len(match[0])
 
 
-def _as_declared(data: bytes) -> str | None:
+def _decode_as_declared(data: bytes) -> str | None:
     """Decode `data` in the encoding that its XML declaration names; None if it has none, or that fails."""
     if declaration := _DECLARED.match(data):
         with suppress(LookupError, ValueError):
             name = codecs.lookup(declaration[1].decode()).name
             # Editors on Windows call their own code page ISO-8859-1, and browsers read it so, too.
-            text = _as_windows(data) if name in ("iso8859-1", "cp1252") else data.decode(name)
+            text = _decode_windows_1252(data) if name in ("iso8859-1", "cp1252") else data.decode(name)
             return text if text.encode().startswith(b"<?xml") else None
     return None
 
 
-def _as_windows(data: bytes) -> str:
+def _decode_windows_1252(data: bytes) -> str:
     """Decode `data` as windows-1252. Bytes that it leaves undefined are read as Latin-1, so this never fails."""
     return data.decode("latin-1").translate(_WINDOWS)

@@ -201,74 +201,74 @@ class _Scanner:
 
     def document(self) -> list[TomlEntry]:
         """Scan the whole text, and return all its sections, lines and items, inner ones before those that hold them."""
-        self._lines(())
+        self._scan_lines(())
         while self._peek():
-            start = self._start()
-            path, keys = self._header()
-            header_end = self._end()
-            end = self._lines(path) or header_end
+            start = self._next_start()
+            path, keys = self._scan_header()
+            header_end = self._previous_end()
+            end = self._scan_lines(path) or header_end
             self._found.append(TomlEntry(EntryKind.SECTION, path, (), start, header_end, end, keys))
         return self._found
 
-    def _header(self) -> tuple[Path, tuple[slice, ...]]:
+    def _scan_header(self) -> tuple[Path, tuple[slice, ...]]:
         """Consume a `[table]` or `[[table]]` header, and return its path with array indexes, and
         the spans of its keys.
         """
-        self._take("[")
-        is_array = self._take("[")
+        self._accept("[")
+        is_array = self._accept("[")
         path: Path = ()
-        names, keys = self._key()
+        names, keys = self._scan_key()
         for name in names:
             path = (*path, self._last_index[path], name) if path in self._last_index else (*path, name)
-        self._take("]")
+        self._accept("]")
         if not is_array:
             return path, keys
-        self._take("]")
+        self._accept("]")
         self._last_index[path] = self._last_index.get(path, -1) + 1
         return (*path, self._last_index[path]), keys
 
-    def _lines(self, holder: Path) -> int:
+    def _scan_lines(self, holder: Path) -> int:
         """Scan the `key = value` lines of the table `holder`, up to the next header.
 
         Returns the offset at which the last value ends; 0 if there is none.
         """
         end = 0
         while self._skip_line_ends() not in ("[", ""):
-            self._found.append(self._entry(EntryKind.LINE, holder))
-            end = self._end()
+            self._found.append(self._scan_entry(EntryKind.LINE, holder))
+            end = self._previous_end()
         return end
 
-    def _entry(self, kind: EntryKind, holder: Path, index: int | None = None) -> TomlEntry:
+    def _scan_entry(self, kind: EntryKind, holder: Path, index: int | None = None) -> TomlEntry:
         """Consume one `key = value` in `holder`, or its array item number `index`, and return the entry."""
-        start = self._start()
-        steps, keys = self._key() if index is None else ((index,), ())
-        self._take("=")
+        start = self._next_start()
+        steps, keys = self._scan_key() if index is None else ((index,), ())
+        self._accept("=")
         path = (*holder, *steps)
-        value_start = self._start()
-        if self._take("["):
-            self._items(path, "]")
-        elif self._take("{"):
-            self._items(path, "}")
+        value_start = self._next_start()
+        if self._accept("["):
+            self._scan_items(path, "]")
+        elif self._accept("{"):
+            self._scan_items(path, "}")
         else:
             while self._peek() not in (",", "]", "}", "\n"):  # A fraction or a date has several tokens.
                 self._at += 1
-        return TomlEntry(kind, path, holder, start, value_start, self._end(), keys)
+        return TomlEntry(kind, path, holder, start, value_start, self._previous_end(), keys)
 
-    def _items(self, holder: Path, bracket: str) -> None:
+    def _scan_items(self, holder: Path, bracket: str) -> None:
         """Scan the items of the array or inline table `holder`, up to and including its closing `bracket`."""
         index = 0
         while self._skip_line_ends() != bracket:
-            item = self._entry(EntryKind.ITEM, holder, index if bracket == "]" else None)
+            item = self._scan_entry(EntryKind.ITEM, holder, index if bracket == "]" else None)
             self._skip_line_ends()
-            self._found.append(replace(item, comma=self._end() - 1) if self._take(",") else item)
+            self._found.append(replace(item, comma=self._previous_end() - 1) if self._accept(",") else item)
             index += 1
-        self._take(bracket)
+        self._accept(bracket)
 
-    def _key(self) -> tuple[Path, tuple[slice, ...]]:
+    def _scan_key(self) -> tuple[Path, tuple[slice, ...]]:
         """Consume a possibly dotted key, and return its unquoted parts and their spans in the text."""
         names: list[str] = []
         spans = []
-        while not names or self._take("."):
+        while not names or self._accept("."):
             token = self._tokens[self._at]
             names.append(token[0] if token.lastgroup == "word" else tables(f"key = {token[0]}")["key"])
             spans.append(slice(*token.span()))
@@ -281,7 +281,7 @@ class _Scanner:
             self._at += 1
         return self._peek()
 
-    def _take(self, token: str) -> bool:
+    def _accept(self, token: str) -> bool:
         """Consume the next token if it is `token`, and return whether it was."""
         is_next = self._peek() == token
         self._at += is_next
@@ -291,10 +291,10 @@ class _Scanner:
         """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._at][0] if self._at < len(self._tokens) else ""
 
-    def _start(self) -> int:
+    def _next_start(self) -> int:
         """Return the offset at which the next token begins."""
         return self._tokens[self._at].start()
 
-    def _end(self) -> int:
+    def _previous_end(self) -> int:
         """Return the offset at which the last consumed token ends."""
         return self._tokens[self._at - 1].end()

@@ -10,11 +10,11 @@ from urllib.parse import quote
 
 from farmd.base.errors import FarmError
 from farmd.compat.sentences import remedy_of
-from farmd.console.seen import Seen, share
+from farmd.console.seen import Seen, group_share
 from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.overview import node_href
-from farmd.console.views.replicas import ReplicaPair, pair, pairs
+from farmd.console.views.replicas import ReplicaPair, replica_pair, replica_pairs
 from farmd.diagnosis.fates import takes_over
 from farmd.findings.catalogue.console import (
     COMPARISON_NOT_IN_SYNC,
@@ -113,7 +113,7 @@ class CommandQuestion:
     """If given, `now` and `then` come from farmd's prediction: see `with_prediction`."""
 
 
-def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion:
+def build_question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for the console command `what`. Raises BadRequest and NotFound.
 
     `given` has the request's parameters, such as the node and the module.
@@ -124,18 +124,20 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
             raise NO_PAGE_OF_NODE.error(name=given.get("node", ""))
         return _ABOUT_NODES[what](seen, member, given)
     if what == "third-vote":
-        return _tiebreaker(seen, given)
+        return _tiebreaker_question(seen, given)
     if what in _ON_ONE:
         if "mirrors" in given:
-            return _mirror(seen, what, given["mirrors"], given.get("node", ""))
-        return _module(seen, what, given.get("modules", ""), given.get("node", ""), given.get("then", ""))
+            return _mirror_question(seen, what, given["mirrors"], given.get("node", ""))
+        return _module_question(seen, what, given.get("modules", ""), given.get("node", ""), given.get("then", ""))
     if what in ("drill", "trial"):
         name = given.get("modules", "")
         call = Call("POST", f"/v1/drills/{quote(name, safe='')}", {"standby": what == "trial"})
         title, detail = say(f"command.{what}_title", module=name), say(f"command.{what}_detail")
         return CommandQuestion(title, detail, say(f"command.{what}"), f"/modules/{quote(name, safe='')}", (call,))
     if what in ("compare", "mend"):
-        return _compare(seen, what, next((given[kind] for kind in ("modules", "mirrors") if kind in given), ""), given)
+        return _compare_question(
+            seen, what, next((given[kind] for kind in ("modules", "mirrors") if kind in given), ""), given
+        )
     if what == "rollback" and given.get("revision", "").isdecimal():
         number = int(given["revision"])
         title, detail = say("config.go_back_title", n=number), say("config.go_back_detail")
@@ -167,13 +169,15 @@ def question(seen: Seen, what: str, given: Mapping[str, str]) -> CommandQuestion
     raise NO_SUCH_CONSOLE_COMMAND.error(verb=what)
 
 
-def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+def _drain_question(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for draining the node `member`."""
     name = member["name"]
     api_prefix = seen.api(name if name in seen.others else seen.asked)  # The node itself knows what it can hand over.
     detail = say("command.drain_detail", connections=count("connection", member["connections"] or 0))
     then_off = say("command.drain_then_off" if seen.may_lose_one or not member["voter"] else "nodepage.leave_on_detail")
-    if unreplicated := [replicas.name for replicas in pairs(seen) if replicas.primary == name and not replicas.in_sync]:
+    if unreplicated := [
+        replicas.name for replicas in replica_pairs(seen) if replicas.primary == name and not replicas.in_sync
+    ]:
         then_off = say("command.drain_only_replica", modules=", ".join(unreplicated))
     return CommandQuestion(
         say("command.drain_title", node=name),
@@ -181,15 +185,15 @@ def _drain(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
         say("command.drain"),
         node_href(name),
         (Call("POST", f"{api_prefix}/members/{quote(name, safe='')}/drain"),),
-        also=tuple(_moves(seen, name)),
+        also=tuple(_drain_effects(seen, name)),
         can_force=True,
         preview=Preview(name, MemberChange.DRAIN, own=Slab("busy", say("state.drains"))),
     )
 
 
-def _moves(seen: Seen, node: str) -> Iterator[str]:
+def _drain_effects(seen: Seen, node: str) -> Iterator[str]:
     """Yield a sentence for each effect that draining `node` has on the mirrors that are in sync there."""
-    for replicas in pairs(seen):
+    for replicas in replica_pairs(seen):
         other = next((name for name in replicas.reports if name != node), "")
         if replicas.in_sync and other and node in replicas.reports:
             if replicas.primary == node and not takes_over(seen.module(replicas.name, other)):
@@ -200,7 +204,7 @@ def _moves(seen: Seen, node: str) -> Iterator[str]:
             yield say("command.drain_alone", module=replicas.name, node=node)
 
 
-def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+def _undrain_question(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for ending the drain of the node `member`."""
     name = member["name"]
     title, detail = say("command.ready_title", node=name), say("command.ready_detail")
@@ -209,7 +213,7 @@ def _ready(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuest
     return CommandQuestion(title, detail, say("command.ready"), node_href(name), (call,), preview=preview)
 
 
-def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> CommandQuestion:
+def _alone_question(seen: Seen, member: MemberData, __: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for letting the node `member` serve without quorum."""
     name = member["name"]
     title, detail = say("command.alone_title", node=name), say("command.alone_detail")
@@ -218,7 +222,7 @@ def _go_on_alone(seen: Seen, member: MemberData, __: Mapping[str, str]) -> Comma
     return CommandQuestion(title, detail, say("command.alone"), node_href(name), (call,), can_wait=False)
 
 
-def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
+def _weight_question(seen: Seen, member: MemberData, given: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for changing the weight of `member`. Raise FarmError if `given`
     has an invalid one.
     """
@@ -234,7 +238,7 @@ def _weight(seen: Seen, member: MemberData, given: Mapping[str, str]) -> Command
     return CommandQuestion(title, detail, say("command.weight"), node_href(name), (call,), asks=asks, preview=preview)
 
 
-def _examine(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+def _checkup_question(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for running the doctor's checks on the node `member`."""
     name = member["name"]
     call = Call("POST", f"{seen.api(name)}/checkup")
@@ -247,7 +251,7 @@ def _operation_href(node: str, name: str) -> str:
     return f"{node_href(node)}/errands/{name}"
 
 
-def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
+def _remove_node_question(seen: Seen, member: MemberData, _: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for removing `member` from the cluster. Raise FarmError if it serves this console.
 
     The first API call checks whether the other nodes could go on without it, before anything ends.
@@ -259,7 +263,9 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
         )
     is_gone = member["state"] in SILENT
     also = [
-        say("removal.copy", module=replicas.name, node=name) for replicas in pairs(seen) if name in replicas.servers
+        say("removal.copy", module=replicas.name, node=name)
+        for replicas in replica_pairs(seen)
+        if name in replicas.servers
     ]
     away = [other["name"] for other in others if other["state"] in SILENT]
     also += [say("removal.away", nodes=", ".join(away))] if away else []
@@ -286,7 +292,7 @@ def _remove_node(seen: Seen, member: MemberData, _: Mapping[str, str]) -> Comman
     )
 
 
-def _tiebreaker(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
+def _tiebreaker_question(seen: Seen, given: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for choosing the tiebreaker's store, prefilled from `given` or the current one."""
     place = given.get("store", seen.tiebreaker["store"] if seen.tiebreaker else "").strip()
     call = Call("POST", "/v1/configuration", {"third_vote": place})
@@ -300,7 +306,7 @@ def is_stopped(seen: Seen, module: str) -> bool:
     return all(data["state"] == "STOP" for member in seen.nodes if (data := seen.module(module, member["name"])))
 
 
-def _module(seen: Seen, what: str, module: str, node: str, then: str) -> CommandQuestion:
+def _module_question(seen: Seen, what: str, module: str, node: str, then: str) -> CommandQuestion:
     """Build the confirmation page for the command `what` on `module`, on one `node` or on "all".
 
     `then` is "remove" if the module is stopped in order to be removed. Raises FarmError if the node lacks the module.
@@ -322,12 +328,12 @@ def _module(seen: Seen, what: str, module: str, node: str, then: str) -> Command
         also = (say("command.remove_later"),) if then == "remove" else ()
         return CommandQuestion(title, detail, say(f"command.{what}_all"), path, calls, also=also)
     title, detail = say(f"command.{what}_title", module=module, node=node), say(f"command.{what}_detail")
-    both = _swapped(seen, module, node) if what == "swap" else ((), ())
+    both = _switchover_preview(seen, module, node) if what == "swap" else ((), ())
     may_lose = module if what == "prim" else ""
     return CommandQuestion(title, detail, say(f"command.{what}"), path, calls, *both, may_lose=may_lose)
 
 
-def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
+def _switchover_preview(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[Slab, ...]]:
     """Return the nodes' cells for the service `name` before and after `node` swaps roles with the standby.
 
     Both are empty if no standby is ready.
@@ -340,7 +346,7 @@ def _swapped(seen: Seen, name: str, node: str) -> tuple[tuple[Slab, ...], tuple[
     return tuple(now.values()), tuple(then.values())
 
 
-def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
+def _mirror_question(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
     """Build the confirmation page for the command `what` on `node`'s part of `name`, a mirror without a module."""
     path = f"/mirrors/{quote(name, safe='')}"
     if what not in _ON_MIRROR:
@@ -349,17 +355,17 @@ def _mirror(seen: Seen, what: str, name: str, node: str) -> CommandQuestion:
     call = Call("POST", f"{seen.api(node)}{path}/{verb}", body)
     title = say(f"command.{what}_title", module=name, node=node)
     detail = say("command.prim_by_hand" if what == "prim" else f"command.{what}_detail")
-    both = _swapped(seen, name, node) if what == "swap" else ((), ())
+    both = _switchover_preview(seen, name, node) if what == "swap" else ((), ())
     may_lose = name if what == "prim" else ""
     return CommandQuestion(title, detail, say(f"command.{what}"), path, (call,), *both, may_lose=may_lose)
 
 
-def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
+def _compare_question(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> CommandQuestion:
     """Build the confirmation page for comparing the replicas of the mirror `name`, or with `mend` repairing them.
 
     Raises FarmError unless they are in sync.
     """
-    replicas = pair(seen, name)
+    replicas = replica_pair(seen, name)
     if replicas is None or not replicas.in_sync:
         raise COMPARISON_NOT_IN_SYNC.error(mirror=name)
     path = f"{seen.api(replicas.primary)}/mirrors/{quote(name, safe='')}/verify"
@@ -371,7 +377,7 @@ def _compare(seen: Seen, what: str, name: str, given: Mapping[str, str]) -> Comm
     )
 
 
-def planned(title: str, calls: Sequence[Call], at: str) -> Call:
+def scheduled_call(title: str, calls: Sequence[Call], at: str) -> Call:
     """Return the API call that makes this node send all `calls` later, at the time `at`, such as `02:00`."""
     requests = [{"method": call.method, "path": call.path, "body": dict(call.body)} for call in calls]
     return Call("POST", "/v1/planned", {"at": at, "what": title.rstrip("?"), "calls": requests})
@@ -392,7 +398,7 @@ def loss_of(error: FarmError, replicas: ReplicaPair | None) -> tuple[str, FarmEr
 def with_prediction(seen: Seen, asked: CommandQuestion, preview: Preview, predicted: PredictionData) -> CommandQuestion:
     """Return the question `asked` with each node's share of the first group's clients, before and after the command."""
     group = next((group for group in seen.status["groups"] if seen.rules(group)), "")
-    now = {member["name"]: part["effective_weight"] for member in seen.living if (part := share(member, group))}
+    now = {member["name"]: part["effective_weight"] for member in seen.living if (part := group_share(member, group))}
     after = zip(seen.nodes, _shares(seen, predicted["weights"].get(group, {})), strict=True)
     then = tuple(preview.own if preview.own and member["name"] == preview.node else slab for member, slab in after)
     return replace(asked, now=_shares(seen, now), then=then)
@@ -408,10 +414,10 @@ def _shares(seen: Seen, weights: Mapping[str, int]) -> tuple[Slab, ...]:
 
 
 _ABOUT_NODES = {
-    "alone": _go_on_alone,
-    "drain": _drain,
-    "examine": _examine,
-    "ready": _ready,
-    "remove-node": _remove_node,
-    "weight": _weight,
+    "alone": _alone_question,
+    "drain": _drain_question,
+    "examine": _checkup_question,
+    "ready": _undrain_question,
+    "remove-node": _remove_node_question,
+    "weight": _weight_question,
 }

@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 from farmd.base.errors import FarmError
 from farmd.base.phrases import with_node_name
-from farmd.console.commands import CommandQuestion, is_stopped, question, with_prediction
+from farmd.console.commands import CommandQuestion, build_question, is_stopped, with_prediction
 from farmd.console.seen import Seen
 from farmd.console.texts import say
 from farmd.console.views import add, overview, traffic
@@ -23,7 +23,7 @@ from farmd.console.views.board import ServiceKind, Statement, services
 from farmd.console.views.charts import numbers
 from farmd.console.views.comparison import comparison
 from farmd.console.views.editor import validation_errors
-from farmd.console.views.replicas import pair
+from farmd.console.views.replicas import replica_pair
 from farmd.console.views.shared_paths import path_facts
 from farmd.console.views.timeline import MOST_LINES, SPANS_S, NodeHistory, chart
 from farmd.console.visit import ClusterPoller, Visit, with_old_events
@@ -85,12 +85,12 @@ async def overview_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress
         "problems": overview.other_problems(seen),
         "idle_vips": overview.idle_vips(seen),
         "traffic": traffic.by_service(seen, await poller.history(visit, seen, traffic.SPARK_S)),
-        **await _chart(poller, visit, seen, wanted, [member["name"] for member in seen.nodes], seen.stories),
+        **await _chart_values(poller, visit, seen, wanted, [member["name"] for member in seen.nodes], seen.stories),
     }
     return Page("overview.html", seen.farm, seen, values=values, answers=answers)
 
 
-async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def node_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page of the node that `wanted` names. Raise FarmError if there is no such node."""
     seen = await poller.poll(visit)
     member = seen.member(wanted.path["name"])
@@ -99,16 +99,16 @@ async def node(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page
     answers = nodepage.answers(seen, member)
     values = {
         "member": member,
-        "runs": nodepage.runs(seen, member),
+        "runs": nodepage.service_roles(seen, member),
         "contact": nodepage.contact(seen, member),
         "facts": nodepage.facts(seen, member),
         "role": nodepage.role(seen, member),
-        **await _chart(poller, visit, seen, wanted, [member["name"]], seen.stories),
+        **await _chart_values(poller, visit, seen, wanted, [member["name"]], seen.stories),
     }
     return Page("node.html", f"{answers[0].says}: {seen.farm}", seen, values=values, answers=answers)
 
 
-async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def service_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page of a module, a group of rules or a mirror. `?client=ADDRESS` adds which node
     serves that client.
     """
@@ -121,17 +121,17 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     if shown_service is None:
         raise NO_PAGE_OF_SERVICE.error(name=name)
     answers = servicepage.answers(seen, shown_service)
-    replicas = pair(seen, name)
+    replicas = replica_pair(seen, name)
     rules, client = seen.rules(name), wanted.query.get("client", "").strip()
-    rows, checks = servicepage.rows(seen, shown_service, visit.role), servicepage.checks(seen, shown_service)
+    rows, checks = servicepage.node_rows(seen, shown_service, visit.role), servicepage.checks(seen, shown_service)
     nodes, stories = [row["name"] for row in rows], servicepage.stories(seen, shown_service)
     took = [(f"{node} {check['resource']}", drawn) for node, check, drawn in checks]
     values: dict[str, Any] = {
         "service": shown_service,
         "rows": rows,
         "traffic": traffic.by_node(seen, shown_service, await poller.history(visit, seen, traffic.SPARK_S)),
-        **await _chart(poller, visit, seen, wanted, nodes, stories, name),
-        "pair": None if replicas is None else servicepage.halves(seen, shown_service, replicas),
+        **await _chart_values(poller, visit, seen, wanted, nodes, stories, name),
+        "pair": None if replicas is None else servicepage.replica_diagram(seen, shown_service, replicas),
         "data": path_facts(seen) if replicas is None else servicepage.data_facts(seen, shown_service, replicas),
         "rules": rules,
         "in_sync": replicas is not None and replicas.in_sync,
@@ -156,7 +156,7 @@ async def service(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> P
     return Page("service.html", title, seen, values=values, answers=answers)
 
 
-async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def output_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page that shows the latest output of a module's script on one node."""
     seen = await poller.poll(visit)
     module, place = wanted.path["name"], wanted.path["node"]
@@ -165,7 +165,7 @@ async def output(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pa
     return Page("output.html", say("output.title", module=module, node=place), seen, values=values)
 
 
-async def _chart(
+async def _chart_values(
     poller: ClusterPoller,
     visit: Visit,
     seen: Seen,
@@ -198,38 +198,38 @@ async def _chart(
     return {"span": span, "measure": measure, "measures": measures, "chart": drawn}
 
 
-async def events(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def events_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page of all nodes' events, filtered by `?find=WORDS` and `?only=KIND`."""
     seen = await poller.poll(visit)
     find, only = wanted.query.get("find", ""), wanted.query.get("only", "")
     if find or only:
         seen = await with_old_events(seen, visit)
-    days = eventlist.days(eventlist.lines(seen, find, only=only))
+    days = eventlist.grouped_by_day(eventlist.event_lines(seen, find, only=only))
     values = {"days": days, "find": find, "only": only, "kinds": list(eventlist.KINDS)}
     return Page("events.html", say("events.title", farm=seen.farm), seen, "events", values)
 
 
-async def story(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def story_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page of one story, which tells why something failed over."""
     seen = await poller.poll(visit)
     story_data = (await visit.get(f"/v1/stories/{quote(wanted.path['name'], safe='')}")).data
     answers = storypage.answers(story_data)
     values = {
-        "story": storypage.folded(story_data),
+        "story": storypage.with_merged_columns(story_data),
         "budget": storypage.budget(story_data["budget"]),
         "report": storypage.report(story_data),
     }
     return Page("story.html", story_data["text"], seen, "events", values, answers)
 
 
-async def command(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def command_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page that asks for confirmation before a command."""
     seen = await poller.poll(visit)
-    asked = await previewed(visit, seen, question(seen, wanted.path["what"], wanted.query))
+    asked = await with_preview(visit, seen, build_question(seen, wanted.path["what"], wanted.query))
     return Page("command.html", asked.title, seen, values={"question": asked, "loss": ""})
 
 
-async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
+async def with_preview(visit: Visit, seen: Seen, asked: CommandQuestion) -> CommandQuestion:
     """Return the question `asked` with the nodes' shares before and after; unchanged if farmd cannot predict them."""
     if asked.preview is not None:
         with suppress(FarmError):
@@ -237,24 +237,24 @@ async def previewed(visit: Visit, seen: Seen, asked: CommandQuestion) -> Command
     return asked
 
 
-async def join(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
+async def join_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Build the page that explains how to add a node."""
     return Page("join.html", say("join.title"), await poller.poll(visit), values={"invitation": None})
 
 
-async def add_vip(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def add_vip_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page with the form for a VIP and its ports. `?vip=ADDRESS` fills it in."""
     values = {"given": wanted.query}
     return Page("add-vip.html", say("vip.title"), await poller.poll(visit), "configuration", values)
 
 
-async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def add_module_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the current step of adding a module: choose a template, enter its VIP and options, or review the plan."""
     seen, given = await poller.poll(visit), wanted.query
     ready = given.get("ready", "")
     if not ready:
-        catalogues = await _of_all(seen, visit, "catalogue")
-        choice = {"found": add.found(catalogues), "kinds": add.kinds(catalogues[seen.asked])}
+        catalogues = await _get_from_all(seen, visit, "catalogue")
+        choice = {"found": add.unmanaged_services(catalogues), "kinds": add.templates_by_mode(catalogues[seen.asked])}
         return Page("add-module.html", say("add.title"), seen, values=choice)
     node = given.get("node", seen.asked)
     catalogue = (await visit.get("/v1/catalogue")).data
@@ -279,7 +279,7 @@ async def add_module(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -
             plan["notes"] = [with_node_name(node, note) for note in plan["notes"]]
             return plan_page(seen, name, plan, data_on=node if values["mode"] == "mirror" else "")
         except FarmError as error:
-            values["failure"] = add.in_fields(error)
+            values["failure"] = add.with_field_names(error)
     return Page("add-module-where.html", say("add.title"), seen, values=values)
 
 
@@ -299,13 +299,13 @@ def plan_page(seen: Seen, name: str, plan: PlanData, failure: FarmError | None =
     return Page("add-module-plan.html", say("add.title"), seen, values=values)
 
 
-async def _of_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
+async def _get_from_all(seen: Seen, visit: Visit, what: str) -> dict[str, Any]:
     """Fetch `/v1/WHAT` from every node that answers, by node and this one first. Raise FarmError if this one fails."""
     local_data = (await visit.get(f"/v1/{what}")).data
     return {seen.asked: local_data} | await visit.get_of_nodes(seen, seen.others, what, _OTHERS_S)
 
 
-async def configuration(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def configuration_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the editor page for farm.toml, or with `?module=NAME` for a module's file, with the list of revisions."""
     current = (await visit.get("/v1/configuration")).data
     module, modules = wanted.query.get("module", ""), current.get("modules", {})
@@ -332,7 +332,7 @@ async def _revision(visit: Visit, number: str) -> Mapping[str, Any] | None:
     return (await visit.get(f"/v1/configuration/revisions/{number}")).data if number.isdecimal() else None
 
 
-async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def users_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page of accounts. `?name=NAME` selects one for editing."""
     seen = await poller.poll(visit)
     accounts = (await visit.get("/v1/users")).data["users"]
@@ -342,12 +342,12 @@ async def users(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Pag
     return Page("users.html", say("user.title"), seen, "users", values)
 
 
-async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
+async def upgrade_page(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     """Build the page for upgrading farmd on all nodes, with the progress of the latest upgrade."""
     seen = await poller.poll(visit)
     values: dict[str, Any] = {"installed": "", "lines": []}
     try:
-        answers = await _of_all(seen, visit, "upgrade")
+        answers = await _get_from_all(seen, visit, "upgrade")
         last = max(
             answers.values(), key=lambda state: state.get("of_all_at", "")
         )  # It may have begun at another server.
@@ -357,7 +357,7 @@ async def upgrade(poller: ClusterPoller, visit: Visit, _: PageAddress) -> Page:
     return Page("upgrade.html", say("upgrade.title"), seen, values=values)
 
 
-async def operation(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
+async def operation_page(poller: ClusterPoller, visit: Visit, wanted: PageAddress) -> Page:
     """Build the page that shows the progress of a long operation on a node.
 
     Every role may see it: while the cluster's keys change, nobody counts as an administrator.
@@ -370,20 +370,20 @@ async def operation(poller: ClusterPoller, visit: Visit, wanted: PageAddress) ->
 
 PAGES: tuple[tuple[str, MakePage, AccessRole], ...] = (
     ("/", overview_page, AccessRole.MONITOR),
-    ("/nodes/{name}", node, AccessRole.MONITOR),
-    ("/modules/{name}", service, AccessRole.MONITOR),
-    ("/modules/{name}/output/{node}", output, AccessRole.ADMIN),
-    ("/rules/{name}", service, AccessRole.MONITOR),
-    ("/mirrors/{name}", service, AccessRole.MONITOR),
-    ("/events", events, AccessRole.MONITOR),
-    ("/stories/{name}", story, AccessRole.MONITOR),
-    ("/order/{what}", command, AccessRole.CONTROL),
-    ("/add/server", join, AccessRole.ADMIN),
-    ("/add/vip", add_vip, AccessRole.ADMIN),
-    ("/add/module", add_module, AccessRole.ADMIN),
-    ("/configuration", configuration, AccessRole.ADMIN),
-    ("/users", users, AccessRole.ADMIN),
-    ("/upgrade", upgrade, AccessRole.ADMIN),
-    ("/nodes/{name}/errands/{errand}", operation, AccessRole.MONITOR),
+    ("/nodes/{name}", node_page, AccessRole.MONITOR),
+    ("/modules/{name}", service_page, AccessRole.MONITOR),
+    ("/modules/{name}/output/{node}", output_page, AccessRole.ADMIN),
+    ("/rules/{name}", service_page, AccessRole.MONITOR),
+    ("/mirrors/{name}", service_page, AccessRole.MONITOR),
+    ("/events", events_page, AccessRole.MONITOR),
+    ("/stories/{name}", story_page, AccessRole.MONITOR),
+    ("/order/{what}", command_page, AccessRole.CONTROL),
+    ("/add/server", join_page, AccessRole.ADMIN),
+    ("/add/vip", add_vip_page, AccessRole.ADMIN),
+    ("/add/module", add_module_page, AccessRole.ADMIN),
+    ("/configuration", configuration_page, AccessRole.ADMIN),
+    ("/users", users_page, AccessRole.ADMIN),
+    ("/upgrade", upgrade_page, AccessRole.ADMIN),
+    ("/nodes/{name}/errands/{errand}", operation_page, AccessRole.MONITOR),
 )
 """Each page's path, the function that builds it, and the least role that may see it."""

@@ -27,7 +27,7 @@ LOST = (MemberState.FAILED, MemberState.UNSEEN)
 """States of a node that fell silent without a command."""
 
 
-def know_longest(statuses: Sequence[FarmStatus]) -> None:
+def unify_since_times(statuses: Sequence[FarmStatus]) -> None:
     """Set each member's `since` in all `statuses` to the earliest time that any node reports for that state.
 
     A node that has just started knows only a later time.
@@ -199,6 +199,6 @@ class Seen:
         return [(problem["reported_by"][0] or self.asked, problem) for problem in problems]
 
 
-def share(member: MemberData, group: str) -> GroupShare | None:
+def group_share(member: MemberData, group: str) -> GroupShare | None:
     """Return the weight and share of `member` in `group`, or None if it has no part in that group."""
     return next((part for part in member["groups"] if part["group"] == group), None)

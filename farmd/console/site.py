@@ -27,15 +27,15 @@ from starlette.routing import Match, Route
 from farmd import __version__
 from farmd.base.clock import utc_text
 from farmd.base.errors import ConfigError, FarmError
-from farmd.console.commands import FOR_ADMINS, Call, loss_of, planned, question
+from farmd.console.commands import FOR_ADMINS, Call, build_question, loss_of, scheduled_call
 from farmd.console.markup import ProseTemplate, manual_href, manual_page
-from farmd.console.pages import PAGES, Page, PageAddress, plan_page, previewed
+from farmd.console.pages import PAGES, Page, PageAddress, plan_page, with_preview
 from farmd.console.signin import SignIn
 from farmd.console.texts import count, ended, moment, say
 from farmd.console.views import add, overview
 from farmd.console.views.add_vip import with_ports
 from farmd.console.views.editor import validation_errors
-from farmd.console.views.replicas import pair
+from farmd.console.views.replicas import replica_pair
 from farmd.console.visit import (
     HEADERS,
     RULES,
@@ -46,8 +46,8 @@ from farmd.console.visit import (
     client_of,
     form_of,
     html_response,
-    is_ours,
-    remember,
+    is_same_origin,
+    set_session_cookie,
     visit_of,
 )
 from farmd.findings.catalogue.accounts import ACCOUNT_EXISTS
@@ -88,7 +88,7 @@ class Console:
         waits for a dead node.
         """
         self._templates = _templates()
-        self._pages = [(self._route(path, self._page), make, least) for path, make, least in PAGES]
+        self._pages = [(self._route(path, self._serve_page), make, least) for path, make, least in PAGES]
 
     @property
     def routes(self) -> list[Route]:
@@ -130,25 +130,25 @@ class Console:
 
     # -- pages ----------------------------------------------------------------------------------------------------
 
-    async def _page(self, request: Request) -> Response:
+    async def _serve_page(self, request: Request) -> Response:
         """Answer a request for one of `PAGES`, or redirect to the sign-in form if there is no session."""
         visit = await visit_of(self._farmd, request)
         if visit is None:
             return _to_login(request)
-        return self._html(await self._make(visit, request.url.path, dict(request.query_params)), visit)
+        return self._render_page(await self._build_page(visit, request.url.path, dict(request.query_params)), visit)
 
-    async def _make(self, visit: Visit, path: str, query: Mapping[str, str]) -> Page:
+    async def _build_page(self, visit: Visit, path: str, query: Mapping[str, str]) -> Page:
         """Build the page at `path` for the user of `visit`. Raise FarmError if it is unknown or needs a higher role."""
         for route, make, _ in self._pages:
             match, scope = route.matches({"type": "http", "method": "GET", "path": path})
             if match is Match.FULL:
-                if not visit.role.may(least := self._least(path)):
+                if not visit.role.may(least := self._required_role(path)):
                     raise PAGE_NEEDS_ROLE.error(path=path, role=least)
                 kind = path.split("/")[1]
                 return await make(self._poller, visit, PageAddress({"kind": kind, **scope["path_params"]}, query))
         raise NO_SUCH_PAGE.error(path=path)
 
-    def _least(self, path: str) -> AccessRole:
+    def _required_role(self, path: str) -> AccessRole:
         """Return the least role that may open the page at `path`; admin for an unknown path."""
         path = path.partition("?")[0]
         if path.removeprefix("/order/") in FOR_ADMINS:
@@ -157,7 +157,7 @@ class Console:
         roles = (least for route, _, least in self._pages if route.matches(scope)[0] is Match.FULL)
         return next(roles, AccessRole.ADMIN)
 
-    def _html(self, page: Page, visit: Visit, status: int = 200, **more: Any) -> HTMLResponse:
+    def _render_page(self, page: Page, visit: Visit, status: int = 200, **more: Any) -> HTMLResponse:
         """Render `page` with the extra template values `more` as an HTML response, and renew the session's cookie if
         due.
         """
@@ -174,7 +174,7 @@ class Console:
             answers=page.answers,
             tab=overview.tab(seen, page.title),
             others=others,
-            may_open=lambda path: visit.role.may(self._least(path)),
+            may_open=lambda path: visit.role.may(self._required_role(path)),
             version=__version__,
             **{"failure": None, **page.values, **more},
         )
@@ -182,7 +182,7 @@ class Console:
         # addresses.
         rules = " ".join((f"{RULES}; connect-src 'self'", *(url for _, url in others if "[" not in url)))
         response = html_response(html, status, rules)
-        remember(response, visit.renewed)
+        set_session_cookie(response, visit.renewed)
         return response
 
     async def _manual(self, request: Request) -> Response:
@@ -207,15 +207,15 @@ class Console:
 
     # -- commands ---------------------------------------------------------------------------------------------------
 
-    async def _submitted(self, request: Request) -> tuple[Visit, dict[str, str]]:
+    async def _visit_and_form(self, request: Request) -> tuple[Visit, dict[str, str]]:
         """Return the signed-in user's visit and the posted form of `request`. Raises NotPermitted."""
-        return await self._giver(request), await form_of(request)
+        return await self._require_visit(request), await form_of(request)
 
-    async def _giver(self, request: Request) -> Visit:
+    async def _require_visit(self, request: Request) -> Visit:
         """Return the visit of the signed-in user. Raise NotPermitted without a session, or if another site sent
         `request`.
         """
-        if not is_ours(request):
+        if not is_same_origin(request):
             raise CROSS_SITE_REQUEST.error()
         visit = await visit_of(self._farmd, request)
         if visit is None:
@@ -226,39 +226,39 @@ class Console:
         """Handle a confirmed command: send or schedule its API calls and redirect, or show its page again with the
         error.
         """
-        visit, form = await self._submitted(request)
+        visit, form = await self._visit_and_form(request)
         seen = await self._poller.poll(visit)
-        asked = question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
+        asked = build_question(seen, str(request.path_params["what"]), dict(request.query_params) | form)
         later = asked.can_wait and "later" in form
         try:
-            for call in (planned(asked.title, asked.calls, form.get("at", "")),) if later else asked.calls:
+            for call in (scheduled_call(asked.title, asked.calls, form.get("at", "")),) if later else asked.calls:
                 forced: dict[str, Any] = {"force": True} if asked.can_force and "force" in form and not later else {}
                 if asked.may_lose and "accept" in form:
                     forced["accept"] = form["accept"]
                 await visit.command(call.method, call.path, {**call.body, **forced})
         except FarmError as error:
-            loss, refusal = loss_of(error, pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
+            loss, refusal = loss_of(error, replica_pair(seen, asked.may_lose)) if asked.may_lose else ("", error)
             page = Page("command.html", asked.title, seen)
-            return self._html(
-                page, visit, 409, question=await previewed(visit, seen, asked), failure=refusal, loss=loss
+            return self._render_page(
+                page, visit, 409, question=await with_preview(visit, seen, asked), failure=refusal, loss=loss
             )
         return RedirectResponse("/" if later else asked.back, 303)
 
     async def _invite(self, request: Request) -> Response:
         """Handle the form that invites a node: create a token, and show the command to join with."""
-        visit, _ = await self._submitted(request)
+        visit, _ = await self._visit_and_form(request)
         invitation = (await visit.command("POST", "/v1/invitations", {})).data
         page = Page("join.html", say("join.title"), await self._poller.poll(visit))
         until = datetime.now(UTC) + timedelta(seconds=invitation["valid_s"])
-        return self._html(page, visit, invitation=invitation, until=moment(utc_text(until)))
+        return self._render_page(page, visit, invitation=invitation, until=moment(utc_text(until)))
 
     async def _add_vip(self, request: Request) -> Response:
         """Handle the form for a new VIP: show the editor with the new tables in farm.toml, validated but not yet
         applied.
         """
-        visit, form = await self._submitted(request)
-        page = await self._make(visit, "/configuration", {})
-        asking = await self._make(visit, "/add/vip", form)
+        visit, form = await self._visit_and_form(request)
+        page = await self._build_page(visit, "/configuration", {})
+        asking = await self._build_page(visit, "/add/vip", form)
         taken = {*page.seen.status["groups"], *(rule["name"] for rule in page.seen.status["rules"])}
         try:
             text = with_ports(page.values["text"], form.get("vip", ""), form.get("ports", ""), taken)
@@ -266,15 +266,15 @@ class Console:
         except FarmError as error:
             if isinstance(error, ConfigError):  # Its line is one that this person has never seen.
                 error = reworded(error, subject=form.get("vip", ""))
-            return self._html(asking, visit, 409, failure=error)
-        return self._html(page, visit, text=text, **_checked(comparison))
+            return self._render_page(asking, visit, 409, failure=error)
+        return self._render_page(page, visit, text=text, **_comparison_values(comparison))
 
     async def _add_module(self, request: Request) -> Response:
         """Handle the form that adds a module to all nodes, now or at a later time.
 
         A module that is added now is removed again unless somebody confirms the change.
         """
-        visit, form = await self._submitted(request)
+        visit, form = await self._visit_and_form(request)
         seen = await self._poller.poll(visit)
         text = form.get("text", "").replace("\r\n", "\n")
         body, later = {"module": form.get("name", ""), "module_toml": text}, "later" in form
@@ -284,7 +284,7 @@ class Console:
         try:
             if later:
                 await visit.command("POST", "/v1/configuration/difference", body)
-                call = planned(
+                call = scheduled_call(
                     say("add.later", name=body["module"]), [Call("POST", _CONFIGURATION, change)], form.get("at", "")
                 )
             else:
@@ -292,7 +292,7 @@ class Console:
             await visit.command(call.method, call.path, call.body)
         except FarmError as error:
             plan = PlanData(text=text, notes=[])
-            return self._html(plan_page(seen, body["module"], plan, error, data_on=data_on), visit, 409)
+            return self._render_page(plan_page(seen, body["module"], plan, error, data_on=data_on), visit, 409)
         return RedirectResponse("/" if later else "/configuration", 303)
 
     async def _add_package(self, request: Request) -> Response:
@@ -300,7 +300,7 @@ class Console:
 
         The module is removed again unless somebody confirms the change.
         """
-        visit = await self._giver(request)
+        visit = await self._require_visit(request)
         if request.headers.get("content-type", "").startswith("multipart/"):
             file = FormFile(request)
             form = {"package": b64encode(await file.whole(_PACKAGE)).decode()}
@@ -308,27 +308,27 @@ class Console:
         else:
             form = await form_of(request)
         seen = await self._poller.poll(visit)
-        node, body = form.get("node", seen.asked), add.packed(form)
+        node, body = form.get("node", seen.asked), add.package_request(form)
         review = (await visit.command("POST", f"{seen.api(node)}/packages", body)).data
         page = Page("add-package.html", say("add.title"), seen, values={"form": form, "review": review})
         if form.get("do") != "add" or review["problem"]:
-            return self._html(page, visit)
+            return self._render_page(page, visit)
         try:
             await visit.command("POST", f"{seen.api(node)}/configuration", {**body, "confirm_s": _TRY_S})
         except FarmError as error:
-            return self._html(page, visit, 409, failure=error)
+            return self._render_page(page, visit, 409, failure=error)
         return RedirectResponse("/configuration", 303)
 
     async def _support(self, request: Request) -> Response:
         """Send the support archive, as `farmctl debug support` writes it, for download."""
-        visit, _ = await self._submitted(request)
+        visit, _ = await self._visit_and_form(request)
         archive = (await visit.get("/v1/support")).data
         headers = {**HEADERS, "Content-Disposition": f'attachment; filename="{archive["name"]}"'}
         return Response(b64decode(archive["file"]), media_type="application/gzip", headers=headers)
 
     async def _upgrade(self, request: Request) -> Response:
         """Handle an uploaded farmd package: pass it to farmd, which installs it on all nodes, one after the other."""
-        visit = await self._giver(request)
+        visit = await self._require_visit(request)
         digest, offset = hashlib.sha256(), 0
         async for piece in FormFile(request).pieces(_PIECE):
             data = b64encode(piece).decode()
@@ -340,8 +340,8 @@ class Console:
 
     async def _set_user(self, request: Request) -> Response:
         """Handle the form that adds or changes an account. A new API token is shown on the answering page."""
-        visit, form = await self._submitted(request)
-        page = await self._make(visit, "/users", request.query_params)
+        visit, form = await self._visit_and_form(request)
+        page = await self._build_page(visit, "/users", request.query_params)
         name, values = form.get("name", "").strip(), page.values
         body: dict[str, Any] = {key: form[key] for key in ("role", "password") if form.get(key)}
         if "token" in form:
@@ -351,9 +351,9 @@ class Console:
                 raise ACCOUNT_EXISTS.error(name=name)
             saved_account = (await visit.command("PUT", f"/v1/users/{quote(name, safe='')}", body)).data
         except FarmError as error:
-            return self._html(page, visit, 409, failure=error, given=form)
+            return self._render_page(page, visit, 409, failure=error, given=form)
         return (
-            self._html(page, visit, token=saved_account["token"])
+            self._render_page(page, visit, token=saved_account["token"])
             if saved_account["token"]
             else RedirectResponse("/users", 303)
         )
@@ -362,9 +362,9 @@ class Console:
         """Handle the editor's form: check the typed configuration, apply it until confirmed, confirm it, or roll it
         back.
         """
-        visit, form = await self._submitted(request)
+        visit, form = await self._visit_and_form(request)
         module = request.query_params.get("module", "")
-        page = await self._make(visit, "/configuration", {"module": module})
+        page = await self._build_page(visit, "/configuration", {"module": module})
         # Browsers send CRLF line ends.
         text = form.get("text", "").replace("\r\n", "\n")
         shown: dict[str, Any] = {"text": text} if text else {}
@@ -383,11 +383,11 @@ class Console:
             comparison = (await visit.command("POST", path, body)).data
             if action == "try":
                 return RedirectResponse("/configuration", 303)
-            return self._html(page, visit, **shown, **_checked(comparison))
+            return self._render_page(page, visit, **shown, **_comparison_values(comparison))
         except FarmError as error:
             now = page.values["current"]["number"]
             theirs = await self._changed_since(visit, base.get("based_on", now), now)
-            return self._html(
+            return self._render_page(
                 page,
                 visit,
                 409,
@@ -418,10 +418,12 @@ class Console:
         if visit is None:
             return Response("event: ended\ndata:\n\n", media_type="text/event-stream", headers=HEADERS)
         where = urlsplit(request.query_params.get("at", "/"))
-        stream = self._changes(request, visit, where.path, dict(parse_qsl(where.query)))
+        stream = self._stream_updates(request, visit, where.path, dict(parse_qsl(where.query)))
         return StreamingResponse(stream, media_type="text/event-stream", headers=HEADERS)
 
-    async def _changes(self, request: Request, visit: Visit, path: str, query: Mapping[str, str]) -> AsyncIterator[str]:
+    async def _stream_updates(
+        self, request: Request, visit: Visit, path: str, query: Mapping[str, str]
+    ) -> AsyncIterator[str]:
         """Yield a server-sent event each second: the live parts of the page at `path` if they changed, else a
         keep-alive.
 
@@ -437,7 +439,7 @@ class Console:
                         yield "event: ended\ndata:\n\n"
                         return
                     ticket = await visit.ticket(client_of(request))
-                made_s, parts = await self._parts_of(visit, path, query)
+                made_s, parts = await self._live_parts(visit, path, query)
                 yield "data: {}\n\n" if parts == sent else f"data: {parts}\n\n"
                 sent = parts
                 if ticket:
@@ -449,7 +451,7 @@ class Console:
                 yield f"event: trouble\ndata: {json.dumps(str(error))}\n\n"
                 await asyncio.sleep(_EVERY_S)
 
-    async def _parts_of(self, visit: Visit, path: str, query: Mapping[str, str]) -> tuple[float, str]:
+    async def _live_parts(self, visit: Visit, path: str, query: Mapping[str, str]) -> tuple[float, str]:
         """Return when the live parts of the page at `path` were rendered, and those parts as JSON.
 
         They are rendered once a second for all users with the same role.
@@ -459,15 +461,15 @@ class Console:
             now_s = time.monotonic()
             self._parts = {key: made for key, made in self._parts.items() if now_s - made[0] < _EVERY_S}
             if key not in self._parts:
-                page = await self._make(visit, path, query)
-                html = bytes(self._html(page, visit).body).decode()
+                page = await self._build_page(visit, path, query)
+                html = bytes(self._render_page(page, visit).body).decode()
                 tab = overview.tab(page.seen, page.title)
                 update = {"title": tab.title.replace("`", ""), "tab": tab.icon, "parts": dict(_LIVE.findall(html))}
                 self._parts[key] = (time.monotonic(), json.dumps(update))
             return self._parts[key]
 
 
-def _checked(comparison: Mapping[str, Any]) -> dict[str, Any]:
+def _comparison_values(comparison: Mapping[str, Any]) -> dict[str, Any]:
     """Return the editor's template values for farmd's `comparison` of a change: its text, diff and warnings."""
     diff = comparison.get(
         "diff", comparison["difference"]

@@ -15,13 +15,13 @@ _FEW = 3
 """The most names that a list shows in full."""
 
 
-def _read() -> Mapping[str, str]:
+def _load_texts() -> Mapping[str, str]:
     """Read texts.toml, and return its texts by `table.name`."""
     by_table = tables(read_text(_FILE), _FILE)
     return {f"{table}.{name}": text for table, texts in by_table.items() for name, text in texts.items()}
 
 
-TEXTS = _read()
+TEXTS = _load_texts()
 
 
 def say(key: str, /, **values: object) -> str:
@@ -36,7 +36,7 @@ def ended(text: str) -> str:
     return text if text.endswith((".", "!", "?")) else f"{text}."
 
 
-def some(names: Sequence[str]) -> str:
+def abbreviated_list(names: Sequence[str]) -> str:
     """Join `names` with commas. Of more than three, give the first two and the number of the others."""
     if len(names) <= _FEW:
         return ", ".join(names)

@@ -21,7 +21,7 @@ from farmd.base.errors import ConfigError, FarmError, NotPermitted, Problem
 from farmd.base.net.http_client import HttpAnswer
 from farmd.base.net.httpd import read_bytes
 from farmd.client import Answer, read_answer
-from farmd.console.seen import Seen, know_longest
+from farmd.console.seen import Seen, unify_since_times
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UPLOAD_INCOMPLETE, UPLOAD_TOO_LARGE
 from farmd.model.answers import EventData
@@ -141,7 +141,7 @@ def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLRespo
     return HTMLResponse(html, status, {"Content-Security-Policy": rules, **HEADERS})
 
 
-def remember(response: Response, session: str) -> None:
+def set_session_cookie(response: Response, session: str) -> None:
     """Set the session cookie in `response`, or delete the cookie if `session` is empty."""
     # The cookie outlives any session: farmd decides when a session ends, not the browser's clock.
     if session:
@@ -150,7 +150,7 @@ def remember(response: Response, session: str) -> None:
         response.delete_cookie(COOKIE, secure=True, httponly=True, samesite="lax")
 
 
-def is_ours(request: Request) -> bool:
+def is_same_origin(request: Request) -> bool:
     """Return whether a page of this console sent `request`, and not another site in the same browser."""
     site = request.headers.get("sec-fetch-site")
     if site is not None:
@@ -227,7 +227,7 @@ class ClusterPoller:
             is_admin = visit.role is AccessRole.ADMIN
             at_s, seen = self._last.get(is_admin, (-inf, None))
             if seen is None or time.monotonic() - at_s > _POLL_S:
-                seen = await _poll(visit)
+                seen = await _poll_nodes(visit)
                 self._last[is_admin] = (time.monotonic(), seen)
             return seen
 
@@ -244,7 +244,7 @@ class ClusterPoller:
             measuring = [node for node, status in seen.health.statuses.items() if "traffic" in status]
             answers = await visit.get_of_nodes(seen, measuring, f"traffic/history?{query}", _OTHERS_S)
             for node, data in answers.items():
-                history.note(node, data, now_s)
+                history.update(node, data, now_s)
         return history
 
 
@@ -255,7 +255,7 @@ async def with_old_events(seen: Seen, visit: Visit) -> Seen:
     return replace(seen, events={**seen.events, **old})
 
 
-async def _poll(visit: Visit) -> Seen:
+async def _poll_nodes(visit: Visit) -> Seen:
     """Fetch the status and the recent events of every node, with the rights of `visit`."""
     local = await visit.get("/v1/status")
     events: dict[str, list[EventData]] = {}
@@ -274,5 +274,5 @@ async def _poll(visit: Visit) -> Seen:
         tasks.create_task(ask_node(local.node, "/v1"))
         for name in nodes_to_ask(local.data):
             tasks.create_task(ask_node(name, f"/v1/nodes/{name}"))
-    know_longest([local.data, *others.values()])
+    unify_since_times([local.data, *others.values()])
     return Seen(local.node, local.generated_at, local.data, others, events)

@@ -116,7 +116,7 @@ class DaemonBackend(ServerBackend):
         findings = await asyncio.to_thread(lambda: list(two_databases(self._config)))
         findings += [finding for controller in statuses.values() for finding in controller.findings]
         # By the report's own time: farmd may be delayed for longer than a short lease lasts.
-        return with_controllers(farm_status(self._config, report, report.at_ns, self._facts(findings)), statuses)
+        return with_controllers(farm_status(self._config, report, report.at_ns, self._local_facts(findings)), statuses)
 
     async def counters(self) -> Counters:
         """Return the packet counts by rule and reason, and the traffic of each rule. A witness has none."""
@@ -162,7 +162,7 @@ class DaemonBackend(ServerBackend):
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Give `member` no new clients. Refused without `force` if nobody would serve them, or data would be lost."""
-        target = self._serving(member)
+        target = self._serving_member(member)
         if target.id == self._config.me.id and self._check_modules and not force:
             await self._check_modules()
         undone = None if force else await asyncio.to_thread(after_undo, self._config)
@@ -175,7 +175,7 @@ class DaemonBackend(ServerBackend):
         except Refused:
             if target.id != self._config.me.id:
                 try:  # Only the node itself knows which of its modules can move.
-                    return await self._pass_on(target, "drain", {"reason": reason})
+                    return await self._forward_command(target, "drain", {"reason": reason})
                 except FarmError as error:
                     if DRAIN_WOULD_LOSE_DATA.matches(error):
                         raise
@@ -190,28 +190,28 @@ class DaemonBackend(ServerBackend):
                 text += f". If another node can take module {group.name} over, the move ends the module's connections"
         if report.view is not None and target.id in report.view.departures.waiting:
             text += f". Warning: it still leaves soon, and cuts its connections. `farmctl undrain {member}` stops that"
-        operation = await self._command(text, Drain(target.id))
+        operation = await self._submit_command(text, Drain(target.id))
         if not force and report.view is not None and target.id not in report.view.drained:
-            await self._check_again(check, snapshot, [Ready(target.id)])
+            await self._recheck_or_undo(check, snapshot, [Ready(target.id)])
         return operation
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
         """End the drain of `member`, and call it back if it has left. With `alone`, let it serve without a quorum."""
         if alone:
-            return await self._go_on_alone(self._serving(member))
+            return await self._go_on_alone(self._serving_member(member))
         target, peers = self._config.member(member), (await self._engine.report()).peers
         if target is None or not any(peer.id == target.id and peer.state is MemberState.LEFT for peer in peers):
-            return await self._end_drain(self._serving(member))
+            return await self._end_drain(self._serving_member(member))
         if target.role is Role.NODE:
             await self._end_drain(target)  # It may have been drained, too.
         try:
-            return await self._pass_on(target, "ready", {})
+            return await self._forward_command(target, "ready", {})
         except FarmError as error:
             if error.code == ConfigError.code:
                 raise reworded(error, subject=f"{member}: {error.subject}") from error
             raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
-    async def _pass_on(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
+    async def _forward_command(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
         """Forward `command` about the node `target` to that node's own farmd, and return its
         answer. Raises FarmError.
         """
@@ -230,9 +230,9 @@ class DaemonBackend(ServerBackend):
         shared = shared_groups(self._config)
         if view is not None and shared and not any(view.weights[group][target.id] for group in shared):
             text = f"{member} is not drained, but has weight 0. For clients run `farmctl node weight {member} 100`"
-        return await self._command(text, Ready(target.id))
+        return await self._submit_command(text, Ready(target.id))
 
-    async def _command(self, text: str, request: MemberRequest) -> Operation:
+    async def _submit_command(self, text: str, request: MemberRequest) -> Operation:
         """Submit an administrator's `request` to the engine, and return the API's answer with the message `text`.
 
         The answer says so if the command still waits, or if this server's disk may not keep it.
@@ -250,7 +250,7 @@ class DaemonBackend(ServerBackend):
             )
         return Operation(accepted=is_done, text=text)
 
-    async def _check_again(
+    async def _recheck_or_undo(
         self, check: Callable[[Snapshot], None], before: Snapshot, undo: Sequence[MemberRequest]
     ) -> None:
         """Run a command's `check` again after a view has carried it out. If it fails now, submit `undo` and raise
@@ -280,7 +280,7 @@ class DaemonBackend(ServerBackend):
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
-        target, groups = self._serving(member), self._weighed(group)
+        target, groups = self._serving_member(member), self._groups_for_weight(group)
         undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
         snapshot = Snapshot(self._config, await self._engine.report(), undone)
         check = partial(check_weight, target=target, weight=weight, groups=groups)
@@ -295,28 +295,28 @@ class DaemonBackend(ServerBackend):
             groups if len(groups) < len(self._config.groups) else [None]
         )  # None: one command sets all groups.
         operations = await asyncio.gather(
-            *(self._command(result_text, SetWeight(target.id, weight, index)) for index in group_indexes)
+            *(self._submit_command(result_text, SetWeight(target.id, weight, index)) for index in group_indexes)
         )
         if weight == 0 and (view := snapshot.report.view) is not None:
             undo = [SetWeight(target.id, view.weights[index][target.id], index) for index in groups]
-            await self._check_again(check, snapshot, undo)
+            await self._recheck_or_undo(check, snapshot, undo)
         return min(operations, key=lambda operation: operation["accepted"])
 
-    def _weighed(self, group: str | None) -> list[int]:
+    def _groups_for_weight(self, group: str | None) -> list[int]:
         """Return the indexes of the groups that a weight command applies to: `group`, or all shared groups for None.
 
         Raises NotFound for an unknown group, and Refused if no shared group is meant.
 
         If one node serves a group alone, only the group's module sets weights: no other node could answer the clients.
         """
-        named = self._config.groups if group is None else [self._config.groups[self._group(group)]]
+        named = self._config.groups if group is None else [self._config.groups[self._group_index(group)]]
         if shared := [index for index in shared_groups(self._config) if self._config.groups[index] in named]:
             return shared
         raise WEIGHT_HAS_NO_EFFECT.error(groups=[named_group.name for named_group in named])
 
     async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
         """Return the weights that the nodes would have after `change` of `member`, even if it would be refused."""
-        node, config = self._serving(member).id, self._config
+        node, config = self._serving_member(member).id, self._config
         snapshot = Snapshot(config, await self._engine.report())
         match change:
             case MemberChange.DRAIN:
@@ -351,7 +351,7 @@ class DaemonBackend(ServerBackend):
             explanation["holds"] = await asyncio.to_thread(self._blocks.holds_on, host_network(question.client))
         if self._balancing is not None:
             explanation["why"] = "; ".join(
-                (explanation["why"], *await self._balancing.reasons(self._group(explanation["group"])))
+                (explanation["why"], *await self._balancing.reasons(self._group_index(explanation["group"])))
             )
         return explanation
 
@@ -380,7 +380,7 @@ class DaemonBackend(ServerBackend):
             caveat = f". Warning: its connections are cut after {deadline_s:g} s, by drain_deadline_s in farm.toml"
         return Operation(accepted=True, text=f"{self.name} {doing} {when}{caveat}")
 
-    def _facts(self, first: Sequence[Finding]) -> LocalFacts:
+    def _local_facts(self, first: Sequence[Finding]) -> LocalFacts:
         """Collect what only this node knows for its status: filters, findings, and the state of its configuration.
 
         The findings `first` come before those about the disk and a departure.
@@ -405,7 +405,7 @@ class DaemonBackend(ServerBackend):
             for attachment in self._filter.attachments
         )
 
-    def _serving(self, name: str) -> Member:
+    def _serving_member(self, name: str) -> Member:
         """Return the node called `name`. Raises FarmError if there is none, or it is only a witness."""
         member = self._config.member(name)
         if member is None:
@@ -415,7 +415,7 @@ class DaemonBackend(ServerBackend):
             raise NODE_IS_WITNESS.error(node=name)
         return member
 
-    def _group(self, name: str) -> int:
+    def _group_index(self, name: str) -> int:
         """Return the index of the group `name`. Raises FarmError if there is no such group."""
         for group in self._config.groups:
             if group.name == name:

@@ -31,7 +31,7 @@ from farmd.daemon.membership.pause_history import PauseHistory
 from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.membership.tiebreaker import StoreChange, TiebreakerController
 from farmd.daemon.mirrors.register_monitor import RegisterMonitor
-from farmd.daemon.mirrors.registers import Registers, keys_of
+from farmd.daemon.mirrors.registers import Registers, prepare_mirror_keys
 from farmd.daemon.modules import routes as module_routes
 from farmd.daemon.modules.fence import ApplicationFence
 from farmd.daemon.modules.manager import ModuleManager
@@ -105,14 +105,14 @@ class LocalFarm:
         self._on_in_force: Callable[[], None] = lambda: None
         self._events, self._emit = daemon.events, daemon.emit
         self._last_census: asyncio.Task[None] | None = None
-        emit, keys = daemon.emit, keys_of(config, configs.current.ring)
+        emit, keys = daemon.emit, prepare_mirror_keys(config, configs.current.ring)
         end_early_bind(config.run_dir)
-        fence = filter_ or self._lone_fence()
-        registers = Registers(config, keys, daemon.launcher, emit) if Registers.are_here(config) else None
+        fence = filter_ or self._add_lone_fence()
+        registers = Registers(config, keys, daemon.launcher, emit) if Registers.are_needed(config) else None
         is_new = fence is not None and fence.fresh_maps
         self._engine = engine = EngineSupervisor(
             configs,
-            reach.recall(config),
+            reach.with_saved_virtual_mac(config),
             self._on_event,
             emit,
             daemon.launcher,
@@ -187,9 +187,9 @@ class LocalFarm:
             change = StoreChange(configs, engine.report)
             self._votes = TiebreakerController(config, engine, lockout, change, self._modules.belong_elsewhere)
             daemon.add(self._votes)
-        departure = self._departure(nodes, gateway)
+        departure = self._make_departure(nodes, gateway)
         daemon.add(SavedWeights(config, engine, configs.store, lambda: departure.is_wanted))
-        self._checks = HealthChecks(config, engine.report, self._served, boot_ns, self._module_here)
+        self._checks = HealthChecks(config, engine.report, self._served_listeners, boot_ns, self._module_here)
         self._ports = MonitoringPorts(config, self._checks, emit)
         daemon.add(self._ports)
         self.backend = DaemonBackend(
@@ -206,17 +206,17 @@ class LocalFarm:
             blocks.replica,
         )
         daemon.add(keeper := VerdictKeeper(config, self.backend.own_status, nodes, stories))
-        self.backend.with_cluster_verdict = keeper.completed
+        self.backend.with_cluster_verdict = keeper.add_cluster_verdict
         self.reloader = Reloader(configs, config, engine, self._write_filter)
         self._emit_start()
 
-    def _departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
+    def _make_departure(self, nodes: ClusterNodes, gateway: GatewayMonitor | None) -> Departure:
         """Create the `Departure` that takes this node out of the cluster, wired to the tiebreaker or `gateway`."""
         missed = watch.unreachable if (watch := self._votes or gateway) else lambda: ""
         probe_store = self._votes.probe_store if self._votes else None
         return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, probe_store)
 
-    def _lone_fence(self) -> LoneFence | None:
+    def _add_lone_fence(self) -> LoneFence | None:
         """Add the controller of the fence for a node without a filter, and return that fence; None on a witness."""
         if self._config.me.role is not Role.NODE:
             return None
@@ -236,7 +236,7 @@ class LocalFarm:
             self._hash_key,
             engine,
             self._interfaces,
-            self._served,
+            self._served_listeners,
             self._note_cut_off,
             daemon.emit,
             load.is_full,
@@ -251,7 +251,7 @@ class LocalFarm:
             FirewallMonitor(config, engine, nodes, daemon.emit, host.served_by_nat, probes.is_probed, load.is_full)
         )
         if config.bgp:
-            daemon.add(BgpAnnouncer(config, engine, self._served, daemon.emit))
+            daemon.add(BgpAnnouncer(config, engine, self._served_listeners, daemon.emit))
             daemon.add(BgpMonitor(config, daemon.emit))
         return host
 
@@ -336,13 +336,13 @@ class LocalFarm:
     def _module_here(self, name: str) -> ModuleHere | None:
         """Return the state of the module `name` on this node, or None if this node does not run it."""
         supervisor = self._modules.supervisors.get(name)
-        return None if supervisor is None else ModuleHere(*supervisor.standing, supervisor.serving)
+        return None if supervisor is None else ModuleHere(*supervisor.displayed_state, supervisor.serving)
 
     def _listeners(self) -> list[listeners.Listener]:
         """Return this host's listening sockets for the protocols that the rules use."""
         return listeners.listeners(*{rule.protocol for rule in self._config.rules})
 
-    def _served(self) -> list[listeners.Listener]:
+    def _served_listeners(self) -> list[listeners.Listener]:
         """Return this host's listening sockets, plus the ports that it serves by NAT."""
         return self._listeners() + ([] if self._host is None else self._host.served_by_nat())
 
@@ -355,7 +355,7 @@ class LocalFarm:
             event = event | {"text": dated(event["text"], event["at"]), "data": event["data"] | {"at": event["at"]}}
         self._events.append(event["type"], event["text"], event["data"])
         if event["type"] == EventType.CONFIG_IN_FORCE:
-            self._in_force(ConfigId(int(event["data"]["file"], 16)))
+            self._on_config_in_force(ConfigId(int(event["data"]["file"], 16)))
 
     def when_in_force(self, action: Callable[[], None]) -> None:
         """Run `action` as soon as the loaded farm.toml is in force, which may be now. It may run again later."""
@@ -363,7 +363,7 @@ class LocalFarm:
         if self._configs.store.in_force() == self._configs.newest.id:
             action()
 
-    def _in_force(self, config_id: ConfigId) -> None:
+    def _on_config_in_force(self, config_id: ConfigId) -> None:
         """Handle a view that puts the configuration `config_id` in force: restart farmd if it is the staged one."""
         configs = self._configs
         if config_id in (configs.current.id, configs.newest.id):

@@ -36,8 +36,8 @@ from farmd.daemon.admin.support import SupportRoutes
 from farmd.daemon.admin.upgrade import PackageUpgrade
 from farmd.daemon.admin.users import Users
 from farmd.daemon.changes.coordinator import ChangeCoordinator
-from farmd.daemon.changes.files import reloaded
-from farmd.daemon.changes.former_ports import note_ports
+from farmd.daemon.changes.files import reloaded_files
+from farmd.daemon.changes.former_ports import record_mirror_ports
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.changes.startup import examine, load_at_start, undo_unfit_edit
 from farmd.daemon.local_farm import LocalFarm
@@ -102,24 +102,24 @@ def main() -> None:
         if arguments.config.exists() and folder.archive_of(arguments.config).used():
             server = None
         if arguments.check:
-            _check(arguments.config, server)
+            _check_config(arguments.config, server)
         elif server is None:
             _serve_in_a_farm(arguments)
         else:
             with suppress(OSError):
                 RevisionArchive(server.state_dir).set_used(None)
-            _run(_daemon(arguments, server))
+            _run(_make_daemon(arguments, server))
     except ConfigError as error:
         sys.stderr.write(excerpt.render(error) + "\n")
-        _note_failure(arguments, excerpt.render(error))
+        _record_start_failure(arguments, excerpt.render(error))
         sys.exit(EXIT_CONFIG)
     except FarmError as error:
         log("farmd", "farmd.failed", str(error))
-        _note_failure(arguments, str(error))
+        _record_start_failure(arguments, str(error))
         sys.exit(EXIT_FAILED)
 
 
-def _note_failure(arguments: argparse.Namespace, why: str) -> None:
+def _record_start_failure(arguments: argparse.Namespace, why: str) -> None:
     """Write `why` farmd failed to start into a file beside its socket, where farmctl looks if no farmd answers."""
     if arguments.check or arguments.purge:
         return
@@ -131,7 +131,7 @@ def _note_failure(arguments: argparse.Namespace, why: str) -> None:
             start_failure_file(socket).write_text(f"{why}\n", errors="replace")
 
 
-def _check(path: Path, server: ServerConfig | None) -> None:
+def _check_config(path: Path, server: ServerConfig | None) -> None:
     """Validate the configuration at `path`, and print this server's name and cluster. Raises ConfigError.
 
     `server` is None unless this server is in no cluster.
@@ -152,7 +152,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
     if config.filters:
         refuse_time_namespace()
     nodes = ClusterNodes(config, newest.ring)
-    daemon = _daemon(arguments, config.server, nodes, config.members)
+    daemon = _make_daemon(arguments, config.server, nodes, config.members)
     if put_aside:
         daemon.emit("configuration.edited", put_aside)
     daemon.guard = Authenticator(newest.ring, nodes.may_administer)
@@ -174,7 +174,7 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
         if arguments.as_ordered:
             folder.note_used(config, files)  # Else the next start would take these files for an unapplied edit.
         # Only now: `load_at_start` must first judge an edit from before the leave. Each reboot begins with a leave.
-        coordinator.archive.note_left()
+        coordinator.archive.record_left()
     else:
         configs = LocalConfigs.make(newest)
         waits, config = configs.waits, configs.current.config
@@ -194,15 +194,17 @@ def _serve_in_a_farm(arguments: argparse.Namespace) -> None:
             raise
         daemon.farm = LocalFarm(configs, config, filter_, facts, daemon, nodes)
         folder.note_used(newest.config, files)
-        note_ports(newest.config)
-        daemon.farm.when_in_force(partial(coordinator.reloaded.update, reloaded(configs, coordinator.archive, files)))
+        record_mirror_ports(newest.config)
+        daemon.farm.when_in_force(
+            partial(coordinator.reloaded.update, reloaded_files(configs, coordinator.archive, files))
+        )
     daemon.add(
         ConfigurationRoutes(coordinator, newest.config, daemon.why_held_up, is_in_force=not waits, view=daemon.view)
     )
     _run(daemon, lambda: clear_host(newest.config))
 
 
-def _daemon(
+def _make_daemon(
     arguments: argparse.Namespace,
     server: ServerConfig,
     nodes: ClusterNodes | None = None,
@@ -232,7 +234,7 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
     ending = asyncio.run(_serve(daemon))
     if ending is Ending.LEFT:
         if not daemon.has_successor:
-            RevisionArchive(daemon.server.state_dir).note_left()
+            RevisionArchive(daemon.server.state_dir).record_left()
         on_left()
     if daemon.is_stopped or not daemon.has_successor:
         return
@@ -241,7 +243,7 @@ def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
         words.append(_ORDERED)
         if daemon.checked is not None:
             with suppress(OSError):  # The next daemon then checks the files as at any start.
-                RevisionArchive(daemon.server.state_dir).note_checked(daemon.checked)
+                RevisionArchive(daemon.server.state_dir).store_checked(daemon.checked)
     if ending is Ending.LEFT or (daemon.left is not None and not daemon.joins_again):
         words.append(_LEFT)
     notify_systemd(f"WATCHDOG_USEC={_LOADING_S * 1_000_000}")

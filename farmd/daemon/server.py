@@ -16,7 +16,7 @@ from farmd.access.authenticator import Authenticator
 from farmd.base.errors import FarmError
 from farmd.base.log import log
 from farmd.base.privacy import with_private_causes
-from farmd.base.service_manager import show_life
+from farmd.base.service_manager import feed_watchdog
 from farmd.client import network_socket
 from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.config.farm import reader
@@ -138,7 +138,7 @@ class Daemon:
             self._held_up.cancel()
         if self._is_read_only():
             self._held_up = asyncio.create_task(self._reload_when_writable(self._files()), name="held-up reload")
-            refusal = self._read_only("Make it writable: farmd then goes on with the new revision by itself")
+            refusal = self._read_only_error("Make it writable: farmd then goes on with the new revision by itself")
             self._emit_rejected(refusal)
             raise refusal
         self.reload()
@@ -167,7 +167,7 @@ class Daemon:
         folder = self.server.api_socket.parent
         return folder.exists() and not os.access(folder, os.W_OK)
 
-    def _read_only(self, step: str) -> FarmError:
+    def _read_only_error(self, step: str) -> FarmError:
         """Return the error that the folder of the API's socket is read-only, with the remedy `step`."""
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
@@ -197,15 +197,15 @@ class Daemon:
                     raise FARM_REMOVED_FROM_FILE.error(path=self._config_path)
                 self.farm.reloader.check(newest, there or {}, view)
             if self._is_read_only():
-                raise self._read_only("Make it writable, then reload again")
+                raise self._read_only_error("Make it writable, then reload again")
         except FarmError as error:
             self._emit_rejected(error)
             raise
         self.checked = files
         self.emit("config.accepted", "farm.toml is valid. Shared settings come into force when every node has them")
-        self._reload = asyncio.create_task(self._go_over(newest), name="reload")
+        self._reload = asyncio.create_task(self._stage_or_restart(newest), name="reload")
 
-    async def _go_over(self, newest: KeyedConfig | None) -> None:
+    async def _stage_or_restart(self, newest: KeyedConfig | None) -> None:
         """Stage the configuration `newest` for a view to put in force, or restart farmd at once if that is not
         possible.
         """
@@ -241,7 +241,7 @@ class Daemon:
             for controller in self.controllers
         ]
         ends = [served, asyncio.create_task(self._stop.wait(), name="stop")]
-        tasks.append(asyncio.create_task(show_life(self.server.slack), name="watchdog"))
+        tasks.append(asyncio.create_task(feed_watchdog(self.server.slack), name="watchdog"))
         if self.farm is not None:
             ends.append(asyncio.create_task(self.farm.run(), name="farm"))
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)

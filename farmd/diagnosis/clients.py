@@ -81,7 +81,7 @@ class ServiceClients:
         """Yield findings about the service's clients that no node reports itself: errors, slowness, overload,
         imbalance.
         """
-        nodes = [node for node in self._votes if self.all_fail or not self._tells_itself(node)]
+        nodes = [node for node in self._votes if self.all_fail or not self._reports_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
         errors = self._errors(failing)
         is_sure = errors.bad >= PROOF.clients
@@ -187,7 +187,7 @@ class ServiceClients:
         votes = pooled(self._votes[node] for node in nodes)
         return max(votes[Symptom.ERROR], votes[Symptom.LOGGED_ERROR])
 
-    def _tells_itself(self, node: str) -> bool:
+    def _reports_itself(self, node: str) -> bool:
         """Return whether `node` already reports in its own status that it is slow or fails this service's clients."""
         problems = (problem for problem in self._statuses[node]["problems"] if problem.get("module") == self._name)
         kinds = (NODE_SLOW, NODE_FAILS_CLIENTS, SHARE_RETURNING, MOST_REQUESTS_FAIL)

@@ -130,7 +130,7 @@ def _node_rows(
         rates = measured.get(node)
         yield NodeRow(
             node,
-            _standing(statuses.get(node), service, member, node_causes, is_pair=bool(pair)),
+            _node_state(statuses.get(node), service, member, node_causes, is_pair=bool(pair)),
             node_causes[0].code if node_causes else "",
             shares.get(node),
             rates.share_of(whole) if rates and whole and is_whole else None,
@@ -138,7 +138,7 @@ def _node_rows(
         )
 
 
-def _standing(
+def _node_state(
     status: FarmStatus | None,
     service: ServiceVerdict,
     member: MemberData,
@@ -155,7 +155,7 @@ def _standing(
         return MemberState(member["state"])
     if any(ROLL_UNDER_WAY.matches(cause.problem) for cause in causes):
         return NodeStanding.UPDATING
-    if causes and (marked := _marked(causes[0], serves=node in service.nodes)):
+    if causes and (marked := _state_for_cause(causes[0], serves=node in service.nodes)):
         return marked
     if status is None:
         return NodeStanding.UNKNOWN
@@ -167,7 +167,7 @@ def _standing(
     return NodeStanding.STOPPED if is_stopped or service.state is ServiceState.STOPPED else NodeStanding.IDLE
 
 
-def _marked(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:
+def _state_for_cause(cause: ProblemCause, *, serves: bool) -> NodeStanding | None:
     """Return the state that `cause` gives a node in the table, such as slow or faulty; None if it changes nothing."""
     from farmd.diagnosis.links import STANDBY_BEHIND  # Only where there is a cause.
 

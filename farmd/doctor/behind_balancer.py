@@ -10,7 +10,7 @@ from http import HTTPStatus
 
 from farmd.doctor.facts import HealthFacts, LinkFacts, VipFacts
 from farmd.doctor.finding import Diagnosis, of_finding, ok
-from farmd.doctor.link import state
+from farmd.doctor.link import check_link_up
 from farmd.findings.catalogue.doctor import (
     ARP_SETTING_BEHIND_BALANCER,
     FENCE_ABSENT,
@@ -23,7 +23,7 @@ from farmd.findings.catalogue.doctor import (
 from farmd.host.vips.setup import QUIET
 
 
-def fence(is_in_place: bool, running: bool) -> Diagnosis:
+def check_fence(is_in_place: bool, running: bool) -> Diagnosis:
     """Judge whether the fence, which a node with a database needs, is in place. `running`: farmd runs here."""
     if is_in_place:
         return ok("fence", "in place: if this node loses its lease, the kernel drops what its databases send")
@@ -34,12 +34,12 @@ def fence(is_in_place: bool, running: bool) -> Diagnosis:
     return of_finding("fence", FENCE_ABSENT())
 
 
-def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
+def check_link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
     """Yield diagnoses of the clients' interface: its state, a leftover filter, and with `on_host` its ARP settings.
 
     `on_host`: the load balancer leaves an IPv4 VIP in the packets.
     """
-    yield state(facts)
+    yield check_link_up(facts)
     if facts.ours is not None:
         yield of_finding("leftover-filter", LEFTOVER_FILTER(interface=facts.name, number=facts.ours.number))
     for name, least in QUIET.items() if on_host else ():
@@ -51,7 +51,7 @@ def link(facts: LinkFacts, on_host: bool) -> Iterator[Diagnosis]:
             )
 
 
-def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
+def check_vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
     """Judge whether this host has a VIP on some interface, as it must if packets arrive for that VIP (`on_host`)."""
     where = ", ".join(facts.on)
     if facts.on:
@@ -63,7 +63,7 @@ def vip(facts: VipFacts, on_host: bool, running: bool) -> Diagnosis:
     return ok("vip-place", f"{facts.address} is not on lo yet; farmd adds it when it starts")
 
 
-def health(facts: HealthFacts, running: bool) -> Diagnosis:
+def check_health(facts: HealthFacts, running: bool) -> Diagnosis:
     """Judge the answer that this node's health URL gives a load balancer now. `running`: farmd runs here."""
     if facts.status == HTTPStatus.OK:
         return ok("health", f"{facts.url} says 200: {facts.text}")

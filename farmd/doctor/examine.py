@@ -58,11 +58,11 @@ def examine(config: FarmConfig) -> Iterator[Diagnosis]:
     else:
         yield from _guarded("host", lambda: host.diagnose_without_filter(ask_host.ask(config.pin_dir)))
     if config.health is not None:
-        yield behind_balancer.health(ask_health.ask(config.health), ask_farm.running(config))
-    yield from _guarded("key-file", lambda: [farm.key_file(ask_farm.key_file(config.key_file))])
-    yield from _guarded("port", lambda: map(farm.port, ask_farm.ports(config)))
-    yield from _guarded("firewall", lambda: [farm.firewall(control.examine(needs.of_config(config)))])
-    yield from _guarded("peer", lambda: map(farm.peer, ask_farm.peers(config)))
+        yield behind_balancer.check_health(ask_health.ask(config.health), ask_farm.running(config))
+    yield from _guarded("key-file", lambda: [farm.check_key_file(ask_farm.key_file(config.key_file))])
+    yield from _guarded("port", lambda: map(farm.check_port, ask_farm.ports(config)))
+    yield from _guarded("firewall", lambda: [farm.check_firewall(control.examine(needs.of_config(config)))])
+    yield from _guarded("peer", lambda: map(farm.check_peer, ask_farm.peers(config)))
     yield from timing.diagnose(timing.ask(config))
     yield from _guarded("gateway", lambda: _gateway(config))
 
@@ -152,9 +152,9 @@ def _data_path(config: FarmConfig) -> Iterator[Diagnosis]:
         attached |= facts.ours is not None
         yield from link.diagnose(facts, config.attach_mode, config.virtual_mac, 4 in versions, config.delivery)
         if 6 in versions:
-            yield link.link_local(facts)
+            yield link.check_link_local(facts)
     yield from _guarded("vip-place", lambda: _vips(config, links, attached))
-    yield from _guarded("nat", lambda: [farm.nat(conntrack.ipvs_untracked())])
+    yield from _guarded("nat", lambda: [farm.check_nat(conntrack.ipvs_untracked())])
 
 
 def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
@@ -166,32 +166,32 @@ def _behind_balancer(config: FarmConfig) -> Iterator[Diagnosis]:
     on_host = running and any(vip.version == 4 for vip in config.host_vips)  # farmd sets ARP up when it starts.
     for interface in links:
         try:
-            yield from behind_balancer.link(ask_link.ask(interface, config.pin_dir), on_host)
+            yield from behind_balancer.check_link(ask_link.ask(interface, config.pin_dir), on_host)
         except FarmError as error:
             yield of_error("link", error)
     if config.has_database:
-        yield behind_balancer.fence(lone_fence.acts(config.pin_dir), running)
+        yield behind_balancer.check_fence(lone_fence.is_fully_attached(config.pin_dir), running)
     try:
         holders = places()
     except FarmError as error:
         yield of_error("vip-place", error)
         return
     for vip in config.vips:
-        yield behind_balancer.vip(VipFacts(vip, holders.get(vip, ()), ()), vip in config.host_vips, running)
+        yield behind_balancer.check_vip(VipFacts(vip, holders.get(vip, ()), ()), vip in config.host_vips, running)
 
 
 def _vips(config: FarmConfig, links: tuple[InterfaceFacts, ...], attached: bool) -> Iterator[Diagnosis]:
     """Yield for each VIP whether it is in the right place, and whether another host on `links` claims it."""
     for facts in ask_farm.vips(config, links):
-        yield farm.vip_place(facts, attached)
-        yield farm.vip_conflict(facts)
+        yield farm.check_vip_place(facts, attached)
+        yield farm.check_vip_conflict(facts)
 
 
 def _gateway(config: FarmConfig) -> Iterator[Diagnosis]:
     """Yield whether the gateway answers, if the profile `available` depends on it."""
     if config.profile is Profile.AVAILABLE and config.gateway is not None:
         for interface in _interfaces(config)[0][:1]:  # farmd asks on the first.
-            yield farm.gateway(config.gateway, interface.name, ask_farm.gateway_answers(config, interface))
+            yield farm.check_gateway(config.gateway, interface.name, ask_farm.gateway_answers(config, interface))
 
 
 def _interfaces(config: ClusterConfig) -> tuple[tuple[InterfaceFacts, ...], list[Diagnosis]]:

@@ -49,7 +49,7 @@ _ON_ITS_WAY = ("joining", "left")
 _PAGE_BYTES = 8192
 
 
-def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
+def check_vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
     """Judge whether a VIP is on lo alone, as it should be. `attached`: the filter is there, so farmd has started."""
     elsewhere = [name for name in facts.on if name not in VIP_HOMES]
     if elsewhere:
@@ -67,14 +67,14 @@ def vip_place(facts: VipFacts, attached: bool) -> Diagnosis:
     )
 
 
-def nat(ipvs_untracked: bool) -> Diagnosis:
+def check_nat(ipvs_untracked: bool) -> Diagnosis:
     """Judge whether farmd can see the connections that NAT forwards. IPVS may run without connection tracking."""
     if ipvs_untracked:
         return of_finding("nat", IPVS_UNTRACKED())
     return ok("nat", "connections that NAT forwards are kept when clients move to other nodes")
 
 
-def vip_conflict(facts: VipFacts) -> Diagnosis:
+def check_vip_conflict(facts: VipFacts) -> Diagnosis:
     """Judge whether another host answers for a VIP, which only the cluster may do."""
     if facts.claimed_by:
         macs = ", ".join(sorted(mac.hex(":") for mac in facts.claimed_by))
@@ -82,14 +82,14 @@ def vip_conflict(facts: VipFacts) -> Diagnosis:
     return ok("vip-conflict", f"no other host has {facts.address}")
 
 
-def gateway(address: Address, interface: str, answers: bool) -> Diagnosis:
+def check_gateway(address: Address, interface: str, answers: bool) -> Diagnosis:
     """Judge whether the gateway answers. In the profile `available` a node goes on without its peer only then."""
     if answers:
         return ok("gateway", f"{address} answers on {interface}")
     return of_finding("gateway", GATEWAY_UNANSWERED(address=address, interface=interface))
 
 
-def port(facts: PortFacts) -> Diagnosis:
+def check_port(facts: PortFacts) -> Diagnosis:
     """Judge whether the heartbeats' UDP port on one of this node's addresses is free, or held by farmd's engine."""
     place = f"{facts.address} UDP port {facts.port}"
     if facts.error == 0:
@@ -105,7 +105,7 @@ def port(facts: PortFacts) -> Diagnosis:
     return of_finding("port", HEARTBEAT_PORT_UNUSABLE(place=place, why=os.strerror(facts.error)))
 
 
-def firewall(data: FirewallData) -> Diagnosis:
+def check_firewall(data: FirewallData) -> Diagnosis:
     """Judge whether the firewall's rules open the ports that this node needs.
 
     Only another server sees what really gets through.
@@ -117,7 +117,7 @@ def firewall(data: FirewallData) -> Diagnosis:
     return ok("firewall", "neither firewalld, ufw nor nftables closes ports by default")
 
 
-def key_file(facts: KeyFacts) -> Diagnosis:
+def check_key_file(facts: KeyFacts) -> Diagnosis:
     """Judge whether the key file exists, is private, and can be used. Whoever reads it can speak as any member."""
     if facts.mode is None:
         return of_finding("key-file", KEY_FILE_MISSING(path=facts.path))
@@ -128,7 +128,7 @@ def key_file(facts: KeyFacts) -> Diagnosis:
     return ok("key-file", f"{facts.path} can be used, mode {facts.mode:04o}")
 
 
-def peer(facts: PeerFacts) -> Diagnosis:
+def check_peer(facts: PeerFacts) -> Diagnosis:
     """Judge whether farmd hears a peer or, if farmd does not run, whether the peer's addresses answer."""
     addresses = ", ".join(map(str, facts.silent))
     if facts.state in HEARD:

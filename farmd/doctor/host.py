@@ -36,31 +36,31 @@ _CLOCK_SLOW = ("acpi_pm", "hpet", "jiffies", "refined-jiffies")
 
 def diagnose(facts: HostFacts, pin_dir: Path) -> Iterator[Diagnosis]:
     """Yield the diagnoses of all checks of the host, for a node that has a filter."""
-    yield kernel(facts)
-    yield jit(facts)
-    yield btf(facts)
-    yield capabilities(facts)
-    yield program(facts)
-    yield bpffs(facts, pin_dir)
+    yield check_kernel(facts)
+    yield check_jit(facts)
+    yield check_btf(facts)
+    yield check_capabilities(facts)
+    yield check_filter_loads(facts)
+    yield check_bpffs(facts, pin_dir)
     yield from diagnose_without_filter(facts)
 
 
 def diagnose_external(facts: HostFacts) -> Iterator[Diagnosis]:
     """Yield the diagnoses of the host, for a node whose clients a load balancer or a router brings."""
-    yield lone_fence(facts)
+    yield check_fence_loads(facts)
     yield from diagnose_without_filter(facts)
 
 
 def diagnose_without_filter(facts: HostFacts) -> Iterator[Diagnosis]:
     """Yield the diagnoses of the host that concern every node, even a witness: clock, priority, memory, SELinux."""
-    yield clock(facts)
-    yield realtime(facts)
-    yield memory_lock(facts)
+    yield check_clock(facts)
+    yield check_realtime(facts)
+    yield check_memory_lock(facts)
     if facts.selinux:
-        yield selinux(facts)
+        yield check_selinux(facts)
 
 
-def kernel(facts: HostFacts) -> Diagnosis:
+def check_kernel(facts: HostFacts) -> Diagnosis:
     """Judge the kernel's version. An old one fails only if it also refuses the filter, because vendors backport."""
     match = re.match(r"(\d+)\.(\d+)", facts.release)
     version = (int(match[1]), int(match[2])) if match else (0, 0)
@@ -71,7 +71,7 @@ def kernel(facts: HostFacts) -> Diagnosis:
     return ok("kernel", f"Linux {facts.release}")
 
 
-def jit(facts: HostFacts) -> Diagnosis:
+def check_jit(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel compiles BPF programs. Interpreted, each packet costs several times as much."""
     if facts.jit == 0:
         return of_finding("bpf-jit", BPF_JIT_OFF())
@@ -80,14 +80,14 @@ def jit(facts: HostFacts) -> Diagnosis:
     return ok("bpf-jit", "BPF programs are compiled")
 
 
-def btf(facts: HostFacts) -> Diagnosis:
+def check_btf(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel has BTF type information, which the filter's maps need."""
     if not facts.btf:
         return of_finding("kernel-btf", BTF_MISSING())
     return ok("kernel-btf", "the kernel has type information (BTF)")
 
 
-def capabilities(facts: HostFacts) -> Diagnosis:
+def check_capabilities(facts: HostFacts) -> Diagnosis:
     """Judge whether this process has the capabilities that farmd needs."""
     missing = [name for name, number in NEEDED.items() if not facts.capabilities >> number & 1]
     if missing:
@@ -95,21 +95,21 @@ def capabilities(facts: HostFacts) -> Diagnosis:
     return ok("capabilities", f"this process has {', '.join(NEEDED)}")
 
 
-def program(facts: HostFacts) -> Diagnosis:
+def check_filter_loads(facts: HostFacts) -> Diagnosis:
     """Judge whether the kernel's verifier accepts the filter and the fence."""
     if facts.object_refusal is not None:
         return of_finding("filter-loads", FILTER_REFUSED(why=facts.object_refusal, remedy=facts.object_advice))
     return ok("filter-loads", "the kernel accepts filter and fence with the capabilities of farmd.service")
 
 
-def lone_fence(facts: HostFacts) -> Diagnosis:
+def check_fence_loads(facts: HostFacts) -> Diagnosis:
     """Judge whether a node without a filter can load the fence, which only a database needs."""
     if facts.fence_refusal is None:
         return ok("fence-loads", "the kernel accepts the fence with the capabilities of farmd.service")
     return of_finding("fence-loads", FENCE_REFUSED(why=facts.fence_refusal))
 
 
-def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
+def check_bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
     """Judge whether `pin_dir` is on a bpffs, or below /sys/fs/bpf, which farmd mounts itself.
 
     The filter outlives farmd only because it is pinned there.
@@ -121,7 +121,7 @@ def bpffs(facts: HostFacts, pin_dir: Path) -> Diagnosis:
     return of_finding("bpffs", PIN_DIR_NOT_BPFFS(pin_dir=pin_dir, _BPFFS=_BPFFS))
 
 
-def clock(facts: HostFacts) -> Diagnosis:
+def check_clock(facts: HostFacts) -> Diagnosis:
     """Judge the kernel's clock source. The lease needs one that runs on during a pause, and is quick to read."""
     if facts.clock_source is None:
         return of_finding("clock-source", CLOCK_UNKNOWN())
@@ -132,21 +132,21 @@ def clock(facts: HostFacts) -> Diagnosis:
     return ok("clock-source", f"the clock is {facts.clock_source}")
 
 
-def realtime(facts: HostFacts) -> Diagnosis:
+def check_realtime(facts: HostFacts) -> Diagnosis:
     """Judge whether the engine may have real-time priority. Without it, a busy machine wakes it up to 0.1 s late."""
     if facts.realtime_refusal is not None:
         return of_finding("real-time", REAL_TIME_REFUSED(realtime_refusal=facts.realtime_refusal))
     return ok("real-time", "the engine may run with real-time priority")
 
 
-def selinux(facts: HostFacts) -> Diagnosis:
+def check_selinux(facts: HostFacts) -> Diagnosis:
     """Judge whether all mirrors are mounted with an SELinux label, without which a confined service cannot use them."""
     if facts.unlabelled_mirrors:
         return of_finding("selinux", MIRROR_UNLABELLED(mode=facts.selinux, paths=", ".join(facts.unlabelled_mirrors)))
     return ok("selinux", f"SELinux is {facts.selinux}; a mirror is mounted with the label of its first directory")
 
 
-def memory_lock(facts: HostFacts) -> Diagnosis:
+def check_memory_lock(facts: HostFacts) -> Diagnosis:
     """Judge whether the engine may lock its memory. Swapping in from a slow disk can outlast a lease."""
     if facts.memory_lock_refusal is not None:
         return of_finding("memory-lock", MEMORY_LOCK_REFUSED(memory_lock_refusal=facts.memory_lock_refusal))

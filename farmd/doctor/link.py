@@ -59,28 +59,28 @@ def diagnose(
 ) -> Iterator[Diagnosis]:
     """Yield the diagnoses of all checks of one interface for the attach mode `wanted`. `ipv4`: there is an IPv4 VIP."""
     directed = delivery is Delivery.DIRECTED
-    yield state(facts)
-    yield programs(facts, wanted)
-    yield mode(facts, wanted, directed=directed)
-    yield mtu(facts, wanted)
-    yield receive_offloads(facts, wanted)
-    yield vlan_offload(facts, wanted, directed=directed)
-    yield queues(facts)
-    yield sending_on(facts, wanted) if directed else virtual_mac_accepted(facts, virtual_mac)
+    yield check_link_up(facts)
+    yield check_foreign_xdp(facts, wanted)
+    yield check_attach_mode(facts, wanted, directed=directed)
+    yield check_mtu(facts, wanted)
+    yield check_receive_offloads(facts, wanted)
+    yield check_vlan_offload(facts, wanted, directed=directed)
+    yield check_queues(facts)
+    yield check_forwarding(facts, wanted) if directed else virtual_mac_accepted(facts, virtual_mac)
     if ipv4:
         for name in QUIET:
-            yield arp_setting(facts, name)
-        yield reverse_path(facts)
+            yield check_arp_setting(facts, name)
+        yield check_reverse_path(facts)
 
 
-def state(facts: LinkFacts) -> Diagnosis:
+def check_link_up(facts: LinkFacts) -> Diagnosis:
     """Judge whether the interface is up."""
     if not facts.up:
         return of_finding("link", INTERFACE_DOWN(interface=facts.name))
     return ok("link", f"{facts.name} is up")
 
 
-def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
+def check_foreign_xdp(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Judge whether a foreign XDP program is in the filter's way. An interface takes only one."""
     foreign = [program for program in facts.programs if not program.ours]
     if foreign and wanted is AttachMode.TC:
@@ -95,7 +95,7 @@ def programs(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     return ok("foreign-xdp", f"{facts.name} has no XDP program")
 
 
-def mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
+def check_attach_mode(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """Judge the mode in which the filter is or would be attached to the interface, and explain it.
 
     Native mode is in the driver and drops fastest; tc and generic are behind the driver, and work everywhere.
@@ -140,7 +140,7 @@ def attach_interrupts(interface: InterfaceFacts, wanted: AttachMode) -> bool:
     return is_tried and interface.driver in NATIVE_DRIVERS - _ATTACH_UNNOTICED
 
 
-def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
+def check_mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Judge whether the interface's MTU suits native XDP. Not every driver handles frames of several buffers."""
     size = facts.interface.mtu
     if size <= ONE_BUFFER_MTU or facts.interface.kind == "veth" or _avoids_native(facts, wanted):
@@ -148,7 +148,7 @@ def mtu(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     return of_finding("mtu", MTU_TOO_LARGE(interface=facts.name, size=size, most=ONE_BUFFER_MTU))
 
 
-def receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
+def check_receive_offloads(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Judge whether LRO or hardware GRO is on while native XDP is wanted. Most drivers refuse it then."""
     on = [name for name in ("large-receive-offload", "rx-gro-hw") if facts.features.get(name)]
     if not on:
@@ -171,7 +171,7 @@ def _is_native(facts: LinkFacts, wanted: AttachMode) -> bool:
     return wanted is AttachMode.NATIVE or bool(facts.ours and facts.ours.mode == "native")
 
 
-def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
+def check_forwarding(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     """Judge whether the interface can forward packets to other nodes, as delivery `directed` needs."""
     if facts.interface.driver in _WIRELESS or facts.interface.kind in _NO_FOREIGN_SOURCE:
         link_kind = facts.interface.kind or facts.interface.driver
@@ -181,7 +181,7 @@ def sending_on(facts: LinkFacts, wanted: AttachMode) -> Diagnosis:
     return ok("sending-on", f"{facts.name} can forward packets; whether the switch lets them pass is not tested")
 
 
-def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
+def check_vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False) -> Diagnosis:
     """Judge whether the NIC strips VLAN tags before a native filter sees them, so that its answers would have none."""
     behind = facts.interface.kind == "veth" or _avoids_native(facts, wanted)
     behind = facts.ours.mode != "native" if facts.ours else behind
@@ -190,7 +190,7 @@ def vlan_offload(facts: LinkFacts, wanted: AttachMode, *, directed: bool = False
     return of_finding("rx-vlan-offload", VLAN_OFFLOAD_ON(interface=facts.name, directed=directed))
 
 
-def queues(facts: LinkFacts) -> Diagnosis:
+def check_queues(facts: LinkFacts) -> Diagnosis:
     """Judge whether the NIC has only one receive queue for several CPUs. One CPU at a time works on a queue."""
     if facts.queues is None or facts.interface.kind:
         return ok("queues", f"{facts.name}: no hardware queues to set")
@@ -215,7 +215,7 @@ def virtual_mac_accepted(facts: LinkFacts, virtual_mac: bytes) -> Diagnosis:
     return of_finding("virtual-mac", VIRTUAL_MAC_DROPPED(interface=facts.name, mac=mac))
 
 
-def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
+def check_arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
     """Judge whether the ARP sysctl `name` keeps the kernel quiet about VIPs, for which the filter answers."""
     check, value, least = name.replace("_", "-"), facts.settings.get(name), QUIET[name]
     if value is None or value >= least:
@@ -235,7 +235,7 @@ def arp_setting(facts: LinkFacts, name: str) -> Diagnosis:
     )
 
 
-def link_local(facts: LinkFacts) -> Diagnosis:
+def check_link_local(facts: LinkFacts) -> Diagnosis:
     """Judge whether the interface has an IPv6 link-local address, from which Linux asks for neighbours.
 
     The VIPs, on lo, are no substitute.
@@ -245,7 +245,7 @@ def link_local(facts: LinkFacts) -> Diagnosis:
     return of_finding("link-local", LINK_LOCAL_MISSING(interface=facts.name))
 
 
-def reverse_path(facts: LinkFacts) -> Diagnosis:
+def check_reverse_path(facts: LinkFacts) -> Diagnosis:
     """Judge whether rp_filter is strict, so that the kernel drops clients whom it would answer by another interface."""
     value = facts.settings.get("rp_filter")
     if value != RP_STRICT:

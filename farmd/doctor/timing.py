@@ -44,7 +44,7 @@ def diagnose(records: Mapping[str, TimingData | None]) -> Iterator[Diagnosis]:
     if silent := [name for name in records if name not in available]:
         advice += f"; there is no record from {listed(silent)}"
     timing = Timing.of_ms(available[paused]["heartbeat_ms"], available[paused]["lease_ms"])
-    if not timing.keeps(pause["milliseconds"] * 1_000_000):
+    if not timing.survives_pause(pause["milliseconds"] * 1_000_000):
         kept_ms = timing.longest_pause_ns // 1_000_000
         yield of_finding(
             "timing",

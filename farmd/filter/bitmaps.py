@@ -33,9 +33,9 @@ class KernelBitmaps:
 
     def write(self, group: int, bitmaps: Bitmaps) -> None:
         """Write the bucket bitmaps of `group` into the filter. Each bucket changes atomically, but not all at once."""
-        _put(self._words + _place(group).start // 8, bitmaps, self._sends_on)
+        _write_bitmaps(self._words + _group_slice(group).start // 8, bitmaps, self._sends_on)
 
-    def send_on(self) -> None:
+    def enable_forwarding(self) -> None:
         """Make the filter forward a packet that reached only this node to the owner of the packet's bucket."""
         self._sends_on = True
         for group in range(int(lib.FARM_GROUPS)):
@@ -43,15 +43,15 @@ class KernelBitmaps:
 
     def read(self, group: int) -> Bitmaps:
         """Return the bucket bitmaps that the filter currently has for `group`."""
-        return decode(self._memory[_place(group)])
+        return decode(self._memory[_group_slice(group)])
 
     def renew(self, deadline_boot_ns: int) -> None:
         """Renew the lease: the filter accepts packets until `deadline_boot_ns` (CLOCK_BOOTTIME). 0 ends it at once."""
-        self._call(lib.FARM_LEASE_WRITE, deadline_boot_ns)
+        self._run_lease_program(lib.FARM_LEASE_WRITE, deadline_boot_ns)
 
     def lease_left_ns(self) -> int:
         """Return how long the filter will go on accepting packets; 0 or less if the lease has expired."""
-        return self._call(lib.FARM_LEASE_READ, 0)
+        return self._run_lease_program(lib.FARM_LEASE_READ, 0)
 
     def close(self) -> None:
         """Release this process's handles to the filter, which keeps running unchanged."""
@@ -59,21 +59,21 @@ class KernelBitmaps:
         self._memory.close()
         self._renew.close()
 
-    def _call(self, verb: int, deadline_ns: int) -> int:
+    def _run_lease_program(self, verb: int, deadline_ns: int) -> int:
         """Run the BPF program that reads or writes the lease, and return the nanoseconds left of the lease."""
         call = ffi.new("struct farm_lease_call *", {"deadline_ns": deadline_ns, "tick_ns": self._tick_ns, "verb": verb})
         self._renew.run_syscall(call)
         return int(call.left_ns)
 
 
-def _place(group: int) -> slice:
+def _group_slice(group: int) -> slice:
     """Return the byte range of `group` in the bitmaps map. Raises ValueError if the number is out of range."""
     if not 0 <= group < int(lib.FARM_GROUPS):
         raise ValueError(f"there is no group {group}")
     return slice(group * BUCKETS, (group + 1) * BUCKETS)
 
 
-def _put(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
+def _write_bitmaps(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
     """Write one group's bitmaps to the C pointer `at`. Done in C, because a takeover waits for it."""
     packed_bitmaps = (bitmap_bytes(bitmap) for bitmap in (bitmaps.own, bitmaps.held, bitmaps.fresh, bitmaps.bereft))
     lib.farm_write_bitmaps(at, *packed_bitmaps, directed)
@@ -92,11 +92,11 @@ def bitmap_of(owners: bytes, node: NodeId) -> int:
 
 
 def decode(state: bytes) -> Bitmaps:
-    """Convert the filter's state of a group, one byte per bucket, to bitmaps. The inverse of `_put`."""
-    return Bitmaps(*(_gather(state, bit) for bit in _STATES))
+    """Convert the filter's state of a group, one byte per bucket, to bitmaps. The inverse of `_write_bitmaps`."""
+    return Bitmaps(*(_buckets_with_bit(state, bit) for bit in _STATES))
 
 
-def _gather(state: bytes, bit: int) -> int:
+def _buckets_with_bit(state: bytes, bit: int) -> int:
     """Return the bitmap of the buckets whose byte in `state` has `bit` set."""
     digits = state[::-1].translate(bytes(ord("1") if value & bit else ord("0") for value in range(256)))
     return int(digits, 2)

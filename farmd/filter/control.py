@@ -111,7 +111,7 @@ class Filter:
         `interfaces` describes this namespace. Those that `config` does not name are ignored; if it names none, all are
         used.
         """
-        chosen = choose(config, interfaces)
+        chosen = choose_interfaces(config, interfaces)
         bpffs.prepare(config.pin_dir)
         path = object_path or xdp_object()
         pinned, why_fresh = _pinned_maps(config.pin_dir, path)
@@ -155,7 +155,7 @@ class Filter:
         Call this only while no engine can publish the tables that were staged before. For `retired` and `vips_at` see
         `tables.encode`.
         """
-        table = tables.encode(config, hash_key, choose(config, interfaces), retired, vips_at)
+        table = tables.encode(config, hash_key, choose_interfaces(config, interfaces), retired, vips_at)
         self.generations.stage(table)
         # Limits are no part of a configuration's id, so the active tables may need the new ones, too.
         holders = self.generations.holding(config_id(config, hash_key))
@@ -163,7 +163,7 @@ class Filter:
         self._rules = max(self._rules, *(rule.index for rule in config.rules), 0)
         return table
 
-    def follow(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
+    def follow_interfaces(self, config: FarmConfig, hash_key: bytes, interfaces: Sequence[InterfaceFacts]) -> None:
         """Keep filtering on interfaces that are new, have changed their MAC, or have lost the filter.
 
         Also restores deleted pins, and detaches from interfaces that are no longer used. Raises KernelError.
@@ -172,7 +172,7 @@ class Filter:
             bpffs.prepare(self._pin_dir)
             self._pin(self._pin_dir)
             self._fence_loopback(config)
-        chosen = choose(config, interfaces)
+        chosen = choose_interfaces(config, interfaces)
         self.generations.update_interfaces(tables.encode(config, hash_key, chosen))
         present = {attachment.ifindex: attachment for attachment in self.attachments}
         for facts in chosen if config.attach_mode is AttachMode.AUTO else ():
@@ -182,7 +182,7 @@ class Filter:
         self.attachments = tuple(present.get(facts.ifindex) or self._attach_one(config, facts) for facts in chosen)
         links.prune(self._pin_dir, frozenset(facts.ifindex for facts in chosen))
 
-    def settle(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
+    def apply_deferred_modes(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
         """Make the changes of attach mode that were put off while this filter waited to replace the old filter.
 
         Call this once the filter is active. Raises KernelError.
@@ -194,7 +194,7 @@ class Filter:
                 facts.ifindex in modes
                 and (attachment := self._attach_one(config, facts)).mode is not modes[facts.ifindex]
             ):
-                self._note(attachment)
+                self._replace_attachment(attachment)
 
     def attach_again(self, config: FarmConfig, facts: InterfaceFacts) -> AttachMode:
         """Reattach the filter to an interface on which it has missed frames, and return the new mode.
@@ -203,7 +203,7 @@ class Filter:
         """
         failed = next(attachment.mode for attachment in self.attachments if attachment.ifindex == facts.ifindex)
         new_attachment = self._attach_one(config, facts, failed=failed)
-        self._note(replace(new_attachment, reason="frames had passed the filter unseen"))
+        self._replace_attachment(replace(new_attachment, reason="frames had passed the filter unseen"))
         return new_attachment.mode
 
     def forget_lost(self, present: Collection[int]) -> bool:
@@ -256,7 +256,7 @@ class Filter:
 
     def fence_applications(self, programs: fence.LocalPrograms) -> None:
         """Tell the fence the control groups of this server's applications, checks and farmd."""
-        fence.name_programs(self._loaded.maps["farm_fenced"], programs)
+        fence.write_local_programs(self._loaded.maps["farm_fenced"], programs)
 
     def mac_of(self, node: NodeId) -> bytes | None:
         """Return the MAC address of `node` on the first interface; None if unknown or delivery is not `directed`."""
@@ -274,7 +274,7 @@ class Filter:
         self.generations.close()
         self._loaded.close()
 
-    def _note(self, made: Attachment) -> None:
+    def _replace_attachment(self, made: Attachment) -> None:
         """Replace the recorded attachment of one interface with the new attachment `made`."""
         self.attachments = tuple(
             made if attachment.ifindex == made.ifindex else attachment for attachment in self.attachments
@@ -311,9 +311,9 @@ class Filter:
         """Attach the fence to lo if `config` has fenced groups, else detach it. With `waits`, only
         mark lo for later.
         """
-        fence.mark(self._pin_dir, [fence.LOOPBACK] if config.fenced else [])
+        fence.mark_fence_only(self._pin_dir, [fence.LOOPBACK] if config.fenced else [])
         if not waits:
-            fence.put_on_marked(self._loaded.programs["farm_fence"], self._pin_dir)
+            fence.attach_to_marked(self._loaded.programs["farm_fence"], self._pin_dir)
 
     def _attach_one(
         self, config: ClusterConfig, facts: InterfaceFacts, *, waits: bool = False, failed: AttachMode | None = None
@@ -321,13 +321,13 @@ class Filter:
         """Attach fence and filter to one interface, and return the attachment. See `links.attach` for the options."""
         directed = config.delivery is Delivery.DIRECTED
         if not waits:
-            fence.put(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)
+            fence.attach_fence(self._loaded.programs["farm_fence"], facts.ifindex, self._pin_dir)
         return links.attach(
             self._programs, facts, config.attach_mode, self._pin_dir, directed=directed, waits=waits, failed=failed
         )
 
 
-def choose(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[InterfaceFacts, ...]:
+def choose_interfaces(config: ClusterConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[InterfaceFacts, ...]:
     """Return the existing interfaces that `config` names, in its order; all interfaces if it names none.
 
     Raises KernelError if none of the named interfaces exists, or there are too many.
@@ -348,7 +348,7 @@ def purge(pin_dir: Path) -> None:
         return
     waiting.forget(pin_dir)
     links.prune(pin_dir, frozenset())
-    fence.mark(pin_dir, ())
+    fence.mark_fence_only(pin_dir, ())
     for pin in pin_dir.iterdir():
         pin.unlink()
     pin_dir.rmdir()

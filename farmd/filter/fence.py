@@ -56,10 +56,10 @@ class LocalPrograms:
     """Groups whose application cannot have buckets yet. Clients on this server reach it under the lease alone."""
 
 
-def put(program: Program, ifindex: int, pin_dir: Path) -> None:
+def attach_fence(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Attach the fence `program` to an interface's egress, replacing an earlier fence. Raises KernelError.
 
-    Before Linux 6.6 the qdisc `ingress` leaves no place for the fence. That is no error here: `absent` reports it.
+    Before Linux 6.6 the qdisc `ingress` leaves no place for the fence. That is no error here: `interfaces_missing_fence` reports it.
     """
     if linked_program(_tcx_pin(ifindex, pin_dir), ifindex):
         with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:
@@ -69,20 +69,20 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
     made_qdisc = ffi.new("int *")
     in_qdisc = lib.farm_fence_attach(program.fd, ifindex, made_qdisc)
     if made_qdisc[0]:
-        note_qdisc(ifindex, pin_dir)
+        record_own_qdisc(ifindex, pin_dir)
     if in_qdisc < 0:
         raise kernel_error(f"interface {ifindex}", in_qdisc, _NOT_ATTACHED)
     if not in_qdisc:
-        put_first(program, ifindex, pin_dir)
+        attach_fence_first(program, ifindex, pin_dir)
 
 
-def note_qdisc(ifindex: int, pin_dir: Path) -> None:
-    """Record in `pin_dir` that farmd has created this interface's qdisc, so that `take_away` removes it."""
+def record_own_qdisc(ifindex: int, pin_dir: Path) -> None:
+    """Record in `pin_dir` that farmd has created this interface's qdisc, so that `detach_fence` removes it."""
     with suppress(FileExistsError):
         (pin_dir / f"{_QDISC}{ifindex}").symlink_to("clsact")
 
 
-def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
+def attach_fence_first(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Move the fence to tcx, before all other programs. Does nothing before Linux 6.6. Raises KernelError."""
     end_link(_tcx_pin(ifindex, pin_dir))
     lib.farm_log_start()
@@ -94,7 +94,7 @@ def put_first(program: Program, ifindex: int, pin_dir: Path) -> None:
         raise kernel_error(f"interface {ifindex}", fd, _NOT_ATTACHED)
 
 
-def take_away(ifindex: int, pin_dir: Path) -> None:
+def detach_fence(ifindex: int, pin_dir: Path) -> None:
     """Detach the fence, and remove the qdisc that was made for it. No error if there is none, or no such interface."""
     end_link(_tcx_pin(ifindex, pin_dir))
     lib.farm_log_start()
@@ -122,12 +122,12 @@ def _tcx_pin(ifindex: int, pin_dir: Path) -> Path:
     return pin_dir / f"tcx-{ifindex}"
 
 
-def marked(pin_dir: Path) -> set[int]:
+def fence_only_ifindexes(pin_dir: Path) -> set[int]:
     """Return the indices of the interfaces that are marked to have the fence without a filter."""
     return _indices(pin_dir, _MARK) - {0}
 
 
-def filtered(pin_dir: Path) -> set[int]:
+def filtered_ifindexes(pin_dir: Path) -> set[int]:
     """Return the indices of the interfaces that have a filter, at XDP or tc, and so should have the fence too."""
     return _indices(pin_dir, "link-", "ingress-")
 
@@ -138,39 +138,39 @@ def _indices(pin_dir: Path, *prefixes: str) -> set[int]:
     return {int(name.split("-")[1]) for name in names if name.startswith(prefixes)}
 
 
-def mark(pin_dir: Path, ifindexes: Collection[int]) -> None:
+def mark_fence_only(pin_dir: Path, ifindexes: Collection[int]) -> None:
     """Mark exactly `ifindexes` to have the fence without a filter, and detach it from those marked before."""
-    before = marked(pin_dir)
+    before = fence_only_ifindexes(pin_dir)
     for ifindex in before.difference(ifindexes):
-        take_away(ifindex, pin_dir)  # First: only the mark tells a later farmd of this interface.
+        detach_fence(ifindex, pin_dir)  # First: only the mark tells a later farmd of this interface.
         (pin_dir / f"{_MARK}{ifindex}").unlink()
     for ifindex in set(ifindexes) - before:
         (pin_dir / f"{_MARK}{ifindex}").symlink_to("no-filter")
 
 
-def put_on_marked(program: Program, pin_dir: Path) -> None:
-    """Attach the fence `program` to each `marked` interface that still exists. Raises KernelError."""
-    for ifindex in marked(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
-        put(program, ifindex, pin_dir)
+def attach_to_marked(program: Program, pin_dir: Path) -> None:
+    """Attach the fence `program` to each `fence_only_ifindexes` interface that still exists. Raises KernelError."""
+    for ifindex in fence_only_ifindexes(pin_dir).intersection(index for index, _ in socket.if_nameindex()):
+        attach_fence(program, ifindex, pin_dir)
 
 
-def wanted(pin_dir: Path) -> dict[int, str]:
+def interfaces_needing_fence(pin_dir: Path) -> dict[int, str]:
     """Return the names, by index, of the existing interfaces that should have the fence."""
-    ifindexes = marked(pin_dir) | filtered(pin_dir)
+    ifindexes = fence_only_ifindexes(pin_dir) | filtered_ifindexes(pin_dir)
     return {index: name for index, name in socket.if_nameindex() if index in ifindexes}
 
 
-def absent(pin_dir: Path) -> dict[int, str]:
+def interfaces_missing_fence(pin_dir: Path) -> dict[int, str]:
     """Return the names, by index, of the interfaces that should have the fence at their egress but do not."""
     lib.farm_log_start()
     return {
         index: name
-        for index, name in wanted(pin_dir).items()
+        for index, name in interfaces_needing_fence(pin_dir).items()
         if not (lib.farm_fence_acts(index) or linked_program(_tcx_pin(index, pin_dir), index))
     }
 
 
-def name_programs(table: Map, programs: LocalPrograms) -> None:
+def write_local_programs(table: Map, programs: LocalPrograms) -> None:
     """Write the control groups in `programs` into the fence's map `table`, replacing what it held."""
     fenced = ffi.new("struct farm_fenced *", {"daemon": programs.daemon})
     fenced.cgroups = sorted(programs.applications)[: len(fenced.cgroups)]
@@ -189,7 +189,7 @@ def take_connections(table: Map, rules: RuleBook, *, keep: bool = False) -> list
         """Return whether one of the rules covers the connection's VIP and port."""
         return rules.find(connection.vip, Protocol.TCP, connection.vip_port) is not None
 
-    return _take(table, lib.FARM_FENCED_CONNECTION, has_rule, keep=keep)
+    return _take_matching(table, lib.FARM_FENCED_CONNECTION, has_rule, keep=keep)
 
 
 def take_shared_connections(pin_dir: Path, is_wanted: Callable[[ClientConnection], bool]) -> list[ClientConnection]:
@@ -198,10 +198,10 @@ def take_shared_connections(pin_dir: Path, is_wanted: Callable[[ClientConnection
     Raises KernelError.
     """
     with open_pin(Map, pin_dir / "connections") as table:
-        return _take(table, lib.FARM_SHARED_CONNECTION, is_wanted, keep=False)
+        return _take_matching(table, lib.FARM_SHARED_CONNECTION, is_wanted, keep=False)
 
 
-def _take(
+def _take_matching(
     table: Map, kind: int, is_wanted: Callable[[ClientConnection], bool], *, keep: bool
 ) -> list[ClientConnection]:
     """Return the connections of `kind` in `table` that `is_wanted` accepts, and clear their slots unless `keep`."""

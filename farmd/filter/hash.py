@@ -22,12 +22,12 @@ def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> in
     extra_be = socket.htons(extra) if affinity in (Affinity.CLIENT_IP_PORT, Affinity.PACKET_ID) else 0
     packed = client.packed
     if len(packed) == 4:
-        return int(lib.farm_bucket_of_ipv4(prepared(key), int.from_bytes(packed, "little"), extra_be))
-    return int(lib.farm_bucket_of_ipv6(prepared(key), ffi.from_buffer("uint64_t[2]", packed), extra_be))
+        return int(lib.farm_bucket_of_ipv4(hash_key_struct(key), int.from_bytes(packed, "little"), extra_be))
+    return int(lib.farm_bucket_of_ipv6(hash_key_struct(key), ffi.from_buffer("uint64_t[2]", packed), extra_be))
 
 
 @lru_cache(maxsize=16)
-def prepared(key: bytes) -> Any:
+def hash_key_struct(key: bytes) -> Any:
     """Return the 16-byte SipHash `key` as the `struct farm_hash` that the C code takes."""
     if len(key) != 16:
         raise ValueError(f"a SipHash key has 16 bytes, not {len(key)}")

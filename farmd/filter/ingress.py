@@ -26,7 +26,7 @@ def pin_of(pin_dir: Path, ifindex: int) -> Path:
     return pin_dir / f"ingress-{ifindex}"
 
 
-def put(program: Program, ifindex: int, pin_dir: Path) -> None:
+def attach_filter(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Attach the filter `program` at tc ingress, replacing an earlier filter without a gap. Raises KernelError."""
     pin = pin_of(pin_dir, ifindex)
     if not pin.is_symlink():
@@ -34,12 +34,12 @@ def put(program: Program, ifindex: int, pin_dir: Path) -> None:
             with FilterLink.get(pin) as link:
                 link.update(program)
             return
-        if _put_at_tcx(program, ifindex, pin):
+        if _attach_at_tcx(program, ifindex, pin):
             return
-    put_in_qdisc(program, ifindex, pin_dir)
+    attach_in_qdisc(program, ifindex, pin_dir)
 
 
-def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
+def attach_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Attach the filter `program` to the ingress of the `clsact` qdisc, for kernels without tcx."""
     with suppress(FileExistsError):  # First: only this tells a later farmd of the filter.
         pin_of(pin_dir, ifindex).symlink_to("clsact")
@@ -47,7 +47,7 @@ def put_in_qdisc(program: Program, ifindex: int, pin_dir: Path) -> None:
     made_qdisc = ffi.new("int *")
     error = lib.farm_ingress_attach(program.fd, ifindex, made_qdisc)
     if made_qdisc[0]:
-        fence.note_qdisc(ifindex, pin_dir)
+        fence.record_own_qdisc(ifindex, pin_dir)
     if error < 0:
         raise kernel_error(f"interface {ifindex}", error, _NOT_ATTACHED, _REMEDY)
 
@@ -61,7 +61,7 @@ def program_on(ifindex: int, pin_dir: Path) -> int:
     return linked_program(pin, ifindex)
 
 
-def take_away(ifindex: int, pin_dir: Path) -> None:
+def detach_filter(ifindex: int, pin_dir: Path) -> None:
     """Detach the filter from tc ingress, if it is there. The qdisc is removed later, with the fence."""
     pin = pin_of(pin_dir, ifindex)
     if not os.path.lexists(pin):
@@ -74,7 +74,7 @@ def take_away(ifindex: int, pin_dir: Path) -> None:
         end_link(pin)
 
 
-def _put_at_tcx(program: Program, ifindex: int, pin: Path) -> bool:
+def _attach_at_tcx(program: Program, ifindex: int, pin: Path) -> bool:
     """Attach `program` at tcx ingress and pin the link. Returns False if the kernel has no tcx."""
     lib.farm_log_start()
     fd = lib.farm_tcx_link_create(program.fd, ifindex, lib.TCX_INGRESS)

@@ -232,7 +232,7 @@ class XdpPresence:
         """The id of the interface's XDP program in whichever mode; 0 if there is none."""
         return self.native or self.generic or self.offloaded
 
-    def word(self, number: int) -> str:
+    def mode_keyword(self, number: int) -> str:
         """Return the name that `ip link` uses for the mode of the XDP program with the id `number`."""
         words = {self.native: "xdpdrv", self.generic: "xdpgeneric", self.offloaded: "xdpoffload"}
         return words.get(number, "xdp")
@@ -273,9 +273,9 @@ def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loa
 
     Names are those of the C source.
     """
-    with _open(path) as handle:
-        _reuse(handle, reuse)
-        _select(handle, programs)
+    with _open_object(path) as handle:
+        _reuse_maps(handle, reuse)
+        _select_programs(handle, programs)
         if (error := lib.bpf_object__load(handle)) < 0:
             raise kernel_error(str(path), error, "the kernel refused the filter", _load_advice(-error))
         return Loaded(
@@ -286,7 +286,7 @@ def load(path: Path, reuse: Mapping[str, Map], programs: tuple[str, ...]) -> Loa
 
 def declared_maps(path: Path) -> dict[str, MapShape]:
     """Return the shape of each map that the object file at `path` declares, without loading anything."""
-    with _open(path) as handle:
+    with _open_object(path) as handle:
         return {
             name: MapShape(
                 int(lib.bpf_map__type(entry)),
@@ -299,7 +299,7 @@ def declared_maps(path: Path) -> dict[str, MapShape]:
 
 
 @contextmanager
-def _open(path: Path) -> Iterator[Any]:
+def _open_object(path: Path) -> Iterator[Any]:
     """Open the BPF object file at `path` with libbpf, and yield its handle. Nothing is loaded into the kernel."""
     try:
         image = path.read_bytes()
@@ -336,14 +336,14 @@ def _load_advice(number: int) -> str:
     return "The filter needs Linux 6.1 or newer with CONFIG_DEBUG_INFO_BTF; see `uname -r`"
 
 
-def _reuse(handle: Any, reuse: Mapping[str, Map]) -> None:
+def _reuse_maps(handle: Any, reuse: Mapping[str, Map]) -> None:
     """Make the open object file `handle` use the existing maps in `reuse` instead of creating new ones."""
     for name, entry in _maps(handle):
         if name in reuse and (error := lib.bpf_map__reuse_fd(entry, reuse[name].fd)) < 0:
             raise kernel_error(name, error, "the pinned map cannot be used again")
 
 
-def _select(handle: Any, programs: tuple[str, ...]) -> None:
+def _select_programs(handle: Any, programs: tuple[str, ...]) -> None:
     """Make libbpf load only the named `programs` of the open object file `handle`."""
     entry = ffi.NULL
     while (entry := lib.bpf_object__next_program(handle, entry)) != ffi.NULL:

@@ -91,7 +91,7 @@ def reasons_against(facts: InterfaceFacts, pin_dir: Path, *, directed: bool) -> 
     reasons = {AttachMode.NATIVE: by_kind.get(facts.kind, facts.against_native)}
     if directed and facts.has_lro:
         reasons[AttachMode.TC] = _LRO
-    if _failure_note(pin_dir, facts.ifindex).is_symlink():
+    if _tc_failure_marker(pin_dir, facts.ifindex).is_symlink():
         reasons[AttachMode.TC] = _TC_FAILED
     return {mode: why for mode, why in reasons.items() if why}
 
@@ -116,10 +116,10 @@ def attach(
         raise NATIVE_MODE_ON_BOND.error(interface=facts.name)
     before = mode_of(pin_dir, facts.ifindex)
     if before is None and wanted is not AttachMode.TC and (number := xdp_presence(facts.ifindex).any):
-        raise _foreign(facts, number)
+        raise _xdp_taken_error(facts, number)
     if failed is AttachMode.TC:
         with suppress(FileExistsError):
-            _failure_note(pin_dir, facts.ifindex).symlink_to("no-tc")
+            _tc_failure_marker(pin_dir, facts.ifindex).symlink_to("no-tc")
     against = reasons_against(facts, pin_dir, directed=directed)
     if failed or before in (AttachMode.TC, AttachMode.GENERIC):  # To try the driver again may reset the card.
         against.setdefault(AttachMode.NATIVE, f"{_driver(facts)} had refused native XDP, or it had been ruled out")
@@ -127,11 +127,11 @@ def attach(
     if waits and before:
         mode = before
     elif wanted is AttachMode.AUTO:
-        mode = _put_best(programs, facts, pin_dir, before, against)
+        mode = _attach_in_best_mode(programs, facts, pin_dir, before, against)
     else:
-        _put(programs, facts, pin_dir, before, mode := wanted)
+        _attach_in_mode(programs, facts, pin_dir, before, mode := wanted)
 
-    reason = _why(facts, wanted, mode, against)
+    reason = _explain_mode(facts, wanted, mode, against)
     if before:
         reason += "; it was attached already" if before is mode else f"; was {before} before"
     return Attachment(facts.name, facts.ifindex, mode, reason, before is not None)
@@ -142,9 +142,9 @@ def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
     if _has_link(pin_dir, ifindex):
         with FilterLink.get(link_pin(pin_dir, ifindex)) as link:
             link.update(programs.xdp)
-        ingress.take_away(ifindex, pin_dir)  # Left by a change of mode that broke off, or under release 80bd2e1d.
+        ingress.detach_filter(ifindex, pin_dir)  # Left by a change of mode that broke off, or under release 80bd2e1d.
     elif ingress.program_on(ifindex, pin_dir):
-        ingress.put(programs.tc, ifindex, pin_dir)
+        ingress.attach_filter(programs.tc, ifindex, pin_dir)
     else:
         return False
     return True
@@ -152,14 +152,14 @@ def update(programs: FilterPrograms, pin_dir: Path, ifindex: int) -> bool:
 
 def prune(pin_dir: Path, keep: frozenset[int]) -> None:
     """Detach filter and fence from every interface whose index is not in `keep`."""
-    for ifindex in fence.filtered(pin_dir) - keep:
-        ingress.take_away(ifindex, pin_dir)  # Before the fence, whose qdisc goes only if it is empty.
-        fence.take_away(ifindex, pin_dir)
+    for ifindex in fence.filtered_ifindexes(pin_dir) - keep:
+        ingress.detach_filter(ifindex, pin_dir)  # Before the fence, whose qdisc goes only if it is empty.
+        fence.detach_fence(ifindex, pin_dir)
         end_link(link_pin(pin_dir, ifindex))
-        _failure_note(pin_dir, ifindex).unlink(missing_ok=True)
+        _tc_failure_marker(pin_dir, ifindex).unlink(missing_ok=True)
 
 
-def _put_best(
+def _attach_in_best_mode(
     programs: FilterPrograms,
     facts: InterfaceFacts,
     pin_dir: Path,
@@ -171,16 +171,16 @@ def _put_best(
         if mode in against:
             continue
         try:
-            _put(programs, facts, pin_dir, before, mode)
+            _attach_in_mode(programs, facts, pin_dir, before, mode)
         except KernelError as refused:
             against[mode] = refused.cause
         else:
             return mode
-    _put(programs, facts, pin_dir, before, AttachMode.GENERIC)
+    _attach_in_mode(programs, facts, pin_dir, before, AttachMode.GENERIC)
     return AttachMode.GENERIC
 
 
-def _put(
+def _attach_in_mode(
     programs: FilterPrograms, facts: InterfaceFacts, pin_dir: Path, before: AttachMode | None, mode: AttachMode
 ) -> None:
     """Attach the filter to an interface in `mode`, and then remove its attachment in the mode `before`."""
@@ -188,18 +188,18 @@ def _put(
     if mode is before and update(programs, pin_dir, ifindex):
         return
     if mode is AttachMode.TC:
-        ingress.put(programs.tc, ifindex, pin_dir)
+        ingress.attach_filter(programs.tc, ifindex, pin_dir)
         end_link(link_pin(pin_dir, ifindex))
         return
     if before in _FLAGS:
         with suppress(KernelError):  # An interface takes one XDP program, so tc stands in.
-            ingress.put(programs.tc, ifindex, pin_dir)
+            ingress.attach_filter(programs.tc, ifindex, pin_dir)
     end_link(link_pin(pin_dir, ifindex))
-    with _create(programs.xdp, facts, mode) as link:
+    with _create_xdp_link(programs.xdp, facts, mode) as link:
         link.pin(link_pin(pin_dir, ifindex))
     if before:
         lib.farm_rcu_barrier()  # For frames that are between the two hooks.
-    ingress.take_away(ifindex, pin_dir)
+    ingress.detach_filter(ifindex, pin_dir)
 
 
 def _has_link(pin_dir: Path, ifindex: int) -> bool:
@@ -207,7 +207,7 @@ def _has_link(pin_dir: Path, ifindex: int) -> bool:
     return bool(linked_program(link_pin(pin_dir, ifindex), ifindex))
 
 
-def _failure_note(pin_dir: Path, ifindex: int) -> Path:
+def _tc_failure_marker(pin_dir: Path, ifindex: int) -> Path:
     """Return the path of the dangling symlink which records that the tc filter missed frames on an interface.
 
     Without that record each restart would go back to tc, and miss frames again.
@@ -220,7 +220,7 @@ def _driver(facts: InterfaceFacts) -> str:
     return facts.driver or facts.kind or "the driver"
 
 
-def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
+def _explain_mode(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: dict[AttachMode, str]) -> str:
     """Return the explanation of why the filter is attached to an interface in `mode`."""
     if wanted is mode:
         return _CONFIGURED
@@ -229,7 +229,7 @@ def _why(facts: InterfaceFacts, wanted: AttachMode, mode: AttachMode, against: d
     return "; ".join(against[better] for better in _BEST_FIRST[: _BEST_FIRST.index(mode)] if better in against)
 
 
-def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> FilterLink:
+def _create_xdp_link(program: Program, facts: InterfaceFacts, mode: AttachMode) -> FilterLink:
     """Create the XDP link of `program` on an interface. Raises a KernelError that explains a refusal."""
     try:
         return FilterLink.create(program, facts.ifindex, _FLAGS[mode])
@@ -237,7 +237,7 @@ def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> Filter
         number = refused.errno or 0
     subject = f"interface {facts.name}"
     if number in (errno.EBUSY, errno.EEXIST) and (other := xdp_presence(facts.ifindex).any):
-        raise _foreign(facts, other)
+        raise _xdp_taken_error(facts, other)
     if number == errno.ENODEV:
         raise NO_SUCH_INTERFACE.error(interface=facts.name)
     if mode is AttachMode.NATIVE:
@@ -245,7 +245,7 @@ def _create(program: Program, facts: InterfaceFacts, mode: AttachMode) -> Filter
     raise kernel_error(subject, number, "the filter cannot be attached")
 
 
-def _foreign(facts: InterfaceFacts, number: int) -> FarmError:
+def _xdp_taken_error(facts: InterfaceFacts, number: int) -> FarmError:
     """Return the error which says that another XDP program, with the id `number`, occupies the interface."""
-    mode = xdp_presence(facts.ifindex).word(number)
+    mode = xdp_presence(facts.ifindex).mode_keyword(number)
     return XDP_TAKEN.error(interface=facts.name, program=program_name(number), number=number, mode=mode)

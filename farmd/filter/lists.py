@@ -8,7 +8,7 @@ from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
-from farmd.filter.waiting import newest
+from farmd.filter.waiting import newest_pin_dir
 from farmd.model.networks import NETWORK_BYTES, PackedNetwork, split_networks
 from farmd.model.refusals import MAX_BLOCKED
 
@@ -55,14 +55,16 @@ class KernelBlocks:
         if was_equal and not changed and nodes == self._nodes:
             return
         self._is_equal = False
-        pins = newest(self._pin_dir)
+        pins = newest_pin_dir(self._pin_dir)
         with open_pin(Map, pins / "exempt") as table:
             replace_list(table, lib.FARM_LIST_NODES, nodes)
         self._nodes = nodes
         removed = changed - blocked
         added = changed - removed if removed else changed
         listed = added if was_equal else blocked
-        for name, part, gone in zip(("hosts", "blocked"), _by_kind(listed), _by_kind(removed), strict=True):
+        for name, part, gone in zip(
+            ("hosts", "blocked"), _split_hosts_and_networks(listed), _split_hosts_and_networks(removed), strict=True
+        ):
             with open_pin(Map, pins / name) as table:
                 if was_equal:
                     change_list(table, lib.FARM_LIST_BLOCKED, part, gone)
@@ -82,7 +84,7 @@ class KernelBlocks:
         self._is_equal = True
 
 
-def _by_kind(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
+def _split_hosts_and_networks(networks: Set[PackedNetwork]) -> tuple[Set[PackedNetwork], Set[PackedNetwork]]:
     """Split `networks` into the single addresses and the wider networks."""
     wide = {network for network in networks if network[-1] < 128}
     return networks - wide if wide else networks, wide

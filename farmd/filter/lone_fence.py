@@ -23,7 +23,7 @@ class LoneFence:
 
     def __init__(self, pin_dir: Path, ifindexes: Collection[int]) -> None:
         """Use the fence of the last run, or load one for these interfaces. Raises KernelError, OSError."""
-        if fence.filtered(pin_dir):
+        if fence.filtered_ifindexes(pin_dir):
             purge(pin_dir)  # The filter of another delivery.
         bpffs.prepare(pin_dir)
         waiting.forget(pin_dir)
@@ -33,29 +33,29 @@ class LoneFence:
         """Whether the fence was loaded anew. A running engine then has to hand over to one that opens the new maps."""
         if self.fresh_maps:
             _load(pin_dir, image)
-        self._table = open_pin(Map, waiting.newest(pin_dir) / "fenced")
+        self._table = open_pin(Map, waiting.newest_pin_dir(pin_dir) / "fenced")
         self.follow(ifindexes)
 
     def follow(self, ifindexes: Collection[int]) -> None:
         """Fence exactly the interfaces `ifindexes` from now on. Raises KernelError, OSError."""
-        fence.mark(self._pin_dir, ifindexes)
-        if waiting.newest(self._pin_dir) == self._pin_dir:
+        fence.mark_fence_only(self._pin_dir, ifindexes)
+        if waiting.newest_pin_dir(self._pin_dir) == self._pin_dir:
             with open_pin(Program, self._pin_dir / "fence") as program:
-                fence.put_on_marked(program, self._pin_dir)
+                fence.attach_to_marked(program, self._pin_dir)
 
     def fence_applications(self, programs: fence.LocalPrograms) -> None:
         """Tell the fence the control groups of this server's applications, checks and farmd."""
-        fence.name_programs(self._table, programs)
+        fence.write_local_programs(self._table, programs)
 
 
-def is_in(pins: Path) -> bool:
+def is_pinned_in(pins: Path) -> bool:
     """Return whether the folder `pins` has a pinned fence without a filter. False if it cannot be read."""
     return os.path.exists(pins / "fence") and not os.path.exists(pins / "filter")
 
 
-def acts(pins: Path) -> bool:
+def is_fully_attached(pins: Path) -> bool:
     """Return whether `pins` has a fence without a filter, and that fence is attached to all its interfaces."""
-    return is_in(pins) and not fence.absent(pins)
+    return is_pinned_in(pins) and not fence.interfaces_missing_fence(pins)
 
 
 def _load(pin_dir: Path, image: str) -> None:
@@ -63,8 +63,8 @@ def _load(pin_dir: Path, image: str) -> None:
     folder = waiting.folder(pin_dir)
     with closing(load(OBJECT, {}, FENCE_PROGRAMS)) as loaded:
         # A kernel that cannot attach it must say so now: the engine would end at that. The empty fence drops nothing.
-        fence.put(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)
-        fence.take_away(fence.LOOPBACK, pin_dir)
+        fence.attach_fence(loaded.programs["farm_fence"], fence.LOOPBACK, pin_dir)
+        fence.detach_fence(fence.LOOPBACK, pin_dir)
         folder.mkdir(mode=0o700)
         for name in ("planes", "fenced"):
             loaded.maps[f"farm_{name}"].pin(folder / name)

@@ -9,9 +9,9 @@ from typing import Any
 
 from farmd.base.clock import boot_ns
 from farmd.filter._libbpf import ffi, lib
-from farmd.filter.hash import prepared
+from farmd.filter.hash import hash_key_struct
 from farmd.filter.kernel import Map, open_pin
-from farmd.filter.waiting import newest
+from farmd.filter.waiting import newest_pin_dir
 from farmd.model.buckets import BITMAP_BYTES
 from farmd.model.rules import ClientConnection, mapped
 from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, ClientWait, GroupSample, Outcomes, RuleTraffic
@@ -22,7 +22,7 @@ class TrafficMeter:
 
     def __init__(self, pin_dir: Path) -> None:
         """Open the meter of the filter pinned in `pin_dir`. Raises KernelError if no filter with a meter is there."""
-        pins = newest(pin_dir)  # A filter that waits is about to replace the other one, with its maps.
+        pins = newest_pin_dir(pin_dir)  # A filter that waits is about to replace the other one, with its maps.
         with open_pin(Map, pins / "meter") as meter:
             self._memory = meter.memory()
         self._traffic = open_pin(Map, pins / "traffic")
@@ -58,7 +58,7 @@ class TrafficMeter:
 
     def wait_of(self, hash_key: bytes, connection: ClientConnection) -> ClientWait:
         """Return whether the client of `connection` is waiting for an answer at this moment."""
-        if not (wait := self._wait(hash_key, connection)):
+        if not (wait := self._find_entry(hash_key, connection)):
             return ClientWait.UNKNOWN
         state = wait.key.state
         if state >= lib.FARM_FIRST_WAITING:
@@ -67,7 +67,7 @@ class TrafficMeter:
 
     def forget(self, hash_key: bytes, connection: ClientConnection) -> None:
         """Stop measuring `connection`, so that a reset by farmd itself counts as no failure of the application."""
-        if wait := self._wait(hash_key, connection):
+        if wait := self._find_entry(hash_key, connection):
             wait.key.word = 0
 
     def totals(self, rules: Iterable[int]) -> dict[int, RuleTraffic]:
@@ -88,11 +88,11 @@ class TrafficMeter:
             self._memory.close()
             self._traffic.close()
 
-    def _wait(self, hash_key: bytes, connection: ClientConnection) -> Any:
+    def _find_entry(self, hash_key: bytes, connection: ClientConnection) -> Any:
         """Return a C pointer to the meter's entry for `connection`; NULL if the meter does not track it."""
         client = ffi.from_buffer("struct farm_address *", mapped(connection.client))
         vip = ffi.from_buffer("struct farm_address *", mapped(connection.vip))
-        key = prepared(hash_key)
+        key = hash_key_struct(hash_key)
         return lib.farm_meter_find(self._meter, key, client, connection.client_port, vip, connection.vip_port)
 
     def _bitmap(self, outcome: int) -> int:

@@ -36,19 +36,19 @@ class Proofs:
         self._marked = PacketSocket()
         self._marked.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, lib.FARM_PROOF_MARK)
 
-    def passes_fence(self, interface: str, mac: bytes) -> bool:
+    def bypasses_fence(self, interface: str, mac: bytes) -> bool:
         """Return whether IP packets leave `interface` unseen by the fence. False while it is down or gone.
 
         The frames are for `mac`, the interface's own address, so that a switch passes them on to nobody.
         """
-        return any(self._leaves(interface, _frame(mac, mac, kind, header)) for kind, header in _HEADERS.items())
+        return any(self._send_marked(interface, _frame(mac, mac, kind, header)) for kind, header in _HEADERS.items())
 
     def ask_own_filter(self, interface: str, mac: bytes) -> None:
         """Send a test frame that the fence turns around towards this node's own filter.
 
         Not for native mode: a filter in the driver would miss the frame.
         """
-        self._leaves(interface, _frame(mac, mac, _TYPE, _UNSTAMPED))
+        self._send_marked(interface, _frame(mac, mac, _TYPE, _UNSTAMPED))
 
     def ask_peers_filters(self, interface: str, mac: bytes, peers: Iterable[bytes]) -> None:
         """Send a test frame to each MAC address in `peers`, at which clients reach the other nodes."""
@@ -56,7 +56,7 @@ class Proofs:
             with suppress(OSError):
                 self._wire.sendto(_frame(peer, mac, _TYPE, _UNSTAMPED), (interface, _TYPE))
 
-    def heard(self) -> dict[str, bool]:
+    def read_stamps(self) -> dict[str, bool]:
         """Read the pending test frames. Return, for each interface that got any, whether the filter stamped one."""
         stamped: dict[str, bool] = {}
         with suppress(BlockingIOError):
@@ -71,7 +71,7 @@ class Proofs:
         self._wire.close()
         self._marked.close()
 
-    def _leaves(self, interface: str, frame: bytes) -> bool:
+    def _send_marked(self, interface: str, frame: bytes) -> bool:
         """Send a marked test `frame` on `interface`. Returns False if it was dropped, or the interface is down."""
         try:
             self._marked.sendto(frame, (interface, int.from_bytes(frame[12:14], "big")))

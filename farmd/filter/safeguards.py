@@ -37,26 +37,26 @@ class SafeguardCheck:
         self.findings: tuple[Finding, ...] = ()
         """The failures that a repair did not mend. Other nodes should take this node's clients meanwhile."""
 
-    def prove(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
+    def check_and_repair(self, config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[str]:
         """Test fence and filter with one round of frames, reattach what fails, and return a line for each repair.
 
         Updates `findings`. Raises KernelError, OSError.
         """
-        if waiting.newest(config.pin_dir) != config.pin_dir or not (config.pin_dir / "fence").exists():
+        if waiting.newest_pin_dir(config.pin_dir) != config.pin_dir or not (config.pin_dir / "fence").exists():
             self.close()  # What is attached may be of release 80bd2e1d, which knows no proofs.
             return []
         proofs = self._proofs = self._proofs or Proofs()
         macs = {facts.name: facts.mac for facts in interfaces}
         repairs, blocked = [], []
-        for ifindex, name in fence.wanted(config.pin_dir).items():
+        for ifindex, name in fence.interfaces_needing_fence(config.pin_dir).items():
             mac = macs.get(name, bytes(6))
-            if proofs.passes_fence(name, mac):
-                if any(not proofs.passes_fence(name, mac) for _ in _fence_repairs(config, ifindex)):
+            if proofs.bypasses_fence(name, mac):
+                if any(not proofs.bypasses_fence(name, mac) for _ in _fence_repairs(config, ifindex)):
                     repairs.append(f"{name} had lost its fence")
                 elif config.has_database:
                     blocked.append(name)
         if self._filter is not None:
-            repairs += self._prove_filter(self._filter, proofs, config, interfaces)
+            repairs += self._check_filter(self._filter, proofs, config, interfaces)
         me, bypassed = config.me.name, [name for name in macs if self._unstamped[name] > _DOUBTS]
         self.findings = (
             *(FENCE_BLOCKED(me=me, interface=name) for name in blocked),
@@ -65,16 +65,16 @@ class SafeguardCheck:
         return repairs
 
     def close(self) -> None:
-        """Close the test sockets. The next `prove` opens them again."""
+        """Close the test sockets. The next `check_and_repair` opens them again."""
         if self._proofs is not None:
             self._proofs.close()
             self._proofs = None
 
-    def _prove_filter(
+    def _check_filter(
         self, filter_: Filter, proofs: Proofs, config: FarmConfig, interfaces: Sequence[InterfaceFacts]
     ) -> Iterator[str]:
         """Test the filter on each interface, reattach it where frames pass unseen, and yield a line for each repair."""
-        filter_.settle(config, interfaces)
+        filter_.apply_deferred_modes(config, interfaces)
         modes = {attachment.ifindex: attachment.mode for attachment in filter_.attachments}
         attached = [facts for facts in interfaces if facts.ifindex in modes]
         peers = peer_macs(config) if config.shared_mac is None else {config.shared_mac}
@@ -82,7 +82,7 @@ class SafeguardCheck:
             if modes[interface.ifindex] is not AttachMode.NATIVE:
                 proofs.ask_own_filter(interface.name, interface.mac)
             proofs.ask_peers_filters(interface.name, interface.mac, peers)
-        heard = proofs.heard()
+        heard = proofs.read_stamps()
         for interface in (facts for facts in attached if facts.name in heard):
             self._unstamped[interface.name] = 0 if heard[interface.name] else self._unstamped[interface.name] + 1
             if self._unstamped[interface.name] == _DOUBTS:
@@ -92,7 +92,7 @@ class SafeguardCheck:
 
 def _fence_repairs(config: FarmConfig, ifindex: int) -> Iterator[None]:
     """Reattach the fence and yield, twice: first in the usual place, then before all other programs."""
-    for put in (fence.put, fence.put_first):
+    for put in (fence.attach_fence, fence.attach_fence_first):
         with suppress(KernelError), open_pin(Program, config.pin_dir / "fence") as program:
             put(program, ifindex, config.pin_dir)
         yield

@@ -40,7 +40,7 @@ def sessions_since(pin_dir: Path, since_ns: int) -> list[tuple[int, int]]:
     return [divmod(place, BUCKETS) for place in ffi.unpack(places, count)] if count else []
 
 
-def note(
+def record_nat_connections(
     pin_dir: Path,
     here: Mapping[ClientConnection, tuple[int, int]],
     ended: Mapping[ClientConnection, tuple[int, int]],
@@ -58,8 +58,8 @@ def note(
     with open_pin(Map, pin_dir / "sessions") as pinned:
         for sessions, state in ((here, lib.FARM_HERE), (ended, 0)):
             for connection, (group, bucket) in sessions.items():
-                key = _key(connection)
-                seen, syn = _seen(pinned.fd, key, now_ns)
+                key = _session_key(connection)
+                seen, syn = _look_up_session(pinned.fd, key, now_ns)
                 if not state and seen in (lib.FARM_SYN_HERE, lib.FARM_ELSEWHERE):
                     continue  # This may be about a SYN that came after the connections were listed.
                 if seen == lib.FARM_ELSEWHERE and (connection in known or connection in half_open):
@@ -73,20 +73,20 @@ def note(
     return dead
 
 
-def note_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnection], now_ns: int) -> None:
+def mark_half_open_elsewhere(sessions: Map, connections: Iterable[ClientConnection], now_ns: int) -> None:
     """Make the filter drop `connections` for a while, because another node has answered their SYNs.
 
     Errors are ignored.
     """
     value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_HALF_OPEN_PLACE})
     for connection in connections:
-        lib.bpf_map_update_elem(sessions.fd, _key(connection), value, 0)
+        lib.bpf_map_update_elem(sessions.fd, _session_key(connection), value, 0)
 
 
 @contextmanager
 def admitting(pin_dir: Path, probes: Collection[tuple[Protocol, ClientConnection]], now_ns: int) -> Iterator[None]:
     """Make the filter accept `probes` within the `with` block, whoever owns their buckets. Raises KernelError."""
-    keys = [_key(connection, protocol) for protocol, connection in probes]
+    keys = [_session_key(connection, protocol) for protocol, connection in probes]
     value = ffi.new("struct farm_session *", {"seen_ns": now_ns, "place": lib.FARM_PROBE_PLACE})
     with open_pin(Map, pin_dir / "sessions") as pinned:
         try:
@@ -98,7 +98,7 @@ def admitting(pin_dir: Path, probes: Collection[tuple[Protocol, ClientConnection
                 lib.bpf_map_delete_elem(pinned.fd, key)
 
 
-def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
+def _look_up_session(fd: int, key: object, now_ns: int) -> tuple[int, int]:
     """Return where the filter believes a connection to be (`enum farm_whereabouts`), and its last SYN's number.
 
     Returns (0, 0) if the sessions map `fd` has no current entry for `key`.
@@ -108,7 +108,7 @@ def _seen(fd: int, key: object, now_ns: int) -> tuple[int, int]:
     return (session.here, session.syn) if is_known else (0, 0)
 
 
-def _key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
+def _session_key(ends: ClientConnection, protocol: Protocol = Protocol.TCP) -> object:
     """Return the key of the connection `ends` in the filter's sessions map."""
     folded = reduce(xor, struct.unpack("=8H", mapped(ends.vip)))  # as find_session() in ebpf/sessions.h does
     key = ffi.new("struct farm_session_ends *", {"vip": folded, "protocol": PROTOCOL_NUMBER[protocol]})

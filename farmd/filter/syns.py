@@ -8,7 +8,7 @@ from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
-from farmd.filter.sessions import note_half_open_elsewhere
+from farmd.filter.sessions import mark_half_open_elsewhere
 from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
 from farmd.model.rules import ClientConnection
 
@@ -28,9 +28,9 @@ class KernelSyns:
         self._fds = ffi.new("struct farm_programs *", fds)
         self._sessions = open_pin(Map, pin_dir / "sessions")
 
-    def leave_alone(self, connections: Iterable[ClientConnection], now_ns: int) -> None:
+    def mark_answered_elsewhere(self, connections: Iterable[ClientConnection], now_ns: int) -> None:
         """Mark `connections` as answered by another node: their SYNs are not replayed, nor accepted again soon."""
-        note_half_open_elsewhere(self._sessions, connections, now_ns)
+        mark_half_open_elsewhere(self._sessions, connections, now_ns)
 
     def first(self, since_ns: int) -> int:
         """Return the number of the oldest buffered SYN that arrived at `since_ns` (CLOCK_BOOTTIME) or later."""

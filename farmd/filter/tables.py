@@ -54,7 +54,7 @@ def service_of(vip: int, protocol: Protocol) -> int:
     return (vip - 1) << 1 | (protocol is Protocol.UDP)
 
 
-def marker(farm: str) -> bytes:
+def forwarding_mac_prefix(farm: str) -> bytes:
     """Return the first four bytes of the source MAC with which the cluster `farm` forwards frames.
 
     The address is unicast and locally administered.
@@ -64,7 +64,7 @@ def marker(farm: str) -> bytes:
     return b"\x06\xfa" + sha256(farm.encode()).digest()[:2]
 
 
-def place(keys: Iterable[Any], home: Callable[[int, Any], int]) -> tuple[int, dict[int, Any]]:
+def find_hash_layout(keys: Iterable[Any], home: Callable[[int, Any], int]) -> tuple[int, dict[int, Any]]:
     """Find a hash seed under which every key gets a slot near its `home`. Return the seed and the keys by slot.
 
     Raises ValueError if no seed does; with the sizes of `farm_abi.h` that does not happen.
@@ -109,7 +109,7 @@ def encode(
     lib.farm_prepare_hash(ffi.from_buffer("uint64_t[2]", hash_key), ffi.addressof(table, "hash"))
     table.config_id = config_id(config, hash_key)
     table.directed = directed = config.delivery is Delivery.DIRECTED
-    table.marker = int.from_bytes(marker(config.farm), "little")
+    table.marker = int.from_bytes(forwarding_mac_prefix(config.farm), "little")
     table.node = config.me.id
     table.accept_without_rule = not config.drop_without_rule
     table.fenced = bool(config.fenced)
@@ -129,12 +129,12 @@ def encode(
 def _fill_vips(table: Any, numbers: Mapping[Address, int]) -> None:
     """Write the VIPs and their `numbers` into the IPv4 and IPv6 hash tables of `table`."""
     by_word = {ipv4_word(vip): number for vip, number in numbers.items() if vip.version == 4}
-    table.ipv4_seed, ipv4_slots = place(by_word, ipv4_home)
+    table.ipv4_seed, ipv4_slots = find_hash_layout(by_word, ipv4_home)
     for index, word in ipv4_slots.items():
         table.ipv4_vips[index].address = word
         table.ipv4_vips[index].vip = by_word[word]
     by_words = {ipv6_words(vip): number for vip, number in numbers.items() if vip.version == 6}
-    table.ipv6_seed, ipv6_slots = place(by_words, ipv6_home)
+    table.ipv6_seed, ipv6_slots = find_hash_layout(by_words, ipv6_home)
     for index, words in ipv6_slots.items():
         table.ipv6_vips[index].address.words = words
         table.ipv6_vips[index].vip = by_words[words]

@@ -96,7 +96,7 @@ class Tap:
 
     def read(self, timeout_ms: int) -> list[Sample]:
         """Return the frames that the filter has sampled, waiting up to `timeout_ms` for the first."""
-        self._extend()
+        self._renew_watch()
         count = lib.farm_ring_read(self._ring, self._out, timeout_ms)
         if count < 0:
             raise kernel_error("trace ring", count, "cannot be read")
@@ -108,7 +108,7 @@ class Tap:
         with open_pin(Map, self._pin_dir / "watch") as watch:
             if watch.number() == self._number:
                 return
-        self._let_go()
+        self._stop_sampling()
         self._open()
 
     @property
@@ -118,7 +118,7 @@ class Tap:
 
     def close(self) -> None:
         """Stop sampling, and release the lock that keeps other traces out."""
-        self._let_go()
+        self._stop_sampling()
         os.close(self._lock)
 
     def __enter__(self) -> Self:
@@ -137,9 +137,9 @@ class Tap:
             raise kernel_error("trace ring", ffi.errno, "cannot be opened")
         lib.farm_ring_read(self._ring, self._out, 0)  # what an earlier trace has left
         self._before -= int(_SUPPRESSED.unpack_from(self._memory, _SUPPRESSED_AT)[0])
-        self._extend()
+        self._renew_watch()
 
-    def _extend(self) -> None:
+    def _renew_watch(self) -> None:
         """Tell the filter which frames to sample, and to keep sampling for another `_WATCH_NS`."""
         wanted = self._wanted
         verdicts = sum(1 << number for number, verdict in VERDICTS.items() if verdict in wanted.verdicts)
@@ -149,7 +149,7 @@ class Tap:
         self._memory[_WANTED_AT : _WANTED_AT + _WANTED.size] = packed
         self._memory[_OPEN : _OPEN + 4] = (1).to_bytes(4, "little")
 
-    def _let_go(self) -> None:
+    def _stop_sampling(self) -> None:
         """Switch the filter's sampling off, and close its watch map and sample ring."""
         self._memory[_OPEN : _OPEN + 4] = bytes(4)
         self._before = self.suppressed

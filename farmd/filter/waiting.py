@@ -23,7 +23,7 @@ def folder(pin_dir: Path) -> Path:
     return pin_dir / "next"
 
 
-def newest(pin_dir: Path) -> Path:
+def newest_pin_dir(pin_dir: Path) -> Path:
     """Return the pin directory that an engine should write to: the waiting filter's if any, else `pin_dir`."""
     return folder(pin_dir) if folder(pin_dir).is_dir() else pin_dir
 
@@ -36,7 +36,7 @@ def is_displaced(pin_dir: Path) -> bool:
     return folder(pin_dir).is_dir() and not (pin_dir / "planes").exists()
 
 
-def number_of(pins: Path) -> int:
+def bitmaps_map_id(pins: Path) -> int:
     """Return the kernel's id of the bitmaps map pinned in `pins`. Raises FileNotFoundError or KernelError."""
     with Map.get(pins / "planes") as bitmaps:
         return bitmaps.number()
@@ -45,19 +45,19 @@ def number_of(pins: Path) -> int:
 def put_in_place(pin_dir: Path, number: int) -> None:
     """Replace the active filter with the waiting one, if any. No frame passes unfiltered meanwhile.
 
-    `number`: `number_of` the maps that the caller has filled. Raises KernelError, also if another filter waits now.
+    `number`: `bitmaps_map_id` the maps that the caller has filled. Raises KernelError, also if another filter waits now.
     """
     if not folder(pin_dir).is_dir():
         return
-    if number_of(folder(pin_dir)) != number:
+    if bitmaps_map_id(folder(pin_dir)) != number:
         raise FILTER_OVERTAKEN.error()
     _copy_macs(pin_dir)
     with Program.get(folder(pin_dir) / "fence") as guard:
-        for ifindex in fence.filtered(pin_dir):  # Behind a load balancer there is no filter.
+        for ifindex in fence.filtered_ifindexes(pin_dir):  # Behind a load balancer there is no filter.
             with Program.get(folder(pin_dir) / "filter") as xdp, Program.get(folder(pin_dir) / "filter_tc") as tc:
                 if links.update(links.FilterPrograms(xdp, tc), pin_dir, ifindex):
-                    fence.put(guard, ifindex, pin_dir)
-        fence.put_on_marked(guard, pin_dir)
+                    fence.attach_fence(guard, ifindex, pin_dir)
+        fence.attach_to_marked(guard, pin_dir)
     (pin_dir / IMAGE).unlink(missing_ok=True)
     # Move `active` last: it names the maps' layout, so after a crash before that the next farmd makes fresh maps.
     for pin in sorted(folder(pin_dir).iterdir(), key=lambda pin: pin.name in ("active", IMAGE)):

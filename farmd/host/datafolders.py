@@ -222,13 +222,13 @@ def _is_new(folder: str, chosen: Iterable[str]) -> bool:
     """Return whether `folder` may hold data, and neither lies in nor contains one of the folders `chosen`."""
     real = Path(os.path.realpath(folder))
     real_chosen = [Path(os.path.realpath(path)) for path in chosen]
-    if not os.path.isdir(real) or _is_elsewhere(real):
+    if not os.path.isdir(real) or _is_on_network(real):
         return False
     is_inside = any(real.is_relative_to(top) for top in (*map(Path, _NO_DATA), *real_chosen))
     return not is_inside and all(real not in path.parents for path in real_chosen)
 
 
-def _is_elsewhere(folder: Path) -> bool:
+def _is_on_network(folder: Path) -> bool:
     """Return whether `folder` is on a network file system."""
     return any(entry.mount.kind in _NETWORK for entry in MountTable().way_to(folder)[-1:])
 

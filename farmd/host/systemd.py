@@ -346,17 +346,17 @@ def _programs(text: str) -> list[str]:
 
 async def last_words(invocation: str) -> str:
     """Return the first error line in the end of the journal of a service's run `invocation`; "" if there is none."""
-    written = await _written(invocation, 30)
+    written = await _journal_tail(invocation, 30)
     cause = next(filter(_NAMES_A_CAUSE.search, written.splitlines()), "")
     return private(cause.strip()[:_MOST_CHARACTERS])
 
 
 async def last_line(invocation: str) -> str:
     """Return the last line that a service logged in its run `invocation`; "" if it logged nothing."""
-    return (await _written(invocation, 1)).strip()
+    return (await _journal_tail(invocation, 1)).strip()
 
 
-async def _written(invocation: str, lines: int) -> str:
+async def _journal_tail(invocation: str, lines: int) -> str:
     """Return the last `lines` lines that a service itself logged in its run `invocation`."""
     match = f"_SYSTEMD_INVOCATION_ID={invocation}"
     end = await command.run(
@@ -376,7 +376,7 @@ async def override(unit: str, settings: Mapping[str, str], after: str = "") -> N
         for name, value in settings.items()
     ]
     order = ["[Unit]", f"After={after}"] if after else []
-    if await asyncio.to_thread(_replaced, _drop_in(unit), "\n".join([*order, "[Service]", *lines, ""])):
+    if await asyncio.to_thread(_write_if_changed, _drop_in(unit), "\n".join([*order, "[Service]", *lines, ""])):
         await _systemctl("daemon-reload")
 
 
@@ -397,7 +397,7 @@ def _drop_in(unit: str) -> Path:
     return _RUNTIME / f"{unit.removesuffix('.service')}.service.d" / "farmd.conf"
 
 
-def _replaced(path: Path, text: str) -> bool:
+def _write_if_changed(path: Path, text: str) -> bool:
     """Write `text` to the drop-in `path` unless it has that content. Return whether it was written."""
     try:
         if path.exists() and path.read_text() == text:

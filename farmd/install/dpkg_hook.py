@@ -87,9 +87,9 @@ class UpdatedMirror:
         client = Client(timeout_s=_ASK_S)
         try:
             seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
-            _say(client.order_module(self._name, "before-update").data["text"])
+            _print_notice(client.order_module(self._name, "before-update").data["text"])
         except FarmError as error:
-            _say(f"{self._name} is updated in place, because it cannot move: {error.cause}")
+            _print_notice(f"{self._name} is updated in place, because it cannot move: {error.cause}")
             return
         deadline_s = time.monotonic() + _SWITCHOVER_S
         while not self._is_standby() and time.monotonic() < deadline_s:
@@ -98,7 +98,7 @@ class UpdatedMirror:
                 for event in client.events(after=seen).data["events"]:
                     seen = event["id"]
                     if event["type"] == ModuleEventType.REFUSED and event["data"]["module"] == self._name:
-                        _say(event["text"])
+                        _print_notice(event["text"])
                         return
                 if client.module(self._name).data["state"] == "ALONE":  # The standby was lost meanwhile.
                     return
@@ -121,12 +121,12 @@ class UpdatedMirror:
             shutil.copymode(replica, path)
 
 
-def _say(text: str) -> None:
+def _print_notice(text: str) -> None:
     """Print `text` to standard error, prefixed with "farmd:"."""
     sys.stderr.write(f"farmd: {text}\n")
 
 
-def _about(dpkg_pid: int) -> tuple[list[str], int]:
+def _dpkg_call(dpkg_pid: int) -> tuple[list[str], int]:
     """Return the arguments of the process `dpkg_pid`, and the id of the process that lasts as long as the update.
 
     That is apt, or dpkg itself if an operator has called it.
@@ -138,13 +138,13 @@ def _about(dpkg_pid: int) -> tuple[list[str], int]:
 
 async def _run(moment: str, dpkg_pid: int) -> None:
     """Run the hook `moment`, `before` or `after`, for each mirror of this node. Errors are only printed."""
-    arguments, manager_pid = _about(dpkg_pid)
+    arguments, manager_pid = _dpkg_call(dpkg_pid)
     for name in reader.mirror_names(_STATE / "mirrors"):
         try:
             mirror = UpdatedMirror(name)
             await (mirror.before(arguments, manager_pid) if moment == "before" else mirror.after(dpkg_pid))
         except (FarmError, OSError) as error:
-            _say(f"mirror {name} cannot follow this update: {reason_and_file(error)}")
+            _print_notice(f"mirror {name} cannot follow this update: {reason_and_file(error)}")
 
 
 if __name__ == "__main__":

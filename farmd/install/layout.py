@@ -60,7 +60,7 @@ def installed_kind() -> Kind | None:
         return Kind.DEB if PYTHON.is_symlink() else None  # The .deb of release 80bd2e1d does not say it.
 
 
-def note_kind(root: Path, kind: Kind) -> None:
+def write_installed_kind(root: Path, kind: Kind) -> None:
     """Record below `root` the `kind` of package that farmd was installed from, for `installed_kind`."""
     below(root, HOME).mkdir(parents=True, exist_ok=True)
     below(root, _KIND).write_text(f"{kind}\n")

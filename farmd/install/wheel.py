@@ -51,7 +51,7 @@ def ensure(note: Callable[[str], None]) -> None:
     A developer's clone is not installed automatically.
     """
     is_clone = _FARMD.with_name("pyproject.toml").exists()
-    if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_the_replica():
+    if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_installed_copy():
         note(install())
 
 
@@ -60,7 +60,7 @@ def install() -> str:
     _check_may_change("Install another version with `farmctl upgrade FILE`")
     if not _has_systemd():
         raise NO_SYSTEMD.error()
-    if _is_the_replica():
+    if _is_installed_copy():
         raise IS_INSTALLED_COPY.error(home=layout.HOME)
     interpreter = _interpreter()
     _check_system_libraries()
@@ -71,7 +71,7 @@ def install() -> str:
             new, old = (layout.LIBRARIES.with_suffix(suffix) for suffix in (".new", ".old"))
             for folder in (new, old):
                 shutil.rmtree(folder, ignore_errors=True)
-            layout.note_kind(_ROOT, Kind.WHEEL)
+            layout.write_installed_kind(_ROOT, Kind.WHEEL)
             _copy_libraries(new)
             layout.write(_ROOT, interpreter, (_PYTHON,))
             layout.LIBRARIES.rename(old)
@@ -116,7 +116,7 @@ def _has_systemd() -> bool:
     return Path("/run/systemd/system").is_dir()
 
 
-def _is_the_replica() -> bool:
+def _is_installed_copy() -> bool:
     """Return whether the running farmd is the installed copy in `layout.HOME`."""
     return _FARMD.resolve().is_relative_to(layout.HOME)
 

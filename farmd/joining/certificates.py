@@ -44,14 +44,17 @@ def make_authority(farm: str, former: tuple[str, str] | None = None) -> tuple[st
 
     key = ec.generate_private_key(ec.SECP256R1())
     name = f"farmd cluster {farm}"
-    made = _text(certificate(name, None, key, key))
+    made = _certificate_pem(certificate(name, None, key, key))
     if former is not None:
-        signature = _private(former[1]).sign(_public(key), ec.ECDSA(hashes.SHA256()))
+        signature = _load_private_key(former[1]).sign(_public_der(key), ec.ECDSA(hashes.SHA256()))
         before = _succession(x509.load_pem_x509_certificate(former[0].encode()))
-        successors = [*before, (_public(key), signature)][-_REMEMBERED:]
+        successors = [*before, (_public_der(key), signature)][-_REMEMBERED:]
         text = json.dumps([[base64.b64encode(part).decode() for part in successor] for successor in successors])
         succession = x509.UnrecognizedExtension(x509.ObjectIdentifier(_SUCCESSION), text.encode())
-        made = _text(certificate(name, None, key, key, succession)).replace(" CERTIFICATE", " X509 CERTIFICATE") + made
+        made = (
+            _certificate_pem(certificate(name, None, key, key, succession)).replace(" CERTIFICATE", " X509 CERTIFICATE")
+            + made
+        )
     return made, _pem(key)
 
 
@@ -64,8 +67,8 @@ def make_server(authority_pem: str, authority_key_pem: str, name: str, address: 
     key = ec.generate_private_key(ec.SECP256R1())
     known_as = x509.SubjectAlternativeName([x509.IPAddress(ip_address(address))])
     usage = x509.ExtendedKeyUsage([x509.OID_SERVER_AUTH, x509.OID_CLIENT_AUTH])
-    made = certificate(name, issuer, key, _private(authority_key_pem), known_as, usage, days=_SERVER_DAYS)
-    return _text(made), _pem(key)
+    made = certificate(name, issuer, key, _load_private_key(authority_key_pem), known_as, usage, days=_SERVER_DAYS)
+    return _certificate_pem(made), _pem(key)
 
 
 def is_later_authority(theirs_pem: str, ours_pem: str) -> bool:
@@ -146,7 +149,7 @@ def is_good(certificate_pem: str, authority_pem: str, address: str) -> bool:
         return False
 
 
-def _private(pem: str) -> EllipticCurvePrivateKey:
+def _load_private_key(pem: str) -> EllipticCurvePrivateKey:
     """Load an elliptic curve private key from `pem`."""
     from cryptography.hazmat.primitives.asymmetric import ec
     from cryptography.hazmat.primitives.serialization import load_pem_private_key
@@ -156,7 +159,7 @@ def _private(pem: str) -> EllipticCurvePrivateKey:
     return key
 
 
-def _public(key: EllipticCurvePrivateKey) -> bytes:
+def _public_der(key: EllipticCurvePrivateKey) -> bytes:
     """Return the public half of `key`, encoded as DER."""
     from cryptography.hazmat.primitives import serialization as form
 
@@ -170,7 +173,7 @@ def _pem(key: EllipticCurvePrivateKey) -> str:
     return key.private_bytes(form.Encoding.PEM, form.PrivateFormat.PKCS8, form.NoEncryption()).decode()
 
 
-def _text(made: Certificate) -> str:
+def _certificate_pem(made: Certificate) -> str:
     """Serialize the certificate `made` as PEM."""
     from cryptography.hazmat.primitives.serialization import Encoding
 

@@ -137,10 +137,10 @@ def set_aside(original: FarmConfig) -> Path:
 def certify(folder: Path, keys: Mapping[str, str], name: str, address: str) -> None:
     """Give this server a certificate by the authority in `keys`. Raises OSError."""
     certificate, key = certificates.make_server(keys[AUTHORITY], keys[AUTHORITY_KEY], name, address)
-    show(folder, {KEY: key, CERTIFICATE: certificate})
+    write_for_web(folder, {KEY: key, CERTIFICATE: certificate})
 
 
-def show(folder: Path, files: Mapping[str, str]) -> None:
+def write_for_web(folder: Path, files: Mapping[str, str]) -> None:
     """Write `files` into `folder`, readable by the folder's group, to which farm-web belongs. Raises OSError."""
     for file, text in files.items():
         replace_file(folder / file, text.encode(), mode=0o640, group=folder.stat().st_gid)

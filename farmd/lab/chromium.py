@@ -104,7 +104,7 @@ class ChromiumTab:
                 process = subprocess.Popen(
                     argv, stdin=subprocess.DEVNULL, stdout=log, stderr=log, env=environment, process_group=0
                 )
-            held.callback(_end, process)
+            held.callback(_kill_group, process)
             self._wait_open(process)
             self._held = held.pop_all()
         return self
@@ -115,7 +115,7 @@ class ChromiumTab:
     def views(self, since_s: float = 0.0) -> list[PageView]:
         """Return the tab's finished requests that began at `since_s` or later. Call before the block ends."""
         views = []
-        for kind, began_ms, ended_ms, status, node, release, text in _VIEW.findall(self._said()):
+        for kind, began_ms, ended_ms, status, node, release, text in _VIEW.findall(self._read_log()):
             began_s = int(began_ms) / 1000 - self._clock_offset_s
             took_s = (int(ended_ms) - int(began_ms)) / 1000
             if began_s >= since_s:
@@ -132,9 +132,9 @@ class ChromiumTab:
 
     def protocol(self) -> str:
         """Return the protocol by which the tab loaded the page, such as `h2` for HTTP/2."""
-        return str(_PROTOCOL.findall(self._said())[-1])
+        return str(_PROTOCOL.findall(self._read_log())[-1])
 
-    def _said(self) -> str:
+    def _read_log(self) -> str:
         """Return all that Chromium has logged so far."""
         return self._log.read_text(errors="replace")
 
@@ -147,12 +147,12 @@ class ChromiumTab:
         while not wanted <= {view.kind for view in self.views() if view.is_served}:
             if time.monotonic() > deadline_s or process.poll() is not None:
                 kept = Path(tempfile.gettempdir()) / "farmd-lab-chromium.log"
-                kept.write_text(self._said())
+                kept.write_text(self._read_log())
                 raise LAB_SERVER_TIMED_OUT.error(host="Chromium", within_s=_OPEN_S, what="its page is open", log=kept)
             time.sleep(_POLL_S)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _kill_group(process: subprocess.Popen[bytes]) -> None:
     """Kill the process group of `process`, and wait for the process."""
     with suppress(ProcessLookupError):
         os.killpg(process.pid, signal.SIGKILL)

@@ -278,7 +278,7 @@ class _Client(asyncio.Protocol):
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
         self._owner.joined(self)
-        self._ask()
+        self._send_request()
 
     def data_received(self, data: bytes) -> None:
         """Collect `data`. When the answer is complete, check that the same node and socket sent it, and plan the next
@@ -296,7 +296,7 @@ class _Client(asyncio.Protocol):
         self.served_request_s = self._asked_at or 0.0
         waited = time.monotonic() - self.served_request_s
         self._asked_at, self._stalled = None, False
-        asyncio.get_running_loop().call_later(self._owner.answered(waited, stray=stray), self._ask)
+        asyncio.get_running_loop().call_later(self._owner.answered(waited, stray=stray), self._send_request)
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell the owner that the connection has ended, by the error `exc` or by a close."""
@@ -315,7 +315,7 @@ class _Client(asyncio.Protocol):
         if self._transport is not None:
             self._transport.abort()
 
-    def _ask(self) -> None:
+    def _send_request(self) -> None:
         """Send the next HTTP request, if the connection is still open."""
         if self._transport is not None and not self._transport.is_closing():
             self._asked_at = time.monotonic()

@@ -55,7 +55,7 @@ def run(json_output: bool = False) -> int:
     figures: dict[str, Any] = {}
     try:
         with _only_one(), _stoppable(lab.down):
-            _play(lab, say, promises, figures)
+            _run_chapters(lab, say, promises, figures)
     except _Stopped:
         say("stopped; nothing is left behind")
         return EXIT_STOPPED
@@ -89,7 +89,7 @@ def remains(lab: Lab) -> list[str]:
     return [name for name in netns.namespaces() if lab.plan.owns_namespace(name)] + places
 
 
-def _play(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], figures: dict[str, Any]) -> None:
+def _run_chapters(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], figures: dict[str, Any]) -> None:
     """Build the demo's lab and run all chapters under traffic, collecting `promises` and `figures`."""
     say("Set-up")
     began = time.monotonic()

@@ -101,7 +101,7 @@ class Lab:
         """Build the lab, or complete it if it is there. On any failure, what was made is removed again."""
         extra = {"haproxy": "haproxy"} if self.plan.balancers else {}
         netns.require_tools(extra | (_SERVER_TOOLS if self.plan.servers else {}))
-        with self._alone():
+        with self._build_lock():
             present = _read_plan(self.plan)
             if present is not None and present != self.plan and _is_whole(present):
                 raise LAB_EXISTS.error(lab=self.plan.name)
@@ -122,7 +122,7 @@ class Lab:
     def down(self) -> None:
         """Remove namespaces, processes, pins and files, whatever state they are in. Safe to repeat."""
         netns.require_tools()
-        with self._alone():
+        with self._build_lock():
             self._remove()
 
     def status(self) -> LabStatus:
@@ -280,7 +280,7 @@ class Lab:
         netns.nft(self.plan.switch, rules)
 
     @contextlib.contextmanager
-    def _alone(self) -> Iterator[None]:
+    def _build_lock(self) -> Iterator[None]:
         """Hold the lock for building or removing this lab, or raise LAB_BUSY. The lock ends with its process."""
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
             try:

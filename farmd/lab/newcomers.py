@@ -56,7 +56,7 @@ class Newcomers:
         self._ipv6 = ipv6
         self._found: list[Newcomer] = []
         self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._live, name="newcomers", daemon=True)
+        self._thread = threading.Thread(target=self._run_loop, name="newcomers", daemon=True)
         self._closing = False
 
     def __enter__(self) -> Newcomers:
@@ -73,7 +73,7 @@ class Newcomers:
             (newcomer for newcomer in list(self._found) if newcomer.at_ns >= at_ns), key=lambda newcomer: newcomer.at_ns
         )
 
-    def _live(self) -> None:
+    def _run_loop(self) -> None:
         """Run the clients' event loop in the client host's namespace, until the block ends."""
         in_namespace(self._namespace, lambda: self._loop.run_until_complete(self._arrive()))
         self._loop.close()
@@ -83,7 +83,7 @@ class Newcomers:
         clients: set[asyncio.Task[None]] = set()
         count, next_s = 0, time.monotonic()
         while not self._closing:
-            client = asyncio.create_task(self._one(ipv6=self._ipv6 and count % 4 == 3))
+            client = asyncio.create_task(self._run_client(ipv6=self._ipv6 and count % 4 == 3))
             clients.add(client)
             client.add_done_callback(clients.discard)
             count += 1
@@ -92,7 +92,7 @@ class Newcomers:
             await asyncio.sleep(next_s - time.monotonic())
         await asyncio.gather(*clients)
 
-    async def _one(self, *, ipv6: bool) -> None:
+    async def _run_client(self, *, ipv6: bool) -> None:
         """Connect to the VIP once, make one request, and record the outcome, the wait and the answering node."""
         at_ns, began = time.time_ns(), time.monotonic()
         outcome, node, resent, connected = Fate.SILENT, "", 0, 0.0

@@ -145,9 +145,9 @@ class Observer:
                 frame, extra, _, address = capture.recvmsg(256, 64)
             except OSError:  # Nothing more is there, or the port is gone.
                 return
-            self._note(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
+            self._record_frame(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
 
-    def _note(self, frame: bytes, at_ns: int, *, outgoing: bool) -> None:
+    def _record_frame(self, frame: bytes, at_ns: int, *, outgoing: bool) -> None:
         """Record `frame` if it is a client's SYN, a node's answer to one, or an ARP or neighbour announcement."""
         if outgoing and frame[6:12] in (self.plan.virtual_mac, *self._other_macs):
             self._from_virtual_mac += 1

@@ -144,13 +144,13 @@ class Server:
 
     def power_off(self, *, seconds: float = _BOOT_S) -> None:
         """Shut the server down with `systemctl poweroff`, and wait until it is off."""
-        self._must(["systemctl", "poweroff"])
+        self._run_checked(["systemctl", "poweroff"])
         self._wait("it is off", lambda: self.pid() is None, seconds)
 
     def reboot(self, *, seconds: float = _BOOT_S) -> str:
         """Reboot the server with `systemctl reboot`, wait until it is up again, and return systemd's state."""
         before = self.pid()
-        self._must(["systemctl", "reboot"])
+        self._run_checked(["systemctl", "reboot"])
         self._wait("it starts again", lambda: self.pid() not in (None, before), seconds)
         return self.wait_up(seconds=seconds)
 
@@ -162,7 +162,7 @@ class Server:
 
     def lose_disk(self) -> None:
         """Make the server's disk fail until its next boot, losing what was not flushed. Its processes go on."""
-        with scoped(os.open(f"/proc/{self._running()}/root", os.O_RDONLY)) as root:
+        with scoped(os.open(f"/proc/{self._require_pid()}/root", os.O_RDONLY)) as root:
             fcntl.ioctl(root, _EXT4_SHUTDOWN, struct.pack("I", _NO_LOG_FLUSH))
 
     # -- in it ----------------------------------------------------------------------------------------------------
@@ -178,7 +178,7 @@ class Server:
         terminal = [f"TERM={os.environ['TERM']}"] if "TERM" in os.environ else []
         # A shutdown stops all processes for a moment. An nsenter that forks would stop with its child, and nobody would
         # continue it: the server could not end. So `timeout`, without a limit, forks and waits.
-        enter = ["nsenter", "-t", str(self._running()), *spaces, "--root", "--wdns=/", "--no-fork"]
+        enter = ["nsenter", "-t", str(self._require_pid()), *spaces, "--root", "--wdns=/", "--no-fork"]
         return [*enter, *environment, *terminal, "timeout", "--foreground", "0", *argv]
 
     def run(
@@ -191,13 +191,13 @@ class Server:
 
     def path(self, path: str) -> Path:
         """Return the path by which this machine reaches the file or socket `path` of the running server."""
-        return Path(f"/proc/{self._running()}/root") / path.lstrip("/")
+        return Path(f"/proc/{self._require_pid()}/root") / path.lstrip("/")
 
     def install(self, package: Path) -> None:
         """Install a .deb with apt, as an administrator does. What it depends on must be on the server's disk."""
         target = f"/var/tmp/{package.name}"
         self.path(target).write_bytes(package.read_bytes())
-        self._must(["apt-get", "-qy", "install", target])
+        self._run_checked(["apt-get", "-qy", "install", target])
         self.path(target).unlink()
 
     # -- how it is done -------------------------------------------------------------------------------------------
@@ -216,14 +216,14 @@ class Server:
         netns.ip_batch(self.namespace, bridges + links + "address flush dev lo\nlink set lo down\nlink set lo up\n")
         netns.in_namespace(self.namespace, conntrack.forget_all)
 
-    def _running(self) -> int:
+    def _require_pid(self) -> int:
         """Return the pid of the server's systemd. Raises LAB_SERVER_OFF if the server is off."""
         pid = self.pid()
         if pid is None:
             raise LAB_SERVER_OFF.error(host=self.name)
         return pid
 
-    def _must(self, argv: Sequence[str]) -> None:
+    def _run_checked(self, argv: Sequence[str]) -> None:
         """Run `argv` on the server, and raise FarmError with its output if it fails."""
         done = self.run(argv)
         if done.returncode != 0:

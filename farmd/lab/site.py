@@ -203,7 +203,7 @@ class ReferenceSite:
 
     def run(self, node: str, script: str) -> str:
         """Run a shell script on a server, and return its output. FarmError if it fails."""
-        return self._must(node, script, ["sh", "-ec", script])
+        return self._run_checked(node, script, ["sh", "-ec", script])
 
     def run_on_all(self, script: str) -> None:
         """Run the shell `script` on all servers at once. Raises FarmError if it fails on any."""
@@ -212,9 +212,9 @@ class ReferenceSite:
 
     def type_in(self, node: str, command: str) -> str:
         """Run `command` on `node` at a terminal, giving each question its default answer, and return the output."""
-        return self._must(node, command, ["script", "-qec", command, "/dev/null"], "\n" * _MOST_QUESTIONS)
+        return self._run_checked(node, command, ["script", "-qec", command, "/dev/null"], "\n" * _MOST_QUESTIONS)
 
-    def _must(self, node: str, shown: str, argv: list[str], typed: str | None = None) -> str:
+    def _run_checked(self, node: str, shown: str, argv: list[str], typed: str | None = None) -> str:
         """Run `argv` on `node` with the input `typed`, and return its output. Raises FarmError, naming `shown`, if it
         fails.
         """

@@ -58,11 +58,11 @@ class FarmCollector:
         with self._lock:
             status = self._measured(readings, "status", lambda: self._client.status().data)
             counters = self._measured(readings, "counters", lambda: self._client.counters().data)
-            totals = self._measured(readings, "events", self._count)
+            totals = self._measured(readings, "events", self._update_totals)
         others = self._client.other_statuses(status, _PEERS_S) if status else None
         return families(Scrape(status, counters, totals, tuple(readings), others), self._facts)
 
-    def _count(self) -> Totals:
+    def _update_totals(self) -> Totals:
         """Add the events since the last scrape to the totals, save those if they changed, and return them."""
         before = self._totals
         while (totals := self._totals.fold(self._events(self._totals.last_id))) is not self._totals:

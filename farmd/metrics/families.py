@@ -89,7 +89,7 @@ def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
     """Yield a Prometheus metric family for every metric that `snapshot` has a value for."""
     common = (facts.farm, facts.node)
     by_name: dict[str, GaugeMetricFamily | CounterMetricFamily] = {}
-    for name, labels, value in _everything(snapshot, facts):
+    for name, labels, value in _all_samples(snapshot, facts):
         if name not in by_name:
             spec = CATALOGUE[name]
             family = CounterMetricFamily if spec.kind is MetricType.COUNTER else GaugeMetricFamily
@@ -107,7 +107,7 @@ def families(snapshot: Scrape, facts: ExporterFacts) -> Iterator[Metric]:
         yield _histogram("farm_service_response_duration_seconds", common, WAITS_MS, responses)
 
 
-def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
+def _all_samples(snapshot: Scrape, facts: ExporterFacts) -> Samples:
     """Yield the samples of all gauges and counters that `snapshot` has data for."""
     status = snapshot.status
     yield "farm_up", (facts.role,), status is not None and _does_its_part(status, facts.role)
@@ -132,7 +132,7 @@ def _everything(snapshot: Scrape, facts: ExporterFacts) -> Samples:
     for service in snapshot.traffic:
         yield from _traffic(service)
     if snapshot.totals is not None:
-        yield from _happened(Counter(snapshot.totals.counts))
+        yield from _event_samples(Counter(snapshot.totals.counts))
 
 
 def _refusals(counters: Counters) -> Samples:
@@ -274,7 +274,7 @@ def _applications(status: FarmStatus) -> Samples:
         yield "farm_mirror_in_sync", (mirror["name"],), mirror["in_sync"]
 
 
-def _happened(counts: Counter[str]) -> Samples:
+def _event_samples(counts: Counter[str]) -> Samples:
     """Yield the samples of the counters that are made from events, given the `counts` by event type."""
     yield "farm_views_started_total", (), counts[EventType.VIEW_STARTED]
     for reason, kind in CHANGES.items():

@@ -67,7 +67,7 @@ class ApplicationRunner:
         step = f"Wait, or run `farmctl module stop --force {self._config.name}`: the service then ends as in a crash"
         return WaitReason(self._stopping[1], step)
 
-    async def carry_out(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
+    async def run_transition(self, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         """Run all steps of the transition `row`, and return the failure of a step that had to succeed, or "".
 
         `only` limits a restart to these services; empty means all. `ill` says that the application is unhealthy. With
@@ -76,7 +76,7 @@ class ApplicationRunner:
         """
         for call in row.scripts:
             try:
-                failure = await self._step(call, row, only, ill=ill)
+                failure = await self._run_transition_step(call, row, only, ill=ill)
             except FarmError as error:
                 if _is_start(call, row) and is_lack(error):
                     raise
@@ -88,13 +88,13 @@ class ApplicationRunner:
                 return failure
         return ""
 
-    async def abandon(self) -> None:
+    async def kill_application(self) -> None:
         """Kill the module's scripts, their child processes and its services, as `forcestop` does."""
         with suppress(FarmError):
             await self._scripts.group.kill()
         await asyncio.gather(*(systemd.kill(unit) for unit in self._config.own_units), return_exceptions=True)
 
-    async def prepare(self) -> None:
+    async def write_unit_overrides(self) -> None:
         """Write the systemd drop-ins with the module's settings for its services. Raises FarmError."""
         after = ""
         if self._config.mode is ModuleMode.MIRROR:
@@ -109,7 +109,7 @@ class ApplicationRunner:
             with suppress(FarmError):
                 await systemd.start(unit)
 
-    def last_will(self) -> str:
+    def emergency_stop_script(self) -> str:
         """Return a shell script that stops the application, for use when farmd no longer runs."""
         scripts, words = self._scripts, ["env", "-C", str(self._config.scripts)]
         stops = [name for name in ("stop_sec", "stop_prim", _STOP) if scripts.has(name)]
@@ -133,7 +133,7 @@ class ApplicationRunner:
             await systemd.stop(unit, self._config.guard.script_s)
         return running_units
 
-    async def _step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
+    async def _run_transition_step(self, call: ScriptCall, row: Transition, only: Sequence[str], *, ill: bool) -> str:
         """Run one script of a transition, and start or stop the services and agents that go with the script.
 
         Return the failure's text, or "" on success.
@@ -146,15 +146,15 @@ class ApplicationRunner:
                 return failure
             for unit in services:
                 await systemd.start(unit)  # No time limit but the unit's own: a recovery may take hours.
-            await self._find_data()
-        failure = await self._run(call, row, only)
+            await self._require_mirrored_workdir()
+        failure = await self._run_script(call, row, only)
         if call.name == _STOP:
             for unit in reversed(services):
                 if call.force:
                     await systemd.kill(unit)
                 else:
                     with suppress(TimedOut):  # The second stop, by force, kills the service.
-                        await self._stop(unit, ill=ill)
+                        await self._stop_service(unit, ill=ill)
             if call.force and (killed_count := await self._scripts.group.kill()):
                 self._emit(
                     "module.ended", f"had to end {counted(killed_count, 'process', 'processes')} that did not stop", ""
@@ -163,7 +163,7 @@ class ApplicationRunner:
                 failure = "; ".join(filter(None, (failure, await self._agents.stop(again=call.force))))
         return failure
 
-    async def _stop(self, unit: str, *, ill: bool) -> None:
+    async def _stop_service(self, unit: str, *, ill: bool) -> None:
         """Stop the service `unit` gracefully. Raises TimedOut if the service has to be killed."""
         guard_s = self._config.guard.script_s
         if self._config.mode is not ModuleMode.MIRROR:
@@ -180,7 +180,7 @@ class ApplicationRunner:
         finally:
             self._stopping = None
 
-    async def _find_data(self) -> None:
+    async def _require_mirrored_workdir(self) -> None:
         """Raise FarmError if the first service's working directory stays outside the replicated directory."""
         pair = self._config.pair
         if pair is None or not pair.works_in or not self._config.services:
@@ -193,7 +193,7 @@ class ApplicationRunner:
                 return
         raise WORKS_OUTSIDE_MIRROR.error(unit=unit, path=place, replicated=pair.works_in)
 
-    async def _run(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:
+    async def _run_script(self, call: ScriptCall, row: Transition, only: Sequence[str]) -> str:
         """Run the module's script `call`, if the module has it. Return the failure's text, or "" on success."""
         if not self._scripts.has(call.name):
             return ""
@@ -209,12 +209,12 @@ class ApplicationRunner:
             return f"{call.name} cannot be run: {reason(error)}"
 
 
-async def end_old_settings(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
+async def remove_old_overrides(farm_toml: Path, names: Iterable[str], modules: Iterable[ModuleConfig]) -> None:
     """Remove the systemd drop-ins of the previous version of the modules `names`, unless `modules` need them."""
-    needed = {unit for module in modules for unit in _with_settings(module)}
+    needed = {unit for module in modules for unit in _overridden_units(module)}
     for name in names:
         with suppress(FarmError):  # The module has no earlier version.
-            for unit in _with_settings(load_any(store.earlier(farm_toml, name))) - needed:
+            for unit in _overridden_units(load_any(store.previous_version(farm_toml, name))) - needed:
                 await systemd.end_override(unit)
 
 
@@ -237,7 +237,7 @@ def _overrides(config: ModuleConfig) -> dict[str, dict[str, str]]:
     return {unit: {**unit_defaults, **config.unit_settings.get(unit, {})} for unit, unit_defaults in defaults.items()}
 
 
-def _with_settings(config: ModuleConfig) -> set[str]:
+def _overridden_units(config: ModuleConfig) -> set[str]:
     """Return the names, without `.service`, of the module's units that get a systemd drop-in."""
     return {unit.removesuffix(".service") for unit in _overrides(config)}
 

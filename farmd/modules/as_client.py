@@ -8,7 +8,7 @@ from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, ModuleConfig
 
 
-def clients_check(module: ModuleConfig) -> ModuleCheck | None:
+def vip_check(module: ModuleConfig) -> ModuleCheck | None:
     """Return the module's check that targets one of its VIPs, or None if there is no such check.
 
     A check that needs an answer is preferred to a bare TCP connect.

@@ -48,7 +48,7 @@ class BackupRecord:
         """
         return replace(self, is_held=False, tries=self.tries + 1, wanted_s=int(now_s))
 
-    def is_lacking(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
+    def is_backup_due(self, settings: BackupSettings, command: str, now_s: float, utc_offset_s: float) -> bool:
         """Return whether a backup is due: none has succeeded since the last scheduled time or with `command`.
 
         A backup is also due if the last try has failed.

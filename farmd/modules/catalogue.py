@@ -160,21 +160,23 @@ class ModulePlan:
 @cache
 def entries() -> tuple[ReadyModule, ...]:
     """Return all module templates, sorted by name. They ship with farmd, so the result is cached."""
-    return tuple(_read(path) for path in sorted(_FOLDER.glob("*.toml")))
+    return tuple(_read_template(path) for path in sorted(_FOLDER.glob("*.toml")))
 
 
-async def found_here(taken: Collection[str]) -> dict[str, str]:
+async def running_template_units(taken: Collection[str]) -> dict[str, str]:
     """Map each template's name to its unit that runs on this server. Units in `taken` are left out."""
     if not systemd.present():
         return {}
     units = [unit for unit in await systemd.running() if unit not in taken]
-    unit_by_template = {entry.name: next((unit for unit in units if _fits(entry, unit)), "") for entry in entries()}
+    unit_by_template = {
+        entry.name: next((unit for unit in units if _matches_unit(entry, unit)), "") for entry in entries()
+    }
     return {name: unit for name, unit in unit_by_template.items() if unit}
 
 
 def entries_for(unit: str) -> list[ReadyModule]:
     """Return the templates whose unit patterns match `unit`."""
-    return [entry for entry in entries() if _fits(entry, unit)]
+    return [entry for entry in entries() if _matches_unit(entry, unit)]
 
 
 def without_template(units: Sequence[str]) -> list[str]:
@@ -182,37 +184,37 @@ def without_template(units: Sequence[str]) -> list[str]:
     return [unit for unit in units if all(entry.mode != ModuleMode.MIRROR for entry in entries_for(unit))]
 
 
-def _fits(entry: ReadyModule, unit: str) -> bool:
+def _matches_unit(entry: ReadyModule, unit: str) -> bool:
     """Return whether `unit` matches one of the unit patterns of the template `entry`."""
     return any(fnmatch(unit, pattern) for pattern in entry.units)
 
 
-def trial_script(services: Sequence[str]) -> str:
+def drill_script(services: Sequence[str]) -> str:
     """Return the templates' script that reads all data of one of `services` in a standby drill, or ""."""
-    return _script(services, lambda entry: entry.trial)
+    return _template_script(services, lambda entry: entry.trial)
 
 
 def checkpoint_script(services: Sequence[str]) -> str:
     """Return the templates' command that makes one of `services` flush its memory to disk, or ""."""
-    return _script(services, lambda entry: entry.checkpoint)
+    return _template_script(services, lambda entry: entry.checkpoint)
 
 
 def validation_script(services: Sequence[str]) -> str:
     """Return the templates' command that prints why one of `services` would not start again, or ""."""
-    return _script(services, lambda entry: entry.mistakes)
+    return _template_script(services, lambda entry: entry.mistakes)
 
 
 def unsynced_script(services: Sequence[str]) -> str:
     """Return the templates' command that prints why one of `services` does not sync each commit, or ""."""
-    return _script(services, lambda entry: entry.unsynced)
+    return _template_script(services, lambda entry: entry.unsynced)
 
 
 def is_database(unit: str) -> bool:
     """Return whether `unit` is a database whose protocol farmd speaks. Those recover from their log after a kill."""
-    return any(entry.speaks and _fits(entry, unit) for entry in entries())
+    return any(entry.speaks and _matches_unit(entry, unit) for entry in entries())
 
 
-def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str:
+def _template_script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str:
     """Return the script that `which` picks from the first template that matches one of `services`, or "".
 
     The script's placeholders are filled in for the matching unit.
@@ -220,12 +222,12 @@ def _script(services: Sequence[str], which: Callable[[ReadyModule], str]) -> str
     templates = (entry for entry in entries() if which(entry))
     for entry in templates:
         for unit in services:
-            if _fits(entry, unit):
-                return _filled(which(entry).replace("{functions}", entry.functions), unit)
+            if _matches_unit(entry, unit):
+                return _expand_specifiers(which(entry).replace("{functions}", entry.functions), unit)
     return ""
 
 
-def settings_of(services: Sequence[str]) -> dict[str, str]:
+def settings_digests(services: Sequence[str]) -> dict[str, str]:
     """Return a digest of each unreplicated settings file that `services` read when they start, by path.
 
     A standby of release 80bd2e1d compares them with its own.
@@ -261,21 +263,24 @@ async def plan(
     if wanted.other and not is_mirror:
         raise PEER_WITHOUT_MIRROR.error(module=name, unit=wanted.service or "UNIT", other=wanted.other, vip=wanted.vip)
     if entry.checks:
-        return _floating(entry, wanted)
+        return _floating_plan(entry, wanted)
     if not wanted.service and not entry.units:
         raise SERVICE_MISSING.error(name="--service", module=name)
     if is_mirror and not wanted.other:
         raise PEER_MISSING.error(name="--with", module=name)
     if entry.needs_image and not wanted.image:
         raise IMAGE_MISSING.error(name="--image", module=name, why=entry.needs_image)
-    unit, state = await _unit(entry, wanted.service)
+    unit, state = await _find_unit(entry, wanted.service)
     if name == ModuleMode.FARM:
         entry = next((template for template in entries_for(unit) if template.replaces_farm), entry)
     entry = entry.for_command(state.exec_start)
     notes = [entry.note] if entry.note else []
-    ports, vip = _ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
+    ports, vip = _choose_ports(entry, unit, state, wanted, notes), ip_address(wanted.vip)
     checked = [port for port in ports if port == _NAMES or port.endswith("/tcp")]
-    checks = [_spoken(vip, port, entry.speaks) if entry.speaks else await _check(vip, port, notes) for port in checked]
+    checks = [
+        _protocol_check(vip, port, entry.speaks) if entry.speaks else await _choose_check(vip, port, notes)
+        for port in checked
+    ]
     if "80/tcp" in checked:  # A check is named after its URL without the scheme.
         checks = [f'{check}\nname = "https"' if re.fullmatch(_USUAL_HTTPS, check) else check for check in checks]
     if unchecked := [port for port in ports if port not in checked and port.replace("/udp", "/tcp") not in checked]:
@@ -287,11 +292,11 @@ async def plan(
     directories: list[str] = []
     port = MIRROR_PORT
     if is_mirror:
-        directories, works_in = await _directories(entry, unit, state, wanted.directories, notes)
+        directories, works_in = await _choose_directories(entry, unit, state, wanted.directories, notes)
         notes += await discovery.container_notes(unit, directories, ports)
         # A mirror keeps its port and the order of its nodes, whoever adds it again.
         port = taken.get(unit) or next(port for port in count(free_port) if port not in taken.values())
-        pair = _pair(entry, sorted((me, wanted.other)), directories, port, wanted.image)
+        pair = _mirror_lines(entry, sorted((me, wanted.other)), directories, port, wanted.image)
         pair += [f"works_in = {json.dumps(works_in)}"] if works_in else []
         again = f"when {directories[0]} is copied into the image" if wanted.image else "some seconds later"
         notes.append(f"it is stopped on {me} when it is added, and starts again {again}")
@@ -301,8 +306,8 @@ async def plan(
             f"`systemctl disable --now {socket}` on both nodes"
             for socket in await systemd.active_relatives(unit, "TriggeredBy", ".socket")
         ]
-    text = _render(entry, unit, vip, ports, [line for line in checks if line], pair)
-    settings = _settings(entry, unit)
+    text = _render_module_toml(entry, unit, vip, ports, [line for line in checks if line], pair)
+    settings = _unit_settings(entry, unit)
     notes += [entry.settings_note] if settings and entry.settings_note else []
     start_s = entry.start_s if "ExecStart" in settings else state.start_s
     # HAProxy may stand before a database, and then logs no status.
@@ -311,7 +316,7 @@ async def plan(
     return ModulePlan(text, tuple(notes), start_s, tuple(directories), port, unit, logs, entry.name)
 
 
-def _floating(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
+def _floating_plan(entry: ReadyModule, wanted: ReadyOptions) -> ModulePlan:
     """Plan a module with a floating VIP from a template. The checks use the port that the operator named, if any."""
     port = int((wanted.ports or entry.ports)[0].partition("/")[0])
     bound = [listener.address for listener in listeners(Protocol.TCP) if listener.port == port]
@@ -336,7 +341,7 @@ async def _boot_notes(unit: str, me: str, other: str) -> list[str]:
     return [f"{note}. It enables {', '.join(siblings)} instead" if siblings else note]
 
 
-def _behind_link(path: str, state: systemd.UnitState) -> str:
+def _resolve_state_link(path: str, state: systemd.UnitState) -> str:
     """Return `path` with systemd's link to a dynamic user's state directory resolved.
 
     A server that has never run the unit lacks that link.
@@ -347,18 +352,18 @@ def _behind_link(path: str, state: systemd.UnitState) -> str:
     return str(real) if any(map(real.is_relative_to, state.state_directories)) else path
 
 
-def _ports(
+def _choose_ports(
     entry: ReadyModule, unit: str, state: systemd.UnitState, wanted: ReadyOptions, notes: list[str]
 ) -> tuple[str, ...]:
     """Return the module's ports: those that the operator named, else those the unit listens on, else the usual."""
-    groups = [state.cgroup, *_containers(state.main_pid)]
+    groups = [state.cgroup, *_child_cgroups(state.main_pid)]
     chosen = wanted.ports or _open_ports(groups, entry.only)
     loopback_ports = _open_ports(groups, entry.only, is_own=True) if entry.opened_by and not wanted.ports else ()
     if chosen:  # Another port may be open while the usual one is not: MySQL's port 33060 has a setting of its own.
         loopback_ports = tuple(port for port in loopback_ports if port in entry.ports and port not in chosen)
     if loopback_ports:
         # The unit listens on loopback only. The check at the VIP would fail on each server, and stop the module.
-        if not _settings(entry, unit):
+        if not _unit_settings(entry, unit):
             raise LISTENS_ON_LOOPBACK.error(unit=unit, setting=entry.opened_by)
         notes.append(
             f"{unit} listens only for programs on this node now. farmd will make it listen on the network, too. "
@@ -373,7 +378,7 @@ def _ports(
     return chosen
 
 
-async def _directories(
+async def _choose_directories(
     entry: ReadyModule, unit: str, state: systemd.UnitState, named: Sequence[str], notes: list[str]
 ) -> tuple[list[str], str]:
     """Return the directories to mirror for `unit`, and the directory in which it must work (or "").
@@ -384,15 +389,17 @@ async def _directories(
     packaged = [folder for folder in package.data if not datafolders.is_in_memory(folder)]
     given = await datafolders.ask("linked", *named) if named else []
     # An entry that knows where data usually are always looks for them: --directory must not leave them out.
-    discovered = await _data(entry, unit, state) if entry.usual or not given else []
-    discovered, given = ([_behind_link(folder, state) for folder in folders] for folders in (discovered, given))
+    discovered = await _find_data_directories(entry, unit, state) if entry.usual or not given else []
+    discovered, given = ([_resolve_state_link(folder, state) for folder in folders] for folders in (discovered, given))
     declared = [folder for folder in state.state_directories if not datafolders.is_in_memory(folder)]
     if not (data := discovery.outermost([*discovered, *given, *declared])):
         written = await discovery.written_folders(state.cgroup, (), entry.local)
         if hints := discovery.outermost([*packaged, *(written or ())]):
             raise DATA_NOT_CERTAIN.error(unit=unit, folders=hints)
         raise DATA_NOT_FOUND.error(unit=unit)
-    extra_folders = [folder for folder in _places(entry.also, unit) if not any(map(Path(folder).is_relative_to, data))]
+    extra_folders = [
+        folder for folder in _expand_directories(entry.also, unit) if not any(map(Path(folder).is_relative_to, data))
+    ]
     directories = [*data, *extra_folders]
     directories += await _settings_to_mirror(entry, unit, state, package.settings, directories, notes)
     written = await discovery.written_folders(state.cgroup, directories, entry.local)
@@ -400,7 +407,7 @@ async def _directories(
     return directories, discovered[0] if discovered else ""
 
 
-async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
+async def _find_data_directories(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list[str]:
     """Return the data directories that the running `unit` reveals. Raises BadRequest if the unit does not run.
 
     The first is the working directory of the unit's main process: a database changes to the directory of its data.
@@ -409,7 +416,7 @@ async def _data(entry: ReadyModule, unit: str, state: systemd.UnitState) -> list
         raise UNIT_NOT_RUNNING.error(unit=unit)
     directories: list[str] = []
     if state.main_pid:  # A unit has none if its script starts the application in a login session.
-        directories = await datafolders.ask("find", str(state.main_pid), *_places(entry.usual, unit))
+        directories = await datafolders.ask("find", str(state.main_pid), *_expand_directories(entry.usual, unit))
     return directories
 
 
@@ -436,12 +443,12 @@ async def _settings_to_mirror(
     return discovery.settings_to_mirror(unit, uid, places, directories, notes)
 
 
-def _places(paths: Sequence[str], unit: str) -> list[str]:
+def _expand_directories(paths: Sequence[str], unit: str) -> list[str]:
     """Return the local directories that match the patterns `paths`, with %i and %I filled in for `unit`."""
-    return [path for pattern in paths for path in _folders(_filled(pattern, unit))]
+    return [path for pattern in paths for path in _glob_folders(_expand_specifiers(pattern, unit))]
 
 
-def _folders(pattern: str) -> list[str]:
+def _glob_folders(pattern: str) -> list[str]:
     """Return the directories that match `pattern`, even one whose dead mirror is still mounted for farmd.
 
     That happens over a guard mount of release 80bd2e1d: see `farmd.mirror.datapath.guard_mounts`.
@@ -457,14 +464,16 @@ def _folders(pattern: str) -> list[str]:
     return [path for path in sorted(glob(pattern)) or [pattern] if is_folder(path)]
 
 
-def _filled(text: str, unit: str) -> str:
+def _expand_specifiers(text: str, unit: str) -> str:
     """Return `text` with %i and %I replaced by the instance of `unit` (behind the `@`), and %N by its name."""
     instance = unit.removesuffix(".service").partition("@")[2]
     unescaped = re.sub(r"\\x([0-9a-f]{2})", lambda escape: chr(int(escape[1], 16)), instance.replace("-", "/"))
     return text.replace("%i", instance).replace("%I", unescaped).replace("%N", unit.removesuffix(".service"))
 
 
-def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str) -> list[str]:
+def _mirror_lines(
+    entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], port: int, image: str
+) -> list[str]:
     """Return the lines of `module.toml` that configure the mirror: nodes, directories, port, image or excludes."""
     lines = [f"nodes = {json.dumps(nodes)}", f"directories = {json.dumps(directories)}"]
     lines += [] if port == MIRROR_PORT else [f"mirror_port = {port}"]
@@ -473,7 +482,7 @@ def _pair(entry: ReadyModule, nodes: Sequence[str], directories: Sequence[str], 
     return [*lines, *([f"exclude = {json.dumps(entry.exclude)}"] if entry.exclude else [])]
 
 
-def _containers(pid: int) -> Iterator[str]:
+def _child_cgroups(pid: int) -> Iterator[str]:
     """Yield the control groups of the children of process `pid`: Podman gives each container its own."""
     with suppress(OSError):
         for child in Path(f"/proc/{pid}/task/{pid}/children").read_text().split():
@@ -495,18 +504,18 @@ def _open_ports(cgroups: Sequence[str], only: Collection[str], *, is_own: bool =
     return tuple(name for name in names if not only or name in only)
 
 
-def _settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
+def _unit_settings(entry: ReadyModule, unit: str) -> Mapping[str, str]:
     """Return the template's [Service] settings for `unit`; none if they use %I and the unit has no instance."""
     return entry.settings if "@" in unit or "%I" not in "".join(entry.settings.values()) else {}
 
 
 def _instances(entry: ReadyModule) -> list[str]:
     """Return the application's instances as `VERSION-NAME`, read from the template's `instances` folder."""
-    folders = [*map(Path, _folders(f"{entry.instances}/*/*"))] if entry.instances else []
+    folders = [*map(Path, _glob_folders(f"{entry.instances}/*/*"))] if entry.instances else []
     return [f"{folder.parent.name}-{folder.name}" for folder in folders]
 
 
-async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitState]:
+async def _find_unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitState]:
     """Return the name and state of the unit to use: `service` if given, else the template's first installed unit.
 
     Raises NotFound if no such unit is installed.
@@ -524,12 +533,12 @@ async def _unit(entry: ReadyModule, service: str) -> tuple[str, systemd.UnitStat
             continue
         state = await systemd.show(unit)
         if state.load == "loaded":
-            return await _behind_wrapper(unit, state)
+            return await _resolve_wrapper_unit(unit, state)
     wanted = service or " or ".join(entry.units)
     raise UNIT_NOT_INSTALLED.error(unit=wanted)
 
 
-async def _behind_wrapper(unit: str, state: systemd.UnitState) -> tuple[str, systemd.UnitState]:
+async def _resolve_wrapper_unit(unit: str, state: systemd.UnitState) -> tuple[str, systemd.UnitState]:
     """Return the name and state of the unit that does the work, if `unit` only starts another, else of `unit`.
 
     Debian's postfix and openvpn, for example, only start their instances.
@@ -541,18 +550,18 @@ async def _behind_wrapper(unit: str, state: systemd.UnitState) -> tuple[str, sys
     return (parts[0], await systemd.show(parts[0])) if parts else (unit, state)
 
 
-def _spoken(vip: Address, port: str, speaks: str) -> str:
+def _protocol_check(vip: Address, port: str, speaks: str) -> str:
     """Return the TOML lines of a TCP check that speaks the protocol `speaks` to `vip` at `port`."""
     return f'tcp = "{at_port(vip, port.partition("/")[0])}"\nspeaks = "{speaks}"'
 
 
-async def _check(vip: Address, port: str, notes: list[str]) -> str:
+async def _choose_check(vip: Address, port: str, notes: list[str]) -> str:
     """Try the local `port`, and return the TOML of the best check for it, or "" for no check.
 
     That is a DNS query for port 53, and otherwise an HTTP request, a TLS handshake or a plain connection.
     """
     if port == _NAMES:
-        return await _name_check(vip, notes)
+        return await _dns_check(vip, notes)
     number = port.partition("/")[0]
     place = at_port(vip, number)
     for scheme, usual in (("http", ":80"), ("https", ":443")):
@@ -566,12 +575,12 @@ async def _check(vip: Address, port: str, notes: list[str]) -> str:
         async with asyncio.timeout(_POLL_S):
             await TlsCheck("127.0.0.1", int(number)).poll()
         notes.append(f"port {number} has no page at / to check, so farmd only checks its TLS handshake")
-        return _spoken(vip, port, TLS)
+        return _protocol_check(vip, port, TLS)
     notes.append(f"port {number} has no page at / to check, so farmd only checks that it accepts connections")
     return f'tcp = "{place}"'
 
 
-async def _name_check(vip: Address, notes: list[str]) -> str:
+async def _dns_check(vip: Address, notes: list[str]) -> str:
     """Return the TOML of a DNS check at `vip`, or "" if the local name server does not answer the query now.
 
     A TCP check is no substitute: it would also pass when the server hangs.
@@ -585,7 +594,7 @@ async def _name_check(vip: Address, notes: list[str]) -> str:
     return f'dns = "{_OWN_NAME}@{vip}"'
 
 
-def _render(
+def _render_module_toml(
     entry: ReadyModule, unit: str, vip: Address, ports: Sequence[str], checks: Sequence[str], pair: Sequence[str]
 ) -> str:
     """Return the text of `module.toml` for `unit`, with its VIP, rules, checks and the mirror lines `pair`."""
@@ -601,13 +610,13 @@ def _render(
         lines.append(f'affinity = "{affinity}"')
     for check in checks:
         lines += ["", "[[check]]", check]
-    if settings := _settings(entry, unit):
+    if settings := _unit_settings(entry, unit):
         lines += ["", f"[settings.{json.dumps(unit)}]"]
         lines += [f"{name} = {json.dumps(value)}" for name, value in settings.items()]
     return "\n".join(lines) + "\n"
 
 
-def _read(path: Path) -> ReadyModule:
+def _read_template(path: Path) -> ReadyModule:
     """Load a module template from its TOML file."""
     return ReadyModule(name=path.stem, **_with_tuples(tables(read_text(path), path)))
 

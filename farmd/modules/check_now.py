@@ -24,7 +24,7 @@ async def check_now(supervisors: Sequence[ModuleSupervisor], within_s: float) ->
     until_s = clock() + within_s
     while True:
         probes = (
-            _probe(supervisor, check)
+            _run_check(supervisor, check)
             for supervisor in supervisors
             if _should_run(supervisor)
             for check in _checks_of(supervisor)
@@ -47,7 +47,7 @@ def _checks_of(supervisor: ModuleSupervisor) -> list[str]:
     return supervisor.checks.deciding() or ([] if supervisor.machine.serves else [_STATE])
 
 
-async def _probe(supervisor: ModuleSupervisor, check: str) -> CheckOutcome:
+async def _run_check(supervisor: ModuleSupervisor, check: str) -> CheckOutcome:
     """Run a module's `check` once, and return its outcome. A module that does not serve reports its state."""
     name = supervisor.config.name
     try:

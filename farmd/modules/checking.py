@@ -61,7 +61,7 @@ class ModuleChecks:
 
     async def begin(self) -> None:
         """Kill the scripts of checks that a killed farmd has left running, and find the untried checks."""
-        self.untried.begin({check.resource for check in self._config.checks if self._fault(check)})
+        self.untried.begin({check.resource for check in self._config.checks if self._why_unbuildable(check)})
         await self.group.kill()
 
     def end(self) -> None:
@@ -71,7 +71,7 @@ class ModuleChecks:
         self._watches.clear()
         self._percentages.clear()
 
-    def set(self, name: str, state: ResourceState) -> None:
+    def set_resource_state(self, name: str, state: ResourceState) -> None:
         """Record the `state` that a script reports for the resource `name`."""
         if any(check.goes_on and check.resource == name for check in self._config.checks):
             # Ignore a checker that was ended: its report that the application has stopped may arrive late.
@@ -86,12 +86,12 @@ class ModuleChecks:
         """Return the current state of each resource, from its check or as a script has set it."""
         return {name: watch.state for name, (_, watch) in self._watches.items()} | self._said
 
-    def for_rules(self) -> dict[str, ResourceState]:
+    def states_for_rules(self) -> dict[str, ResourceState]:
         """Return the resource states that failover rules evaluate: an untried check counts as up."""
         untried = self.untried.resources
         return {name: ResourceState.UP if name in untried else state for name, state in self.states().items()}
 
-    def seen(self) -> dict[str, str]:
+    def last_messages(self) -> dict[str, str]:
         """Return the message of each running check's last result, by resource."""
         return {name: watch.text for name, (_, watch) in self._watches.items()}
 
@@ -100,7 +100,7 @@ class ModuleChecks:
         watches = self._watches.items()
         return {name: watch.not_run for name, (_, watch) in watches if isinstance(watch, CheckWatch) and watch.not_run}
 
-    def blind(self) -> dict[str, str]:
+    def redirect_only_checks(self) -> dict[str, str]:
         """Return the checks that decide about clients and get only an HTTP redirect, each with the redirect's URL."""
         redirects = {}
         seeing = []
@@ -127,23 +127,23 @@ class ModuleChecks:
 
         The first value is None while no check fails and some check has no result yet.
         """
-        counted = self._counted()
+        counted = self._deciding_watches()
         bad = next((watch.text for watch in counted if watch.good is False), "")
         is_known = bad or all(watch.good is not None for watch in counted)
         return (not bad if is_known else None), bad
 
     def awaits_answer(self) -> bool:
         """Return whether a check that decides about clients still waits for the application's first good answer."""
-        return any(watch.state is ResourceState.INIT and not watch.good for watch in self._counted())
+        return any(watch.state is ResourceState.INIT and not watch.good for watch in self._deciding_watches())
 
     def lacks_a_part(self) -> bool:
         """Return whether a check fails that does not query the application: a service or process is gone, say."""
         others = [watch for check, watch in self._watches.values() if check.kind not in ANSWERS]
-        return any(watch.good is False and watch in others for watch in self._counted())
+        return any(watch.good is False and watch in others for watch in self._deciding_watches())
 
     def times_out(self) -> bool:
         """Return whether a check that decides about clients has timed out."""
-        return any(isinstance(watch, CheckWatch) and watch.has_timed_out for watch in self._counted())
+        return any(isinstance(watch, CheckWatch) and watch.has_timed_out for watch in self._deciding_watches())
 
     def symptom(self, resources: Collection[str]) -> CheckSymptom:
         """Return the gravest symptom that the checks of `resources` have seen."""
@@ -153,7 +153,7 @@ class ModuleChecks:
 
     def recheck(self, *, passing: bool) -> None:
         """Rerun the checks that decide about clients now: the passing ones if `passing`, else the failing ones."""
-        for watch in self._counted():
+        for watch in self._deciding_watches():
             if isinstance(watch, CheckWatch) and watch.good is passing:
                 watch.recheck()
 
@@ -191,7 +191,7 @@ class ModuleChecks:
         self._percentages[resource] = percent
         self._on_news()
 
-    def _counted(self) -> list[CheckWatch | LoopingScript]:
+    def _deciding_watches(self) -> list[CheckWatch | LoopingScript]:
         """Return the watches of the running checks that decide about clients."""
         return [self._watches[name][1] for name in self.deciding() if name in self._watches]
 
@@ -206,14 +206,14 @@ class ModuleChecks:
         for check in self._config.checks:
             name, wanted = check.resource, phases[check.phase]
             if wanted and name not in self._watches:
-                self._watches[name] = check, self._watch(check, machine.patience if is_new else 0)
+                self._watches[name] = check, self._start_watch(check, machine.patience if is_new else 0)
             elif not wanted and name in self._watches:
                 self._watches.pop(name)[1].stop()
                 self._percentages.pop(name, None)
         if watched_before != set(self._watches):
             self._on_news()
 
-    def _fault(self, check: ModuleCheck) -> str:
+    def _why_unbuildable(self, check: ModuleCheck) -> str:
         """Return why `check` cannot be built, or "" if it can.
 
         `module add` refuses such a check, but a stored module may have one.
@@ -224,20 +224,20 @@ class ModuleChecks:
             return f"{check.target} cannot be run: the file is missing"
         return ""
 
-    def _watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
+    def _start_watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
         """Start running `check`, and return its watch. A check that cannot be built gets a watch that always fails.
 
         Never raises, because the module's commands pass through this method.
         """
-        if not (fault := self._fault(check)):
+        if not (fault := self._why_unbuildable(check)):
             try:
-                return self._built(check, patience)
+                return self._build_watch(check, patience)
             except Exception as error:
                 fault = f"the check cannot be built: {type(error).__name__}: {private(str(error))}"
         pace = PollPace(check.interval_s, check.timeout_s, rise=1, fall=1)
-        return CheckWatch(BrokenCheck(fault), pace, lambda: self._news(check.resource))
+        return CheckWatch(BrokenCheck(fault), pace, lambda: self._on_state_change(check.resource))
 
-    def _built(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
+    def _build_watch(self, check: ModuleCheck, patience: int) -> CheckWatch | LoopingScript:
         """Build and start the watch that runs `check`. `patience` multiplies the wait for the first good answer."""
         environment = self._scripts.environment
         group = ControlGroup(f"{self._group}/{check.resource.replace('/', '_')}")
@@ -246,7 +246,7 @@ class ModuleChecks:
         if check.goes_on:
             script = self._config.scripts / check.target
             argv = [str(script), self._config.name, check.resource, *check.argument_words()]
-            return LoopingScript(argv, group, environment, self._polled, first_s, was_held)
+            return LoopingScript(argv, group, environment, self._on_check_result, first_s, was_held)
         daemon = self._outside
         context = CheckContext(self._config.scripts, environment, daemon.module_state, group, daemon.reached)
         if self._agents is not None and check.kind is CheckKind.OCF:
@@ -259,21 +259,23 @@ class ModuleChecks:
         if check.sets_weight:
             probe = PercentageCheck(probe, partial(self._note_percentage, check.resource))
         pace = PollPace(check.interval_s, check.timeout_s, check.rise, check.fall, first_s, self._is_condition(check))
-        return CheckWatch(probe, pace, lambda: self._news(check.resource), subject_of(check), was_held or never_held)
+        return CheckWatch(
+            probe, pace, lambda: self._on_state_change(check.resource), subject_of(check), was_held or never_held
+        )
 
     def _is_condition(self, check: ModuleCheck) -> bool:
         """Return whether `check` decides where the module should run, instead of testing the started application."""
         is_chosen_by = self._config.floating or check.weight or check.elects or check.kind is CheckKind.COMMAND
         return check.phase is CheckPhase.BEFORE and bool(is_chosen_by)
 
-    def _news(self, resource: str) -> None:
+    def _on_state_change(self, resource: str) -> None:
         """Emit an event with the new state of the check of `resource`, and notify the module's supervisor."""
         if resource in self._watches:
             watch = self._watches[resource][1]
             self._outside.note("module.check", f"{resource} is {watch.state}: {watch.text}")
-        self._polled()
+        self._on_check_result()
 
-    def _polled(self) -> None:
+    def _on_check_result(self) -> None:
         """Mark the checks that pass as tried, and notify the module's supervisor."""
         watches = self._watches.items()
         self.untried.passed(

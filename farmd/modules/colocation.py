@@ -63,8 +63,10 @@ class Colocation:
 
         `is_chosen` says that this node is to run the follower, and `runs` that the follower's application runs here.
         """
-        self._chosen_since_s, chosen_s = _lasted(self._chosen_since_s, now_s, holds=is_chosen)
-        self._apart_since_s, apart_s = _lasted(self._apart_since_s, now_s, holds=is_chosen and bool(seen.elsewhere))
+        self._chosen_since_s, chosen_s = _track_duration(self._chosen_since_s, now_s, holds=is_chosen)
+        self._apart_since_s, apart_s = _track_duration(
+            self._apart_since_s, now_s, holds=is_chosen and bool(seen.elsewhere)
+        )
         self.goes_to = seen.elsewhere if apart_s >= MOVES_AFTER_S else ""
         is_expected = not seen.serves_here and (seen.runs_here or chosen_s < STARTS_APART_AFTER_S)
         waits = is_chosen and not runs and is_expected
@@ -74,7 +76,7 @@ class Colocation:
             self.finding = MODULES_APART(module=self._module, followed=self.followed, primary=seen.elsewhere)
 
 
-def _lasted(since_s: float | None, now_s: float, *, holds: bool) -> tuple[float | None, float]:
+def _track_duration(since_s: float | None, now_s: float, *, holds: bool) -> tuple[float | None, float]:
     """Return since when a condition has held and for how many seconds; (None, 0.0) if `holds` is False."""
     if not holds:
         return None, 0.0

@@ -51,7 +51,7 @@ class Due:
         """The resources because of which `action` is due."""
         return {name for verdict in self.verdicts if verdict.rule.action is self.action for name, _ in verdict.causes}
 
-    def why(self, action: ModuleAction) -> dict[str, object]:
+    def event_data(self, action: ModuleAction) -> dict[str, object]:
         """Return an event's data for `action`: the label of the rule that calls for it, and that rule's causes."""
         for verdict in self.verdicts:
             if verdict.rule.action is action:
@@ -69,7 +69,7 @@ def failover_rules(config: ModuleConfig) -> tuple[FailoverRule, ...]:
         return own
     taken = {rule.label for rule in own}
     weighted = {check.kind for check in config.checks if check.weight}
-    defaults = [_default(check, weighted) for check in config.checks if check.action is not ModuleAction.NONE]
+    defaults = [_default_rule(check, weighted) for check in config.checks if check.action is not ModuleAction.NONE]
     return (*own, *dict.fromkeys(rule for rule in defaults if rule.label not in taken))
 
 
@@ -88,10 +88,10 @@ def decide(rules: tuple[FailoverRule, ...], resources: Resources, texts: dict[st
         for resource, state in resources.items()
     )
     return Due(
-        waits_for=_words(waits[0], texts) if waits else "",
+        waits_for=_describe_causes(waits[0], texts) if waits else "",
         unsure=unsure,
         action=ModuleAction.NONE if strongest is None else strongest.rule.action,
-        cause="" if strongest is None else _words(strongest, texts),
+        cause="" if strongest is None else _describe_causes(strongest, texts),
         verdicts=tuple(verdicts),
     )
 
@@ -112,7 +112,7 @@ def evaluate(rules: tuple[FailoverRule, ...], resources: Resources) -> list[Rule
     return verdicts
 
 
-def _default(check: ModuleCheck, weighted: set[CheckKind]) -> FailoverRule:
+def _default_rule(check: ModuleCheck, weighted: set[CheckKind]) -> FailoverRule:
     """Return the default failover rule for `check`.
 
     Kinds in `weighted` get a rule per check: a rule for the whole class would also act on its checks with a weight,
@@ -131,7 +131,7 @@ def _class_action(kind: CheckKind) -> ModuleAction:
     return ModuleAction.STOPSTART if kind is CheckKind.ADDRESS else ModuleAction.WAIT
 
 
-def _words(verdict: RuleVerdict, texts: dict[str, str]) -> str:
+def _describe_causes(verdict: RuleVerdict, texts: dict[str, str]) -> str:
     """Return why a rule fired, as text: its checks' messages, or else its resources' states."""
     messages = [texts.get(name) or f"{name} is {state}" for name, state in verdict.causes]
     return "; ".join(messages) or f"rule {verdict.rule.label} holds"

@@ -32,7 +32,7 @@ def settings_to_mirror(
     Such a service rewrites its settings, as Redis and OpenLDAP do.
     """
     places = [place for place in outermost(places) if not _is_inside(place, directories)]
-    owned = [folder for place in places for folder in _owned(Path(place), uid)] if uid else []
+    owned = [folder for place in places for folder in _owned_folders(Path(place), uid)] if uid else []
     owned = [folder for folder in owned if not _overlaps(folder, directories)]
     notes += [f"{folder} is mirrored too, because {unit} can change its own settings" for folder in owned]
     if others := [place for place in places if place not in owned]:
@@ -43,7 +43,7 @@ def settings_to_mirror(
     return owned
 
 
-def _owned(place: Path, uid: int) -> list[str]:
+def _owned_folders(place: Path, uid: int) -> list[str]:
     """Return `place` if the user `uid` owns that folder, else its direct subfolders that the user owns."""
     with suppress(OSError):
         candidates = [place] if place.stat().st_uid == uid else sorted(place.iterdir())

@@ -35,7 +35,7 @@ class LoopCounter:
         self.in_a_row += 1
         return True
 
-    def repaired(self) -> None:
+    def record_recovery(self) -> None:
         """Record that the application is healthy again, so that all actions against that fault count as one."""
         if self.in_a_row:
             del self._at[-self.in_a_row : -1]

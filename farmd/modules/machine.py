@@ -71,7 +71,7 @@ class Transition:
     scripts: tuple[ScriptCall, ...]
 
 
-def _leave(source: ModuleState, target: ModuleState, action: str, *stops: str) -> Transition:
+def _stop_transition(source: ModuleState, target: ModuleState, action: str, *stops: str) -> Transition:
     """Build the transition that stops a running application: the scripts `stops`, first gracefully, then by force."""
     graceful = tuple(ScriptCall(name) for name in stops)
     forced = tuple(ScriptCall(name, force=True) for name in stops)
@@ -104,7 +104,7 @@ TRANSITIONS: tuple[Transition, ...] = (
         for state, starts in _STARTS.items()
     ),
     *(
-        _leave(state, ModuleState.STOP, action, *_STOPS[state])
+        _stop_transition(state, ModuleState.STOP, action, *_STOPS[state])
         for state in _STOPS
         for action in ("stop", "stopstart", "stopwait")
     ),
@@ -240,29 +240,29 @@ class ModuleMachine:
 
     def start(self) -> list[ModuleCommand]:
         """Handle a start request from an operator or at boot, and forget earlier failures."""
-        self._forgive()
+        self._reset_failures()
         self.wanted, self.failure = True, ""
         return self._advance()
 
     def stop(self) -> list[ModuleCommand]:
         """Handle an operator's stop request, and forget earlier failures."""
-        self._forgive()
+        self._reset_failures()
         self.wanted, self.failure = False, ""
         self._due = ModuleAction.NONE
         return self._advance()
 
     def command(self, action: ModuleAction) -> list[ModuleCommand]:
         """Handle an operator's `restart` or `stopstart`, and forget earlier failures."""
-        self._forgive()
-        self._take(action)
+        self._reset_failures()
+        self._schedule_action(action)
         return self._advance()
 
-    def well(self) -> None:
+    def mark_healthy(self) -> None:
         """Record that the application has passed every check, which ends its run of failures."""
-        self.loops.repaired()
+        self.loops.record_recovery()
         self.left_ill, self._in_vain = False, 0
 
-    def note_others(self, *, can: bool) -> list[ModuleCommand]:
+    def set_others_can_run(self, *, can: bool) -> list[ModuleCommand]:
         """Record whether another node could run the application now or, in mode farm, serves its clients."""
         before, self.others_can = self.others_can, can
         if can and not before:
@@ -320,11 +320,11 @@ class ModuleMachine:
             self.rests_for = f"{where}it is tried again and again: {cause}"
             action = ModuleAction.STOPSTART
         self._in_vain = min(self._in_vain + is_counted, 10)
-        self._take(action)
+        self._schedule_action(action)
         kind = ModuleEventType.HANDS_OVER if action is ModuleAction.SWAP else f"module.{action}"
         return [Report(kind, f"{_VERBS[action]}: {cause}", cause), *rest, *self._advance()]
 
-    def resources(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
+    def update_wait_cause(self, waits_for: str, now_s: float, *, unsure: bool) -> list[ModuleCommand]:
         """Record the cause for which failover rules make the application wait ("" for none), and react to a change.
 
         `unsure` is true while a check of such a rule is still `init`.
@@ -352,19 +352,19 @@ class ModuleMachine:
         if failure and row.target in RUNNING and self.wanted:
             self.readiness = Readiness.NOT_READY
             if is_lack and self.allowed:
-                return self._wait_out(failure)
+                return self._retry_after_shortage(failure)
             return self.fail(ModuleAction.STOPSTART, failure, now_s, starts=True)
         return self._advance()
 
-    def _wait_out(self, lack: str) -> list[ModuleCommand]:
+    def _retry_after_shortage(self, lack: str) -> list[ModuleCommand]:
         """Stop a start that failed because farmd lacked a resource, and start again after a growing pause."""
         self._in_vain = min(self._in_vain + 1, 10)
         self.rests_for = f"it is tried again and again: {lack}"
-        self._take(ModuleAction.STOPSTART)
+        self._schedule_action(ModuleAction.STOPSTART)
         report = Report(ModuleEventType.STOPSTART, f"{_VERBS[ModuleAction.STOPSTART]}: {lack}", lack)
         return [report, Rest(min(2.0**self._in_vain, MOST_REST_S)), *self._advance()]
 
-    def _forgive(self) -> None:
+    def _reset_failures(self) -> None:
         """Forget the application's earlier failures and end any pause, as after an operator's command."""
         self.loops.reset()
         self.left_ill, self.rests_for, self._in_vain = False, "", 0
@@ -375,7 +375,7 @@ class ModuleMachine:
         self.has_failed_too_often = kind == ModuleEventType.GAVE_UP
         return [Report(kind, text, cause)]
 
-    def _take(self, action: ModuleAction) -> None:
+    def _schedule_action(self, action: ModuleAction) -> None:
         """Make `action` the pending recovery action, unless a stronger action is already pending."""
         self._due = max(self._due, action, key=lambda candidate: candidate.strength)
 
@@ -385,28 +385,28 @@ class ModuleMachine:
             return []
         if self.state is ModuleState.STOP:
             self._due = ModuleAction.NONE
-            return self._go(ModuleState.WAIT, "start") if self.wanted else []
+            return self._begin_transition(ModuleState.WAIT, "start") if self.wanted else []
         if self.state is ModuleState.WAIT:
             self._due = ModuleAction.NONE
             if not self.wanted:
-                return self._go(ModuleState.STOP, "stop")
+                return self._begin_transition(ModuleState.STOP, "stop")
             if not self.allowed:
                 self.readiness = Readiness.NOT_READY
                 return []
             if self.waits_for or self.rests_for or self.unsure:
                 self.readiness = Readiness.NOT_READY if self.waits_for or self.rests_for else Readiness.TRANSIENT
                 return []
-            return self._go(self._running_state, "start")
+            return self._begin_transition(self._running_state, "start")
         if not self.wanted:
-            return self._go(ModuleState.STOP, "stop")
+            return self._begin_transition(ModuleState.STOP, "stop")
         if self.waits_for or self._due is ModuleAction.WAIT or not self.allowed:
-            return self._go(ModuleState.STOP, "stopwait")
+            return self._begin_transition(ModuleState.STOP, "stopwait")
         due, self._due = self._due, ModuleAction.NONE
         if due is ModuleAction.RESTART:
-            return self._go(self.state, "restart")
-        return [] if due is ModuleAction.NONE else self._go(ModuleState.STOP, "stopstart")
+            return self._begin_transition(self.state, "restart")
+        return [] if due is ModuleAction.NONE else self._begin_transition(ModuleState.STOP, "stopstart")
 
-    def _go(self, target: ModuleState, action: str) -> list[ModuleCommand]:
+    def _begin_transition(self, target: ModuleState, action: str) -> list[ModuleCommand]:
         """Begin the transition to the state `target` for `action`, and return the command that runs its scripts."""
         self.busy = _TABLE[self.state, target, action]
         self.readiness = Readiness.TRANSIENT

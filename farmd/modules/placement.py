@@ -44,7 +44,7 @@ class Placement:
     def note_health(self) -> None:
         """React to a possible change of the application's state or of its checks' results."""
 
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the state and readiness that operators see for the module, given those of its local application."""
         return state, readiness
 

@@ -48,7 +48,7 @@ class Preference:
             return STEP_DOWN
         return seen.owner_weight if seen.me in seen.owners and not self.is_sure else self.priority
 
-    def weigh(self, resources: Mapping[str, ResourceState]) -> None:
+    def update_priority(self, resources: Mapping[str, ResourceState]) -> None:
         """Recompute this node's priority from the states of the module's weighted checks.
 
         A positive weight counts while its check passes, a negative one while it fails. No answer yet is a pass.
@@ -78,7 +78,7 @@ class Preference:
             self._succeeded_s = now_s if self._succeeded_s is None else self._succeeded_s
             self.is_aside = now_s - self._succeeded_s < self._aside_s
 
-    def challenges(self, now_s: float, seen: OwnerSeen, *, is_steady: bool) -> bool:
+    def should_preempt(self, now_s: float, seen: OwnerSeen, *, is_steady: bool) -> bool:
         """Return whether this node should ask the module's owner to step down, because its own priority is higher.
 
         `is_steady` says that this node has not just recovered.

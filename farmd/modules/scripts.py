@@ -122,9 +122,9 @@ class ScriptRunner:
             timed_out = True
             await self.group.kill()
         complaint, self.complaint = self.complaint or "", None
-        return ScriptEnd(script, _status(process.wait()), time.monotonic() - began, log, timed_out, complaint)
+        return ScriptEnd(script, _shell_status(process.wait()), time.monotonic() - began, log, timed_out, complaint)
 
-    def complain(self, text: str) -> None:
+    def record_error(self, text: str) -> None:
         """Record the error that the running script reports by `safekit printe`. Ignored if no script runs."""
         if self.complaint is not None:
             self.complaint = text
@@ -182,7 +182,7 @@ class ScriptRunner:
         return sorted(self.logs.glob("userlog_*.ulog"))
 
 
-def _status(returned: int) -> int:
+def _shell_status(returned: int) -> int:
     """Convert a `Popen` return code to a shell's exit status, in which a signal is 128 plus its number."""
     return returned if returned >= 0 else 128 - returned
 

@@ -61,7 +61,7 @@ class SingleOwner:
     """When this node last had a lease. Before its first lease: when `poll` was first called."""
     _orphaned_s: float | None = None
 
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state for operators: SECOND if this node could run it, but another node is chosen."""
         stands_by = self._is_able or self.is_follower or self.is_last_resort
         if state is ModuleState.WAIT and readiness is Readiness.NOT_READY and self.why and stands_by:

@@ -53,7 +53,7 @@ class LogProof:
         secure = [visit.site for visit in answered if visit.scheme == "https"]
         deadline_s = time.monotonic() + _LINE_S
         while True:
-            states = {log: _examine(log, end) for log, end in self._ends.items()}
+            states = {log: _examine_log(log, end) for log, end in self._ends.items()}
             silent = [site for site in secure if not any(states[log].has_grown for log in site.logs + site.part_logs)]
             if not silent or time.monotonic() > deadline_s:
                 break
@@ -81,7 +81,7 @@ class LogProof:
         return list(dict.fromkeys(log.target for log in chosen)), list(dict.fromkeys(notes))
 
 
-def _examine(log: SiteLog, end: int) -> _LogState:
+def _examine_log(log: SiteLog, end: int) -> _LogState:
     """Return whether farmd can use the access `log`, and whether it has logged a good request past byte `end`."""
     if why := _why_no_file(log):
         return _LogState(why)

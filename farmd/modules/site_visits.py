@@ -103,7 +103,7 @@ class SiteVisitor:
         for site in self._sites:
             if any(site in sites for sites in self._by_port.values()):
                 visited.served.append(site)
-            visited.notes += self._unasked(site)
+            visited.notes += self._coverage_notes(site)
         visits = [SiteVisit(site, site.name, port) for port, sites in self._by_port.items() for site in sites]
         visits = list(dict.fromkeys(visit for visit in visits if visit.host or not _pattern_of(visit.site)))
         tried, left_out = visits[: 2 * _MOST_CHECKS], visits[2 * _MOST_CHECKS :]  # Half of them may only redirect.
@@ -111,7 +111,7 @@ class SiteVisitor:
             visited.notes += [note] if note else []
             visited.answered += [end] if end and end not in visited.answered else []
         named = [visit for visit in visited.answered if visit.host]  # The plain plan checks each port without a name.
-        visited.checks = [self._check(visit) for visit in named[:_MOST_CHECKS]]
+        visited.checks = [self._check_table(visit) for visit in named[:_MOST_CHECKS]]
         checked = {visit.title for visit in named[:_MOST_CHECKS]}
         titles = dict.fromkeys(visit.title for visit in named[_MOST_CHECKS:] + left_out)
         if unchecked := [title for title in titles if title not in checked]:
@@ -142,7 +142,7 @@ class SiteVisitor:
             return ip_address(listener.address) == ip_address(self._arrives_at)
         return False
 
-    def _unasked(self, site: VirtualHost) -> list[str]:
+    def _coverage_notes(self, site: VirtualHost) -> list[str]:
         """Return a note if a visit of the page / cannot check the application of `site`, else an empty list."""
         title = title_of(site)
         if not any(site in sites for sites in self._by_port.values()):
@@ -198,14 +198,14 @@ class SiteVisitor:
         by_port = sorted(_USUAL_PORTS, key=lambda scheme: _USUAL_PORTS[scheme] != visit.port)
         for scheme in [visit.scheme] if visit.scheme else by_port:
             try:
-                return replace(visit, scheme=scheme), await self._follow(replace(visit, scheme=scheme))
+                return replace(visit, scheme=scheme), await self._follow_redirects(replace(visit, scheme=scheme))
             except _PageFailed:
                 raise
             except CheckFailed as error:
                 errors.append(error)
         raise errors[0]
 
-    async def _follow(self, visit: SiteVisit) -> str:
+    async def _follow_redirects(self, visit: SiteVisit) -> str:
         """Request a site's page / and follow its redirects. Return the first URL outside the site, or "".
 
         Raises CheckFailed for an error status.
@@ -213,7 +213,7 @@ class SiteVisitor:
         origin = self._origin(visit.scheme, visit.host, visit.port)
         url = f"{origin}/"
         for _ in range(_MOST_REDIRECTS):
-            answer = await self._ask(visit, origin.partition("://")[2], url.removeprefix(origin))
+            answer = await self._get_page(visit, origin.partition("://")[2], url.removeprefix(origin))
             if not 200 <= answer.status < 400:
                 kind = CheckFailed if answer.status == 400 else _PageFailed  # That is for plain HTTP at a TLS port.
                 raise kind(f"{url.partition('://')[2]} answered {answer.status}")
@@ -227,7 +227,7 @@ class SiteVisitor:
                 return url
         return ""
 
-    async def _ask(self, visit: SiteVisit, authority: str, path: str) -> HttpAnswer:
+    async def _get_page(self, visit: SiteVisit, authority: str, path: str) -> HttpAnswer:
         """Send one GET for `path` to the local web server, with `authority` as its Host. Raises CheckFailed."""
         secure = {"ssl": tls.unchecked(), "server_hostname": visit.host or str(self._vip)}
         streams = await connect(self._asks_at, visit.port, **(secure if visit.scheme == "https" else {}))
@@ -261,7 +261,7 @@ class SiteVisitor:
         authority = f"{host}:{port}" if host else at_port(self._vip, port)
         return f"{scheme}://{authority.removesuffix(f':{_USUAL_PORTS[scheme]}')}"
 
-    def _check(self, visit: SiteVisit) -> dict[str, str]:
+    def _check_table(self, visit: SiteVisit) -> dict[str, str]:
         """Return the `[[check]]` table of an HTTP check that repeats `visit` at the VIP."""
         url = f"{self._origin(visit.scheme, '', visit.port)}/"
         return {"http": url, "host": visit.host, "name": f"{check_name_of(visit.host)}-{visit.port}"}

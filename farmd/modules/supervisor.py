@@ -107,7 +107,7 @@ class ModuleSupervisor:
             outside,
             f"{group}-checks",
             untried,
-            self._evaluate,
+            self._evaluate_rules,
             calls,
             lambda s: self.placement.was_held(s),
         )
@@ -159,7 +159,7 @@ class ModuleSupervisor:
             self.machine.failure = ""  # Else farmd might start a module again that it has given up.
             self._settle()
         else:
-            await self._take_up()
+            await self._resume_from_state()
         self.has_begun = True
         commands, self._early_commands = self._early_commands, []
         for command in commands:
@@ -169,12 +169,12 @@ class ModuleSupervisor:
     async def _prepare(self) -> None:
         """Prepare the module's scripts, unit settings, checks and OCF agents for a start."""
         self.scripts.prepare()
-        await self._application.prepare()
+        await self._application.write_unit_overrides()
         await self.checks.begin()
         await self.agents.prepare()
         self._is_prepared = True
 
-    async def _take_up(self) -> None:
+    async def _resume_from_state(self) -> None:
         """Resume from the module's state file: adopt, restart or start the application, or leave it stopped."""
         before = self._file.now
         same_boot, may_run = self._file.is_of_this_boot, self._file.may_run
@@ -250,7 +250,7 @@ class ModuleSupervisor:
         """
         machine, name = self.machine, self.config.name
         if verb == "forcestop" and not cause:
-            self._abandoning = asyncio.create_task(self._application.abandon(), name=f"end of {name}")
+            self._abandoning = asyncio.create_task(self._application.kill_application(), name=f"end of {name}")
             self._standby.kill()
             verb = "stop"
         if not self.has_begun:
@@ -278,8 +278,8 @@ class ModuleSupervisor:
         """Pause or resume the checks. Paused checks still decide where clients go, but stop no running application."""
         self._file.write(replace(self._file.now, paused=paused))
         if self.has_begun:
-            self._evaluate()
-            self._end_rest()
+            self._evaluate_rules()
+            self._retry_start()
 
     def set_rolled(self, is_rolled: bool) -> None:
         """Set whether a rolling operation is working on the application. Failed checks then restart nothing."""
@@ -291,7 +291,7 @@ class ModuleSupervisor:
         """Store the states of other nodes' resources that failover rules refer to, and evaluate the rules again."""
         if resources != self._far:
             self._far = resources
-            self._evaluate()
+            self._evaluate_rules()
 
     def reconsider(self, *, has_turn: bool) -> None:
         """Evaluate the failover rules again, after news from the placement.
@@ -299,7 +299,7 @@ class ModuleSupervisor:
         `has_turn` lets a restart begin that has been waiting for other nodes (`awaits_turn`).
         """
         if self.has_begun:
-            self._evaluate(has_turn=has_turn)
+            self._evaluate_rules(has_turn=has_turn)
 
     def after_update(self, *, is_stopped: bool) -> None:
         """Restart the checks after a package update, and the application too if the update left it stopped.
@@ -309,7 +309,7 @@ class ModuleSupervisor:
         self.checks.end()
         self._started = True
         self._execute(self.machine.command(ModuleAction.RESTART) if is_stopped and self.machine.serves else [])
-        self._end_rest()
+        self._retry_start()
 
     def set_at_boot(self, policy: BootPolicy) -> None:
         """Set whether the module starts at boot on this node. This overrides module.toml until it is changed again."""
@@ -324,7 +324,9 @@ class ModuleSupervisor:
             self._was_killed = False
         elif at_once and self.machine.runs and not self._was_killed:  # Also if an orderly stop has begun.
             self._was_killed = True
-            self._abandoning = asyncio.create_task(self._application.abandon(), name=f"end of {self.config.name}")
+            self._abandoning = asyncio.create_task(
+                self._application.kill_application(), name=f"end of {self.config.name}"
+            )
         if allowed is not self.machine.allowed:
             self._execute(self.machine.allow(allowed, at_once=at_once))
 
@@ -332,25 +334,25 @@ class ModuleSupervisor:
         """Call `on_change` whenever the application may have started or stopped."""
         self._subscribers.append(on_change)
 
-    def note_others(self, *, can: bool) -> None:
+    def set_others_can_run(self, *, can: bool) -> None:
         """Record whether another node could run the application now or, in mode farm, serves its clients."""
         if self.has_begun and can is not self.machine.others_can:
-            self._execute(self.machine.note_others(can=can))
-        self.note_standby()
+            self._execute(self.machine.set_others_can_run(can=can))
+        self.announce_standby()
 
-    def note_standby(self) -> None:
+    def announce_standby(self) -> None:
         """Run `start_second` and emit the standby event if this node has become the module's standby."""
         is_idle = self.has_begun and self.machine.busy is None
-        if is_idle and self.standing == (ModuleState.SECOND, Readiness.READY):
+        if is_idle and self.displayed_state == (ModuleState.SECOND, Readiness.READY):
             self._standby.begin()
         if self.has_begun and self.state != self._emitted_state:
             self._emitted_state = self.state
-            if self.standing[0] is ModuleState.SECOND:
+            if self.displayed_state[0] is ModuleState.SECOND:
                 self._outside.emit(ModuleEventType.STANDBY, f"is {self.state}")
 
-    def last_will(self) -> str:
+    def emergency_stop_script(self) -> str:
         """Return a shell script that stops the application when farmd no longer runs; "" if it is not running."""
-        return self._application.last_will() + self._file.unsettle_command if self.machine.runs else ""
+        return self._application.emergency_stop_script() + self._file.unsettle_command if self.machine.runs else ""
 
     async def stop_strays(self, but: Set[str] = frozenset()) -> None:
         """Stop the module's services that systemd or an operator has started though they must not run here.
@@ -378,7 +380,7 @@ class ModuleSupervisor:
     @property
     def still_answers(self) -> bool:
         """Whether all checks that ask for a restart get answers from the application, though bad ones."""
-        return self.checks.symptom(self._due().resources) is not CheckSymptom.UNKNOWN
+        return self.checks.symptom(self._due_actions().resources) is not CheckSymptom.UNKNOWN
 
     @property
     def is_follower(self) -> bool:
@@ -386,7 +388,7 @@ class ModuleSupervisor:
         electing = {check.resource for check in self.config.checks if check.elects}
         if not (electing and self.machine.waits_for):
             return False
-        return all(name in electing for verdict in self._due().verdicts for name, _ in verdict.causes)
+        return all(name in electing for verdict in self._due_actions().verdicts for name, _ in verdict.causes)
 
     @property
     def at_boot(self) -> BootPolicy:
@@ -394,11 +396,11 @@ class ModuleSupervisor:
         return BootPolicy(self._file.now.at_boot or self.config.boot)
 
     @property
-    def standing(self) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self) -> tuple[ModuleState, Readiness]:
         """The module's state and readiness on this node, as operators see them."""
         if self.wait_reason and self._early_commands:  # STOP would say that a command to stop has been carried out.
             return ModuleState.WAIT, Readiness.TRANSIENT
-        return self.placement.standing(self.machine.state, self.machine.readiness)
+        return self.placement.displayed_state(self.machine.state, self.machine.readiness)
 
     @property
     def waits_for(self) -> WaitReason:
@@ -408,17 +410,19 @@ class ModuleSupervisor:
         if self.is_paused and self.machine.rests_for:
             step = f"When its files are in order, run `farmctl module resume {self.config.name}`"
             return WaitReason("it has failed, and farmd does not start it again during the pause", step)
-        missing = self.wait_reason or (self.machine.waits_for and self._due().waits_for) or self.machine.rests_for
-        if self.standing[0] is ModuleState.SECOND and self.is_follower:
+        missing = (
+            self.wait_reason or (self.machine.waits_for and self._due_actions().waits_for) or self.machine.rests_for
+        )
+        if self.displayed_state[0] is ModuleState.SECOND and self.is_follower:
             missing = ""
-        if missing or self.standing[0] is not ModuleState.WAIT:
+        if missing or self.displayed_state[0] is not ModuleState.WAIT:
             return WaitReason(missing)
         return self.placement.wait_reason
 
     @property
     def state(self) -> str:
         """The module's state and readiness as text, such as `UP (Ready)`."""
-        state, readiness = self.standing
+        state, readiness = self.displayed_state
         return f"{state_word(state)} ({readiness})"
 
     # -- how it is done ---------------------------------------------------------------------------------------------
@@ -431,27 +435,29 @@ class ModuleSupervisor:
         for command in commands:
             match command:
                 case Report(kind, text, cause):
-                    self._outside.emit(kind, text, cause, {**(why or {}), **self._needs()})
+                    self._outside.emit(kind, text, cause, {**(why or {}), **self._dependency_data()})
                 case Rest(seconds):
                     if self._rest is not None:
                         self._rest.cancel()
                     loop = asyncio.get_running_loop()
-                    self._rest = loop.call_later(seconds, self._end_rest)
+                    self._rest = loop.call_later(seconds, self._retry_start)
                 case RunScripts(row):
                     # Clients go before the application does.
                     served = self.serving and not self._cause and self.config.mode is ModuleMode.FARM
                     served = served or (row.source in RUNNING and self.placement.is_usable)
                     self._settle()
                     rest_s = _REST_S if served and not self.serving else 0.0
-                    self._work = asyncio.create_task(self._run(row, rest_s), name=f"scripts of {self.config.name}")
+                    self._work = asyncio.create_task(
+                        self._run_transition(row, rest_s), name=f"scripts of {self.config.name}"
+                    )
         self._settle()
 
-    def _end_rest(self) -> None:
+    def _retry_start(self) -> None:
         """Retry a failed start, unless the module is paused or being updated: its files may be half restored."""
         if not (self.is_paused or self.placement.is_updated()):
             self._execute(self.machine.rested())
 
-    async def _run(self, row: object, rest_s: float) -> None:
+    async def _run_transition(self, row: object, rest_s: float) -> None:
         """Run the state machine's current transition `row` after waiting `rest_s`, and report the result to it."""
         transition = self.machine.busy
         assert transition is not None
@@ -462,13 +468,13 @@ class ModuleSupervisor:
             self._abandoning = None
             await ending
             if transition.source in RUNNING:  # A restart may have started it again meanwhile.
-                await self._application.abandon()
+                await self._application.kill_application()
         await asyncio.sleep(rest_s)
         try:
             await self._standby.end(transition.target, transition.action)
             if transition.target in RUNNING and not self._is_prepared:
                 await self._prepare()
-            failure, lacks = await self._application.carry_out(transition, only, ill=ill), False
+            failure, lacks = await self._application.run_transition(transition, only, ill=ill), False
         except Exception as error:  # A fault of ours is the module's failure, and never leaves it between two states.
             failure, lacks = f"farmd could not carry out its scripts: {type(error).__name__}: {error}", is_lack(error)
             self._outside.emit(ModuleEventType.FAILED, f"has failed: {failure}", failure)
@@ -485,12 +491,12 @@ class ModuleSupervisor:
     def _settle(self) -> None:
         """Make the checks, this node's share of clients and the state file agree with the state machine."""
         self.checks.follow(self.machine, is_new=self._started)
-        self._settle_share()
+        self._update_serving()
         self._file.follow(self.machine, self.config.services, self.since)
         for on_change in self._subscribers:
             on_change()
 
-    def _settle_share(self) -> None:
+    def _update_serving(self) -> None:
         """Give this node the module's clients once all checks pass, and take them away at the first failure."""
         self.placement.note_health()
         good, bad = self.checks.verdict()
@@ -504,35 +510,35 @@ class ModuleSupervisor:
         else:
             wanted, reason = True, "the application is healthy"
             self._cause = ""
-            self.machine.well()
+            self.machine.mark_healthy()
         if wanted is not self.serving:
             self.serving = wanted
             self._outside.serve(wanted, reason, is_commanded=not self._cause and not bad)
 
-    def _needs(self) -> dict[str, list[str]]:
+    def _dependency_data(self) -> dict[str, list[str]]:
         """Return event data that names the needed modules which are down; {} if the module checks no other module."""
         checks = [check for check in self.config.checks if check.kind is CheckKind.MODULE]
         states = self.checks.states()
         down = [check.target for check in checks if states.get(check.resource) is ResourceState.DOWN]
         return {"needs": down} if checks else {}
 
-    def _due(self) -> Due:
+    def _due_actions(self) -> Due:
         """Return the actions that the failover rules call for, given the checks' latest results."""
-        return decide(self._rules, {**self.checks.for_rules(), **self._far}, self.checks.seen())
+        return decide(self._rules, {**self.checks.states_for_rules(), **self._far}, self.checks.last_messages())
 
-    def _evaluate(self, *, has_turn: bool = False) -> None:
+    def _evaluate_rules(self, *, has_turn: bool = False) -> None:
         """Evaluate the failover rules, and begin the recovery action that is due, if any.
 
         `has_turn` lets a restart begin that has been waiting for other nodes.
         """
         self.awaits_turn = False
         if self.machine.state in RUNNING and (self.is_paused or self._is_rolled or self.placement.is_updated()):
-            self._settle_share()
+            self._update_serving()
             return
-        due = self._due()
+        due = self._due_actions()
         now_s = time.monotonic()
-        commands = self.machine.resources(due.waits_for, now_s, unsure=due.unsure)
-        why = due.why(ModuleAction.WAIT)
+        commands = self.machine.update_wait_cause(due.waits_for, now_s, unsure=due.unsure)
+        why = due.event_data(ModuleAction.WAIT)
         stays = self.config.mode is ModuleMode.FARM and is_about_answers(due, self.config.checks)
         if self.placement.is_dead and not self.machine.others_can:
             stays = False  # Left as it is, it would never serve again.
@@ -551,13 +557,13 @@ class ModuleSupervisor:
             if action is ModuleAction.SWAP and not self.placement.hand_over():
                 action = ModuleAction.STOPSTART
             self._cause = due.cause
-            why = due.why(due.action)
+            why = due.event_data(due.action)
             self._only = self._services_of(due)
             commands += self.machine.fail(action, due.cause, now_s, may_stay_ill=stays, has_turn=has_turn)
         if commands:
             self._execute(commands, why)
         else:
-            self._settle_share()
+            self._update_serving()
 
     def _services_of(self, due: Due) -> tuple[str, ...]:
         """Return the services to which the check that caused `due` limits a restart; empty means all."""

@@ -268,7 +268,7 @@ class TakeoverMachine:
             if has_left and seen.replica.connected:
                 # The mirror would wait for seconds until it takes the silence for a loss. Tell the mirror only once:
                 # a replica that answers again is alive, even if its node is not in the view.
-                return [self._direct(MirrorVerb.PEER_GONE)]
+                return [self._command_mirror(MirrorVerb.PEER_GONE)]
         elif seen.replica.connected and seen.replica.peer_serves:
             self._peer_was_there = True  # The peer may die before this newly started node is in a view with it.
         if seen.replica.role is ReplicaRole.PRIMARY:
@@ -276,14 +276,14 @@ class TakeoverMachine:
             reports = [
                 ReportPair(ModuleEventType.TAKES_OVER, "takes over", f"{self._peer} was primary, but did not serve it")
             ]
-            return [*reports * is_handed, *self._as_primary(now_s, seen)]
+            return [*reports * is_handed, *self._poll_as_primary(now_s, seen)]
         self._in_sync_since_s = self._no_lease_since_s = None
         self._handing = False
         if seen.runs:
             # End the application first: it could open files by name that the next promotion mounts.
             self._wait(WaitReason("its application ends: this node is not primary any more"))
             return [AllowApplication(False, at_once=True)]
-        return self._as_other(now_s, seen)
+        return self._poll_as_standby(now_s, seen)
 
     def answered(self, now_s: float, refusal: WaitReason | None = None) -> list[PairCommand]:
         """Record the mirror's answer to the last command: success, or a `refusal`. Return any event to emit."""
@@ -312,7 +312,7 @@ class TakeoverMachine:
         may_not = self._refusal.remedy if self._refusal else self._reason_to_wait(seen)
         return is_alone and seen.replica.role is ReplicaRole.IDLE and bool(may_not)
 
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state for operators, given that of its local application. PRIM means in sync."""
         is_primary = self.state in (PairState.ALONE, PairState.FENCED, PairState.HANDING)
         if state is ModuleState.PRIM and is_primary and self._in_sync_since_s is None:
@@ -325,10 +325,10 @@ class TakeoverMachine:
 
     # ---- the primary ----
 
-    def _as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    def _poll_as_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Return the commands for a node whose replica is primary: serve, wait for a lease, or hand over."""
         self._nobody_since_s = None
-        self._note_sync(now_s, seen)
+        self._track_failback(now_s, seen)
         should_leave = seen.drained or seen.is_cut_off or seen.follows or seen.replica.is_full or not seen.wanted
         if not (should_leave and seen.peer_in_view):
             self._went = False
@@ -337,11 +337,14 @@ class TakeoverMachine:
         if not self._handing and not self._went and (why := self._why_to_leave(seen)):
             self._handing = True
             if self._refusal is None:
-                return [ReportPair(ModuleEventType.HANDS_OVER, f"goes to {self._peer}", why), *self._leave(now_s, seen)]
+                return [
+                    ReportPair(ModuleEventType.HANDS_OVER, f"goes to {self._peer}", why),
+                    *self._continue_handover(now_s, seen),
+                ]
         if seen.wanted and not seen.replica.in_sync:
             self._handing = False  # The other node was lost meanwhile, so the module stays here.
         if self._handing or not seen.wanted:
-            return self._leave(now_s, seen)
+            return self._continue_handover(now_s, seen)
         if not seen.in_view:
             return self._without_lease(now_s)
         self._no_lease_since_s = None
@@ -369,7 +372,7 @@ class TakeoverMachine:
             return f"it follows module {seen.follows}"
         return "its node's disk has no room left" if seen.replica.is_full else ""
 
-    def _note_sync(self, now_s: float, seen: PairSeen) -> None:
+    def _track_failback(self, now_s: float, seen: PairSeen) -> None:
         """Track how long the replicas have been in sync, and hand over to the default primary after `RETURN_S`."""
         if not seen.peer_in_view:
             self._gave_back = False  # The default primary had failed.
@@ -377,13 +380,13 @@ class TakeoverMachine:
             self._in_sync_since_s = None
         elif self._in_sync_since_s is None:
             self._in_sync_since_s = now_s
-        elif _is_unfit_there(seen):
+        elif _is_peer_unfit(seen):
             return
         elif self._peer_is_default and not self._gave_back and seen.in_view and seen.peer_in_view:
             self._gave_back = now_s - self._in_sync_since_s >= RETURN_S  # Only once: the peer may not want it.
             self._handing |= self._gave_back
 
-    def _leave(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    def _continue_handover(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Return the next commands of a handover: stop the application, then swap or demote the replica."""
         self.state, self.why = PairState.HANDING, f"it is handed over to {self._peer}"
         if seen.runs:
@@ -391,11 +394,11 @@ class TakeoverMachine:
         if not seen.replica.in_sync or now_s < self._retry_at_s:
             return []  # This replica stays primary until the other replica has all data: else that one could not serve.
         is_unwanted_there = not seen.wanted and (self._went or not seen.peer_wanted)  # Swaps would never end.
-        return [self._direct(MirrorVerb.DEMOTE if is_unwanted_there else MirrorVerb.SWAP)]
+        return [self._command_mirror(MirrorVerb.DEMOTE if is_unwanted_there else MirrorVerb.SWAP)]
 
     # ---- the node that is not primary ----
 
-    def _as_other(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
+    def _poll_as_standby(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Return the commands for a node whose replica is not primary: stand by, wait, or take over."""
         replica = seen.replica
         if replica.role is ReplicaRole.AWAY:
@@ -423,7 +426,7 @@ class TakeoverMachine:
             [] if self._refusal else [ReportPair(ModuleEventType.TAKES_OVER, "takes over", reason)]
         )
         self.state, self.why = PairState.TAKING, reason
-        return [*reports, self._direct(MirrorVerb.PROMOTE)]
+        return [*reports, self._command_mirror(MirrorVerb.PROMOTE)]
 
     def _ask_a_fenced_primary(self, now_s: float, seen: PairSeen) -> list[PairCommand]:
         """Ask the primary to hand over if its engine hangs while its replica goes on, or if its farmd was stopped."""
@@ -479,7 +482,7 @@ class TakeoverMachine:
         """Enter the state WAIT, and record `wait_reason` as its cause."""
         self.state, self.why, self._remedy = PairState.WAIT, wait_reason.why, wait_reason.remedy
 
-    def _direct(self, verb: MirrorVerb) -> DirectMirror:
+    def _command_mirror(self, verb: MirrorVerb) -> DirectMirror:
         """Return the command that sends `verb` to the mirror's agent, and record that its answer is pending."""
         self._asked = verb
         return DirectMirror(verb)
@@ -487,10 +490,10 @@ class TakeoverMachine:
 
 def can_hand_over(seen: PairSeen) -> bool:
     """Return whether the other node could take the module over from this primary now."""
-    return seen.replica.in_sync and seen.in_view and seen.peer_in_view and not _is_unfit_there(seen)
+    return seen.replica.in_sync and seen.in_view and seen.peer_in_view and not _is_peer_unfit(seen)
 
 
-def _is_unfit_there(seen: PairSeen) -> bool:
+def _is_peer_unfit(seen: PairSeen) -> bool:
     """Return whether the other node is unfit to run the module: full, drained, unable or unwilling to serve."""
     return seen.replica.peer_is_full or seen.replica.peer_cannot_serve or seen.peer_drained or not seen.peer_wanted
 

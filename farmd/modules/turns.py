@@ -43,7 +43,7 @@ class RestartTurns:
         self._expected: frozenset[NodeId] = frozenset()
         """The nodes that serve if the claim succeeds."""
 
-    def see(self, now_s: float, serving: frozenset[NodeId], out: frozenset[NodeId]) -> None:
+    def record_view(self, now_s: float, serving: frozenset[NodeId], out: frozenset[NodeId]) -> None:
         """Record which nodes the current view gives new clients (`serving`), and which are unavailable (`out`)."""
         if serving != self._serving:
             self._serving = serving
@@ -56,21 +56,21 @@ class RestartTurns:
         `is_due` says that a restart is wanted, and `hangs` that the application gives no answer at all.
         """
         if not is_due:
-            return self._end(Turn.WAIT)
+            return self._clear_claim(Turn.WAIT)
         if self._claimed_s is not None:
             if self._serving == self._expected:
-                return self._end(Turn.RESTART)
+                return self._clear_claim(Turn.RESTART)
             if self._serving - {self._me} != self._expected:
-                return self._end(Turn.WAIT)
+                return self._clear_claim(Turn.WAIT)
             if now_s - self._claimed_s < _CLAIM_S:
                 return Turn.CLAIM
-            return self._end(Turn.RESTART if hangs else Turn.WAIT)
+            return self._clear_claim(Turn.RESTART if hangs else Turn.WAIT)
         if self._due_s is None:
             self._due_s = now_s
         if now_s < self._earliest_s(self._due_s, hangs=hangs):
             return Turn.WAIT
         if self._serving == {self._me}:
-            return self._end(Turn.RESTART) if hangs else Turn.WAIT
+            return self._clear_claim(Turn.RESTART) if hangs else Turn.WAIT
         self._claimed_s = now_s
         self._expected = self._serving - {self._me}
         return Turn.CLAIM
@@ -83,7 +83,7 @@ class RestartTurns:
         free_s = max(due_s, self._moved_s, *(since_s + patience_s for since_s in self._out_since_s.values()))
         return free_s + _STAGGER_S * (sorted(self._serving).index(self._me) + 0.5)
 
-    def _end(self, turn: Turn) -> Turn:
+    def _clear_claim(self, turn: Turn) -> Turn:
         """Forget the pending restart and its claim, and return `turn`."""
         self._due_s = None
         self._claimed_s = None

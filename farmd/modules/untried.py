@@ -38,7 +38,7 @@ class UntriedChecks:
         """
         config, before = self._config, self._file.now
         self._digests = {
-            check.resource: _digest(check, config)
+            check.resource: _check_digest(check, config)
             for check in config.checks
             # These are the application.
             if not (check.kind is CheckKind.SERVICE and check.target in config.services)
@@ -50,7 +50,7 @@ class UntriedChecks:
         watching = {check.resource for check in passive if check.certificate_s is not None}
         untried = set()
         for check in config.checks:  # Release 43bfc5d9 knew a check without `name` by its full name.
-            former = _digest(replace(check, name=full_name(check.kind, check.target)), config)
+            former = _check_digest(replace(check, name=full_name(check.kind, check.target)), config)
             if former in known and check.resource in self._digests:
                 known = {self._digests[check.resource]: known[former], **known}
         for name, digest in self._digests.items():
@@ -60,14 +60,14 @@ class UntriedChecks:
             untried -= {check.resource for check in config.checks if check.phase is CheckPhase.BEFORE}
         if before.wanted:
             untried |= broken & {check.resource for check in config.checks if check.phase is CheckPhase.RUNNING}
-        self._keep(frozenset(untried))
+        self._store_untried(frozenset(untried))
 
     def passed(self, resources: Set[str]) -> None:
         """Mark the checks of `resources`, which pass now, as tried."""
         if self.resources & resources:
-            self._keep(self.resources - resources)
+            self._store_untried(self.resources - resources)
 
-    def _keep(self, resources: frozenset[str]) -> None:
+    def _store_untried(self, resources: frozenset[str]) -> None:
         """Set `resources` as the untried checks, and save that in the module's state file."""
         self.resources = resources
         checks = {digest: name not in resources for name, digest in self._digests.items()}
@@ -75,7 +75,7 @@ class UntriedChecks:
             self._file.write(replace(self._file.now, checks=checks))
 
 
-def _digest(check: ModuleCheck, config: ModuleConfig) -> str:
+def _check_digest(check: ModuleCheck, config: ModuleConfig) -> str:
     """Return a digest of a check's settings and script, by which a changed check is recognized.
 
     Defaults are left out, so that a version of farmd with one more setting finds the same digest.

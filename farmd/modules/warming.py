@@ -29,20 +29,22 @@ async def keep_warm(services: Sequence[str], is_standby: Callable[[], bool]) -> 
     while True:
         if is_standby():
             with suppress(FarmError, OSError):  # To ask for the units each time keeps systemctl in memory, too.
-                await asyncio.to_thread(_read, await _files(services))
+                await asyncio.to_thread(_load_into_cache, await _program_files(services))
         await asyncio.sleep(_AGAIN_S if is_standby() else _POLL_S)
 
 
-async def _files(services: Sequence[str]) -> set[str]:
+async def _program_files(services: Sequence[str]) -> set[str]:
     """Return the paths of the root-owned programs that `services` run, and of the libraries that those load."""
     programs = [program for unit in services for program in await systemd.programs(unit)]
-    paths = await asyncio.to_thread(lambda: {real for real in map(os.path.realpath, programs) if _is_roots(real)})
+    paths = await asyncio.to_thread(
+        lambda: {real for real in map(os.path.realpath, programs) if _only_root_can_change(real)}
+    )
     for program in sorted(paths):
         paths |= set(_LIBRARY.findall((await command.run(["ldd", program], "Install libc-bin")).output))
     return paths
 
 
-def _is_roots(path: str) -> bool:
+def _only_root_can_change(path: str) -> bool:
     """Return whether only root can change or replace the file `path`.
 
     `ldd` runs as root, and a program can make it run any code.
@@ -53,7 +55,7 @@ def _is_roots(path: str) -> bool:
     return False
 
 
-def _read(files: Iterable[str]) -> None:
+def _load_into_cache(files: Iterable[str]) -> None:
     """Read `files` to their ends, so that they are in the page cache. Unreadable files are skipped."""
     buffer = bytearray(1 << 20)
     for name in files:

@@ -84,7 +84,7 @@ async def _prove_sites(
     """Visit each site once, and add to `proposal` the checks, logs and roots of those that the VIP's clients reach."""
     vip, outline = planned.vips[0], survey.outline
     ports = [rule.ports[0] for rule in planned.rules if rule.protocol is Protocol.TCP]
-    arrives_at = config.reached(str(vip))
+    arrives_at = config.local_address_for(str(vip))
     # Loopback only if need be: a site may admit it, and refuse the address that the check will come from.
     node_addresses = (str(address) for address in config.me.addresses if address.version == vip.version)
     asks_at = arrives_at if vip in config.vips else next(node_addresses, "localhost")

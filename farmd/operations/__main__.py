@@ -21,7 +21,7 @@ from farmd.base.phrases import paragraph
 from farmd.findings.catalogue import kinds_by_code
 from farmd.model.rolling import START_S, ReleaseOrder
 from farmd.operations.clients import Clients
-from farmd.operations.deploy import carry_out
+from farmd.operations.deploy import run_release_order
 from farmd.operations.members import remove_member
 from farmd.operations.module_roll import restart_in_turn
 from farmd.operations.patch import patch
@@ -83,7 +83,7 @@ def _operation(given: argparse.Namespace) -> Steps[None]:
     if given.operation == "release":
         os.environ["SUDO_USER"] = given.by  # The client names it to farmd, for the history.
         _interrupt_when(cancel_file(given.steps))
-        return carry_out(cluster, ReleaseOrder(**json.loads(given.order)))
+        return run_release_order(cluster, ReleaseOrder(**json.loads(given.order)))
     if given.operation == "patch":
         kinds_by_code()  # An error needs the catalogue, and the patch may replace its files under this process.
         return patch(cluster, given.folder)

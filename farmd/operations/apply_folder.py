@@ -119,14 +119,16 @@ class _FolderRun:
         """Have all nodes check the staged files, and show the difference and what applying it disturbs."""
         parts = []
         if staged.files != now.files:
-            compare = partial(change.patient_client(self._cluster).compare_configuration, **_wanted(now, staged))
+            compare = partial(
+                change.patient_client(self._cluster).compare_configuration, **_change_arguments(now, staged)
+            )
             notes = [self._examine_mirror(name, pair) for name, pair in _new_mirrors(now, staged).items()]
             parts = [compare(ask_all=not self._order.alone).data["difference"], *notes]
         if staged.later and self._order.is_dry_run:
             parts.append(f"Then farmd plans and adds {listed(staged.later)}, which this dry run cannot check")
         if is_shown and (difference := "\n\n".join(filter(None, parts))):
             yield from warnings_of("files", staged.remarks)
-            yield self._note(difference)
+            yield self._record_difference(difference)
 
     def _examine_mirror(self, name: str, pair: PairConfig) -> str:
         """Return a note on what starting the new mirror `name` does to both nodes.
@@ -143,7 +145,7 @@ class _FolderRun:
             note += f". It makes no backup until its data are in place and you run `farmctl recover --restored {name}`"
         return note
 
-    def _note(self, difference: str) -> Progress:
+    def _record_difference(self, difference: str) -> Progress:
         """Record `difference` for the final result, and return it as a step of progress."""
         self._differences.append(difference)
         return Progress("difference", difference, kind="result")
@@ -170,10 +172,10 @@ class _FolderRun:
         for module in changed:
             self._operator.offer_module_ports(staged.config.path, module.name)
         options = {"confirm_s": self._order.confirm_s, "alone": self._order.alone, "first_primaries": firsts}
-        for step in change.apply(self._cluster, shows_difference=False, **_wanted(now, staged), **options):
+        for step in change.apply(self._cluster, shows_difference=False, **_change_arguments(now, staged), **options):
             self._revision = step.values.get("revision", self._revision)
             if step.step != "in-force":
-                yield _plain(step)
+                yield _without_result(step)
             elif self._order.confirm_s:
                 self._in_force = step.text  # It says how long is left.
         for name, first in firsts.items():
@@ -217,7 +219,7 @@ class _FolderRun:
         yield from wait(knows_all, 0 if self._order.is_dry_run else _ANSWER_S)
         paths = [path for path in wanted if path not in states or states[path]["state"] == "unpublished"]
         if paths:
-            yield self._note(f"{node} publishes the first version of {listed(paths)}")
+            yield self._record_difference(f"{node} publishes the first version of {listed(paths)}")
         if paths and not self._order.is_dry_run:
             yield from _as_progress(sync(publisher, "publish", paths, accept=list(self._order.accept)))
 
@@ -237,7 +239,7 @@ class _FolderRun:
         return retry(call, _ANSWER_S, is_restarting, _AGAIN_S)
 
 
-def _wanted(now: InForce, staged: StagedFolder) -> dict[str, Any]:
+def _change_arguments(now: InForce, staged: StagedFolder) -> dict[str, Any]:
     """Return the arguments of `Client.change_configuration` that put the staged files in force."""
     return {"farm_toml": staged.files.farm_toml, "modules": staged.files.encode()["modules"], "based_on": now.revision}
 
@@ -251,9 +253,9 @@ def _new_mirrors(now: InForce, staged: StagedFolder) -> dict[str, PairConfig]:
 def _as_progress(steps: Steps[object]) -> Steps[None]:
     """Yield the `steps` of a nested operation as plain progress, so that they do not end the outer operation."""
     for step in steps:
-        yield _plain(step)
+        yield _without_result(step)
 
 
-def _plain(step: Progress) -> Progress:
+def _without_result(step: Progress) -> Progress:
     """Return `step` as plain progress: without its outcome and answer, and not marked as a result."""
     return replace(step, outcome="", answer=None, kind="progress" if step.kind == "result" else step.kind)

@@ -76,7 +76,7 @@ class _Unpacker:
         names: list[PurePosixPath] = []
         size = 0
         for count, entry in enumerate(entries, 1):
-            name = _inside(entry.name)
+            name = _safe_entry_path(entry.name)
             size += entry.size
             if count > MOST_ENTRIES or size > MOST_BYTES:
                 cause = f"it holds more than {in_bytes(MOST_BYTES)} or {MOST_ENTRIES:,} files"
@@ -84,13 +84,13 @@ class _Unpacker:
             first_piece = read_piece(entry.contents) if entry.contents else b""
             if not _is_added_by_macos(name, first_piece):
                 names.append(name)
-                self._make(entry, name, first_piece)
+                self._extract_entry(entry, name, first_piece)
         for name, mode in self._folders.items():
             (self._top / name).chmod(mode | 0o700)
         is_wrapped = names and names[0] in self._folders and all(name.is_relative_to(names[0]) for name in names)
         return "/".join(names[0].parts) if is_wrapped else ""
 
-    def _make(self, entry: ArchiveEntry, name: PurePosixPath, piece: bytes) -> None:
+    def _extract_entry(self, entry: ArchiveEntry, name: PurePosixPath, piece: bytes) -> None:
         """Create the folder, link or file for `entry` at the path `name`. `piece` is its first, already read data."""
         for folder in reversed(name.parents):
             self._make_folder(folder, name)
@@ -99,7 +99,7 @@ class _Unpacker:
             self._make_folder(name, name)
             self._folders[name] = entry.mode & _MODE
             return
-        original = _inside(entry.link) if entry.kind is ArchivedKind.HARD_LINK else None
+        original = _safe_entry_path(entry.link) if entry.kind is ArchivedKind.HARD_LINK else None
         if original == name and name in self._files:
             return  # tar was given this file twice.
         if name in self._folders:
@@ -129,7 +129,7 @@ class _Unpacker:
         self._folders[folder] = 0o755
 
 
-def _inside(text: str) -> PurePosixPath:
+def _safe_entry_path(text: str) -> PurePosixPath:
     """Return an archive entry's name as a relative path. Raises FarmError if it leads out of the archive."""
     name = PurePosixPath(text)
     if name.is_absolute() or ".." in name.parts or "\0" in text:

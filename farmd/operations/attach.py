@@ -26,7 +26,7 @@ def begin(cluster: Clients, order: ReleaseOrder) -> str:
     return cluster.patient(_BEGIN_S).client().begin_deployment(**asdict(order)).data["deployment"]
 
 
-def in_turn_if_needed(cluster: Clients, order: ReleaseOrder, *, scan: bool = False) -> Steps[None]:
+def publish_or_roll_back(cluster: Clients, order: ReleaseOrder, *, scan: bool = False) -> Steps[None]:
     """Publish or roll back shared paths: node by node if the sync agent asks for that, else on all nodes at once."""
     wanted: dict[str, Any] = {"version": order.version, "note": order.note, "accept": order.accept, "scan": scan}
     try:

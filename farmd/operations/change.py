@@ -47,7 +47,7 @@ def apply(cluster: Clients, *, shows_difference: bool = True, **wanted: Any) -> 
     if confirm_s := wanted.get("confirm_s"):
         achieved = f"revision {revision} is taken back soon unless you run `farmctl cluster confirm`"
         yield from wait_for_voters(cluster, achieved, confirm_s / 4)  # Leave most of the time for the confirmation.
-        text = _fate((yield from wait_in_force(cluster, revision)), revision)
+        text = _describe_outcome((yield from wait_in_force(cluster, revision)), revision)
     else:
         yield from wait_for_voters(cluster, f"the nodes use revision {revision}")
         text = "in force" if difference else ""
@@ -119,7 +119,7 @@ def _has_reloaded(client: Client) -> Steps[bool]:
 
 def patient_client(cluster: Clients) -> Client:
     """Return a client of farmd whose timeout is long enough for all nodes to check a configuration."""
-    return cluster.patient(_CHECK_S * _slack()).client()
+    return cluster.patient(_CHECK_S * _timing_slack()).client()
 
 
 def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
@@ -138,7 +138,7 @@ def wait_in_force(cluster: Clients, made: int) -> Steps[Mapping[str, Any]]:
         no_quorum = ": this node has no majority of the voters; `farmctl status` says what to do"
         return no_quorum if _remedy_for_quorum(cluster) else ""
 
-    within_s = _IN_FORCE_S * _slack()
+    within_s = _IN_FORCE_S * _timing_slack()
     if not (yield from wait(is_settled, within_s, what=f"revision {made} to come into force", why=why)):
         raise not_in_force(cluster, made, within_s)
     return now
@@ -195,7 +195,7 @@ def _before_last_change(now: Mapping[str, Any]) -> int:
     return max(0, number - (2 if is_confirmation(newest) else 1))
 
 
-def _slack() -> int:
+def _timing_slack() -> int:
     """Return the factor by which this node's timing stretches waits; 1 if farm.toml cannot be read.
 
     The factor comes from the file, because farmd may be restarting.
@@ -234,17 +234,17 @@ def _submit(client: Client, wanted: Mapping[str, Any]) -> Answer[dict[str, Any]]
     return replace(answer, data=answer.data | {"text": text, "difference": changes})
 
 
-def _fate(now: Mapping[str, Any], made: int) -> str:
+def _describe_outcome(now: Mapping[str, Any], made: int) -> str:
     """Return a text on the outcome of revision `made`, with the time left to confirm it. `now` is farmd's answer."""
     if (newest := now["revision"])["number"] > made:
         return f"revision {newest['number']} has followed it already: {newest['why']}"
     if not newest["confirm_s"]:
         return "nothing that the nodes share has changed, so there is nothing to confirm"
     left_s = now["confirm_left_s"]
-    return f"in force; {_undoing(now['kept_by_undo'], max(0, math.floor(left_s or 0)))}"
+    return f"in force; {_describe_pending_undo(now['kept_by_undo'], max(0, math.floor(left_s or 0)))}"
 
 
-def _undoing(kept: Sequence[str], left_s: int) -> str:
+def _describe_pending_undo(kept: Sequence[str], left_s: int) -> str:
     """Return a text on what farmd undoes in `left_s` unless confirmed. `kept` are files not restored in full."""
     from farmd.revisions.files import FARM_TOML, KEYS
 

@@ -116,7 +116,7 @@ def stage_folder(folder: Path, now: InForce, staging: Path, plan: PlanModule, *,
         text = portable.for_cluster(written, text)
     (staging / FARM_TOML).write_text(with_own(text, read_text(now.config.path)))
     cluster_files.write_modules(now.files.modules, staging)
-    sources = _sources(folder / MODULES)
+    sources = _module_sources(folder / MODULES)
     existing = {module.name: module for module in now.config.modules}
     lacking = sorted(existing.keys() - sources.keys())
     for name in lacking if prunes else ():
@@ -158,7 +158,7 @@ def _modules_in(modules: Path) -> list[Path]:
     return [path for path in sorted(modules.glob("[!.]*")) if path.is_dir() or path.suffix == PACKAGE_SUFFIX]
 
 
-def _sources(modules: Path) -> dict[str, Path]:
+def _module_sources(modules: Path) -> dict[str, Path]:
     """Map each module's name to its folder or package in `modules`. Raises FarmError for an invalid name."""
     sources = {}
     for path in _modules_in(modules):

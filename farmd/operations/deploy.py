@@ -57,7 +57,7 @@ def _resembles(source: str, directory: str) -> bool:
         return False
 
 
-def carry_out(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
+def run_release_order(cluster: Clients, order: ReleaseOrder) -> Steps[None]:
     """Deploy, publish or roll back shared paths node by node, as `order` says. A failure undoes it on all nodes."""
     pace = RollPace(order.check_timeout_seconds, order.within_seconds, order.force)
     noun = _NOUNS[order.action]
@@ -122,9 +122,9 @@ class _Rollout:
             if len(serving) < 2:
                 raise rolling.CANARY_ALONE.error()
             nodes.sort(key=lambda node: node not in serving)
-            self._measure()  # It is refused where farmd sees no traffic.
+            self._start_measuring()  # It is refused where farmd sees no traffic.
         try:
-            yield from self._roll.each(nodes, self._take_turn)
+            yield from self._roll.for_each_node(nodes, self._switch_node)
         except (FarmError, KeyboardInterrupt) as error:
             self.is_rejected = bool(self._out)
             with uninterrupted():
@@ -141,7 +141,7 @@ class _Rollout:
         with uninterrupted():
             yield from self._release.commit()
 
-    def _take_turn(self, node: str) -> Steps[None]:
+    def _switch_node(self, node: str) -> Steps[None]:
         """Drain `node`, switch it to the release, check it, run the canary if one is due, and undrain it."""
         self._draining = node
         yield from self._roll.take_out(
@@ -156,7 +156,7 @@ class _Rollout:
         checks = yield from self._check(node)
         self._out = ""
         if self._owes_canary:
-            yield from self._try(node)
+            yield from self._run_canary(node)
             self._owes_canary = False
         yield from self._roll.give_back(node)
         self._is_proven |= bool(checks and well_served(self._leases.state(node)))
@@ -180,13 +180,13 @@ class _Rollout:
             yield Progress("unchecked", f"no check on {node} has passed with the release", node, kind="warning")
         return checks
 
-    def _measure(self) -> None:
+    def _start_measuring(self) -> None:
         """Have all nodes begin to measure their requests, for the comparison with the canary."""
         for node in self._leases.held:
             with suppress(NodeGone):
                 self._leases.steer(node, "measure")
 
-    def _try(self, node: str) -> Steps[None]:
+    def _run_canary(self, node: str) -> Steps[None]:
         """Give `node` a small share of the clients for the canary period, and raise FarmError if they fare badly.
 
         Failed requests end the canary at once, and slow ones count at its end.
@@ -205,7 +205,7 @@ class _Rollout:
             return False
 
         percent, seconds = self._order.canary_percent, self._order.canary_seconds
-        self._measure()
+        self._start_measuring()
         yield from self._roll.give_back(node, percent)
         yield Progress("canary", f"{node}: gets {percent} % of the clients for {seconds} s", node)
         yield from wait(watch, seconds, what=f"the canary {node}", every_s=_JUDGE_S, ignores=())

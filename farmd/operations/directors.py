@@ -23,15 +23,15 @@ def stop_directors(survey: VipSurvey, command: str) -> Steps[None]:
 
     Without a `command`, the operator is asked to stop them.
     """
-    yield from _switch(survey, "stop", command, lambda resolved: not resolved)
+    yield from _switch_directors(survey, "stop", command, lambda resolved: not resolved)
 
 
 def start_directors(survey: VipSurvey, command: str) -> Steps[None]:
     """Start the LVS directors by `command`, or ask the operator to, and wait until a host answers for the VIPs."""
-    yield from _switch(survey, "start", command, bool)
+    yield from _switch_directors(survey, "start", command, bool)
 
 
-def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[str]], bool]) -> Steps[None]:
+def _switch_directors(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[str]], bool]) -> Steps[None]:
     """Have the directors `verb` ("start" or "stop"), and wait until `is_done` accepts the VIPs that answer ARP."""
 
     def has_happened() -> Steps[bool]:
@@ -40,7 +40,7 @@ def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[s
 
     if command:
         yield Progress("directors", f"running --{verb}-command for the directors")
-        if failure := (yield from slow_call(lambda: _run(command), f"--{verb}-command")):
+        if failure := (yield from slow_call(lambda: _run_shell(command), f"--{verb}-command")):
             raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=failure)
     else:
         first = "backups" if verb == "stop" else "master"
@@ -50,7 +50,7 @@ def _switch(survey: VipSurvey, verb: str, command: str, is_done: Callable[[set[s
         raise DIRECTORS_NOT_SWITCHED.error(verb=verb, cause=cause)
 
 
-def _run(command: str) -> str:
+def _run_shell(command: str) -> str:
     """Run the shell `command`, and return why it has failed, or ""."""
     try:
         return programs.run(["/bin/sh", "-c", command], _COMMAND_S).failure

@@ -85,13 +85,16 @@ def drain_node(
 ) -> Steps[None]:
     """Drain `node`. With `waits`, wait until it has no connections and other nodes serve its groups."""
     client = cluster.client()
-    groups = _served(client, by=node) if waits and not force else set()
+    groups = _served_groups(client, by=node) if waits and not force else set()
     answer = client.drain(node, force=force, reason=reason)
     yield from answered("drain", answer)
 
     def has_begun() -> bool:
         """Return whether farmd reports the node as draining or drained."""
-        return (now := _progress(client, node)) is not None and now.state in (MemberState.DRAINING, MemberState.DRAINED)
+        return (now := _fetch_drain_progress(client, node)) is not None and now.state in (
+            MemberState.DRAINING,
+            MemberState.DRAINED,
+        )
 
     limit_s = math.inf if timeout_s is None else timeout_s
     if not answer.data["accepted"] and not (yield from wait(has_begun, min(limit_s, _BEGIN_S))):
@@ -116,7 +119,7 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
     def has_ended() -> Steps[bool]:
         """Poll the drain and yield any news. Return whether the node is drained or has gone away."""
         nonlocal first, shown, current, has_begun, answers
-        polled = _progress(client, node)
+        polled = _fetch_drain_progress(client, node)
         if answers and polled is None:
             text = "farmd does not answer; it may be restarting. The drain goes on, and so does this waiting"
             yield Progress("waiting", text, kind="remark")
@@ -129,22 +132,22 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
             yield polled.as_progress()
             shown = polled
         first, has_begun = first or polled, has_begun or polled.state == MemberState.DRAINING
-        _check_goes_on(polled, has_begun=has_begun)
+        _require_drain_continues(polled, has_begun=has_begun)
         return polled.done or polled.state in AWAY
 
     if not (yield from wait(has_ended, limit_s, every_s=_POLL_S, ignores=())) or first is None or current is None:
-        raise _not_drained(node, current, limit_s)
+        raise _drain_timeout_error(node, current, limit_s)
     if not current.done:
-        yield from _went_away(first, current)
+        yield from _report_absent_node(first, current)
         return
     waited_s = time.monotonic() - began_s
     if first != current:
-        yield from warnings_of("cut", _cuts(cluster, node, waited_s))
+        yield from warnings_of("cut", _cut_connection_events(cluster, node, waited_s))
     yield from _wait_moved(client, node, groups, _MOVE_S if math.isinf(limit_s) else limit_s - waited_s)
     yield Progress("done", f"drained in {duration(time.monotonic() - began_s)}", node, outcome="done", kind="result")
 
 
-def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
+def _require_drain_continues(now: DrainProgress, *, has_begun: bool) -> None:
     """Raise FarmError if the drain was called off, or if this node no longer hears the drained node."""
     node = now.node
     if has_begun and now.state == MemberState.UP:
@@ -153,14 +156,14 @@ def _check_goes_on(now: DrainProgress, *, has_begun: bool) -> None:
         raise DRAIN_UNHEARD.error(node=node)
 
 
-def _not_drained(node: str, last: DrainProgress | None, limit_s: float) -> FarmError:
+def _drain_timeout_error(node: str, last: DrainProgress | None, limit_s: float) -> FarmError:
     """Return the error for a drain of `node` that has not ended within `limit_s`."""
     left = None if last is None else last.connections
     kind = {None: DRAIN_TIMED_OUT_UNCOUNTED, 1: DRAIN_TIMED_OUT_ONE}.get(left, DRAIN_TIMED_OUT)
     return kind.error(node=node, connections=left, waited=duration(limit_s))
 
 
-def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
+def _report_absent_node(first: DrainProgress, last: DrainProgress) -> Steps[None]:
     """Report that a drained node is out of the cluster. Raises FarmError if it was lost during the drain."""
     if first.state not in AWAY:
         raise DRAIN_NODE_LOST.error(node=last.node, state=last.state)
@@ -168,7 +171,7 @@ def _went_away(first: DrainProgress, last: DrainProgress) -> Steps[None]:
     yield Progress("done", text, last.node, outcome="done", kind="remark")
 
 
-def _cuts(cluster: Clients, node: str, waited_s: float) -> list[str]:
+def _cut_connection_events(cluster: Clients, node: str, waited_s: float) -> list[str]:
     """Return the texts of the events about connections that `node` cut or left open in the last `waited_s`."""
     with suppress(FarmError):  # Servers of a farm that was set up by hand cannot ask each other.
         node_clients = cluster if cluster.client().status().node == node else cluster.on(node)
@@ -186,11 +189,11 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
 
     A person who reads "drained" may switch the node off, so its databases must have moved by then.
     """
-    if not groups or not (moving := sorted(groups - _served(client))):
+    if not groups or not (moving := sorted(groups - _served_groups(client))):
         return
     text = f"waiting until another node serves {listed(moving)}"
     yield Progress("move", text, node, {"groups": moving}, kind="remark")
-    if not (yield from wait(lambda: groups <= _served(client), within_s)):
+    if not (yield from wait(lambda: groups <= _served_groups(client), within_s)):
         raise DRAIN_NOT_MOVED.error(node=node, groups=moving)
 
 
@@ -280,13 +283,13 @@ def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
         raise LEAVE_UNCONFIRMED.error()
 
 
-def _served(client: Client, by: str = "") -> set[str]:
+def _served_groups(client: Client, by: str = "") -> set[str]:
     """Return the groups in which the node `by` owns buckets; without `by`, those in which any node does."""
     members = (member for member in client.status().data["members"] if by in ("", member["name"]))
     return {share["group"] for member in members for share in member["groups"] if share["buckets"]}
 
 
-def _progress(client: Client, node: str) -> DrainProgress | None:
+def _fetch_drain_progress(client: Client, node: str) -> DrainProgress | None:
     """Return how far the drain of `node` is, or None if farmd does not answer: it may restart during a drain."""
     try:
         members = client.status().data["members"]

@@ -104,7 +104,9 @@ def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> 
     """Return a survey of the floating VIPs that the cluster has taken over."""
     names = read_import(wanted.folder).modules
     now = reader.load(config)
-    modules = [module for module in now.modules if module.name in names and module.floating and not _is_quiet(module)]
+    modules = [
+        module for module in now.modules if module.name in names and module.floating and not _is_in_take_over(module)
+    ]
     return VipSurvey(cluster, [node.name for node in now.nodes], modules, wanted.added, wanted.ignored)
 
 
@@ -124,12 +126,12 @@ def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator:
         )
         operator.agree(f"Take {vips} over, and stop keepalived on {listed(servers)}?{cost}")
     try:
-        owners = yield from work.forward()
+        owners = yield from work.take_vips()
     except (FarmError, KeyboardInterrupt) as error:
         cause = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else "it was interrupted"
         yield Progress("give-back", f"{cause}. Going back to keepalived")
         try:
-            yield from work.back()
+            yield from work.give_vips_back()
         except FarmError as second:
             names = listed([*record.modules, _SWITCH])
             raise NOT_GIVEN_BACK.error(
@@ -153,11 +155,11 @@ def _refuse_unfit(cluster: Clients, config: Path, modules: Sequence[ModuleConfig
     now = reader.load(config)
     existing = {module.name: module for module in now.modules}
     for module in modules:
-        is_ours = module.name not in existing or _is_quiet(existing[module.name])
+        is_ours = module.name not in existing or _is_in_take_over(existing[module.name])
         if not is_ours or not module.vips or module.has_one_owner != module.floating:
             cause = f"module {module.name} {'has no floating or shared VIP' if is_ours else 'exists already'}"
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy=f"See `farmctl status --verbose`, and {module.file}")
-        store.fit(config, module.folder, {})
+        store.fit_into_cluster(config, module.folder, {})
     for node in now.nodes:
         cluster.on(node.name).client().modules()
 
@@ -182,7 +184,7 @@ class _TakeOver:
         self._notes = wanted.folder / _NOTES
         self._beginning = _Beginning()
         self._masters: set[str] = set()
-        self._has_stopped = self._is_there(_SWITCH)
+        self._has_stopped = self._has_module(_SWITCH)
         """keepalived may be stopped somewhere."""
 
     @property
@@ -221,43 +223,45 @@ class _TakeOver:
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Import that director's file by itself, as DIRECTOR=FILE")
         return _Beginning(has_directors=bool(outside))
 
-    def forward(self) -> Steps[dict[str, str]]:
+    def take_vips(self) -> Steps[dict[str, str]]:
         """Move the VIPs from keepalived to the modules, and return the node or nodes that serve each module."""
         if not self._has_stopped:
             yield Progress("follow", "adding the modules without their VIPs")
-            yield from self._apply([_bare(module) for module in self._modules])
-            yield from self._owners("See that keepalived runs, and that the module's checks pass on its master")
-            yield from self._note_answers()
+            yield from self._apply([_without_vips(module) for module in self._modules])
+            yield from self._wait_for_owners(
+                "See that keepalived runs, and that the module's checks pass on its master"
+            )
+            yield from self._record_answers()
             if self._floating:
                 yield Progress("share", "giving them their floating VIPs, beside keepalived")
             self._add_switch()
             yield from self._apply(self._beside_keepalived())
-        owners = yield from self._owners("See `farmctl status --verbose`")
+        owners = yield from self._wait_for_owners("See `farmctl status --verbose`")
         self._masters.update(owners[module.name] for module in self._floating)
         self._has_stopped = True
         for node in sorted(self._nodes, key=lambda node: node in self._masters):
             yield Progress("stop", f"stopping keepalived on {node}", node)
-            yield from self._switch(node, "start")
+            yield from self._order_switch_module(node, "start")
         if self._farms and not self._farms_have_vips():
             if self.has_directors:
                 yield from stop_directors(self._farm_survey, self._wanted.stop)
             yield Progress("share", "giving the farms their VIPs")
-            yield from self._apply([_quiet(module) for module in self._farms])
-        yield from self._watch()
+            yield from self._apply([_for_take_over(module) for module in self._farms])
+        yield from self._verify_served()
         yield Progress("finish", "adding hooks and failback" if self._floating else "finishing the modules")
         yield from self._apply(self._modules, remove=[_SWITCH], as_written=True)
-        yield from self._compare()
-        owners = yield from self._owners("See whether a hook stops the service")
-        self._forget()
+        yield from self._compare_answers()
+        owners = yield from self._wait_for_owners("See whether a hook stops the service")
+        self._delete_notes()
         return owners
 
-    def back(self) -> Steps[None]:
+    def give_vips_back(self) -> Steps[None]:
         """Undo the take-over: start keepalived, masters first, and remove the modules.
 
         Floating VIPs are served until keepalived has them.
         """
         if self._has_stopped:
-            had_finished = not self._is_there(_SWITCH)
+            had_finished = not self._has_module(_SWITCH)
             if had_finished:
                 self._add_switch(is_stopped=True)
             # Linux has no two equal IPv6 routes, so farmd's would keep keepalived's out.
@@ -271,16 +275,16 @@ class _TakeOver:
             if had_finished or self._farms_have_vips() or modules != self._beside_keepalived():
                 yield from self._apply(modules)
             for node in self._nodes if had_finished else ():
-                yield from self._switch(node, "start")
+                yield from self._order_switch_module(node, "start")
             for node in sorted(self._nodes, key=lambda node: node not in self._masters):
-                yield from self._switch(node, "stop")
+                yield from self._order_switch_module(node, "stop")
             if self.has_directors:
                 yield from start_directors(self._farm_survey, self._wanted.start)
             # keepalived may have no master for the reason for which the modules have no owner.
             elif not (yield from wait(self._is_back, _WITHIN_S, what="keepalived to take the VIPs")):
                 raise KEEPALIVED_LACKS_VIPS.error()
         yield from self._apply([], remove=[_SWITCH, *(module.name for module in self._modules)])
-        self._forget()
+        self._delete_notes()
         if self._has_stopped and self._beginning.answers:
             with suppress(FarmError):  # keepalived has the VIPs, whatever comes of this.
                 if lost := (yield from self._survey.missing(self._beginning.answers)):
@@ -289,26 +293,26 @@ class _TakeOver:
 
     def _beside_keepalived(self) -> list[ModuleConfig]:
         """Return the modules as they may run beside keepalived: floating ones without hooks, farms without VIPs."""
-        return [*map(_quiet, self._floating), *map(_bare, self._farms)]
+        return [*map(_for_take_over, self._floating), *map(_without_vips, self._farms)]
 
     def _farms_have_vips(self) -> bool:
         """Return whether one of the imported farm modules has its VIPs in this node's configuration already."""
         names = {module.name for module in self._farms}
         return any(module.vips for module in reader.load(self._config).modules if module.name in names)
 
-    def _note_answers(self) -> Steps[None]:
+    def _record_answers(self) -> Steps[None]:
         """Survey which ports answer at the VIPs under keepalived, and save the result for the later comparison."""
         with suppress(NotFound):  # A node of release f4aa1ade makes no survey.
-            self._beginning = replace(self._beginning, answers=(yield from self._survey.note()))
+            self._beginning = replace(self._beginning, answers=(yield from self._survey.take_baseline()))
         with suppress(OSError):  # Only a take-over that is killed needs the file.
             self._notes.write_text(json.dumps(to_json(self._beginning)))
 
-    def _forget(self) -> None:
+    def _delete_notes(self) -> None:
         """Delete the file with the take-over's saved survey."""
         with suppress(OSError):
             self._notes.unlink()
 
-    def _compare(self) -> Steps[None]:
+    def _compare_answers(self) -> Steps[None]:
         """Raise FarmError if a port that answered at the VIPs under keepalived does not answer now."""
         if self._beginning.answers is None:
             yield Progress(
@@ -332,7 +336,7 @@ class _TakeOver:
                 if not as_written:
                     (folder / MODULE_FILE).write_text(render_module(module))
                 store.add(self._config, folder)
-        for name in filter(self._is_there, remove):
+        for name in filter(self._has_module, remove):
             store.remove(self._config, name)
         yield from commit(self._cluster)
         ours = {_SWITCH, *(module.name for module in self._modules)}
@@ -371,11 +375,11 @@ class _TakeOver:
             (folder / "bin" / "poststop").write_text(f"#!/bin/sh\n{start}\n")
             store.add(self._config, folder)
 
-    def _is_there(self, name: str) -> bool:
+    def _has_module(self, name: str) -> bool:
         """Return whether this node's configuration has a folder for the module `name`."""
         return (self._config.absolute().parent / MODULES / name).is_dir()
 
-    def _switch(self, node: str, verb: str) -> Steps[None]:
+    def _order_switch_module(self, node: str, verb: str) -> Steps[None]:
         """Give `verb` to the helper module on `node` and wait: `start` stops keepalived, and `stop` starts it again."""
         client, failure = self._cluster.on(node).client(), ""
 
@@ -398,12 +402,12 @@ class _TakeOver:
                 node=node, verb="stop" if verb == "start" else "start", cause=failure or "no answer in time"
             )
 
-    def _poll(self, module: ModuleConfig) -> dict[str, ModuleData]:
+    def _module_statuses(self, module: ModuleConfig) -> dict[str, ModuleData]:
         """Fetch the status of `module` from each node that may serve it, by node name."""
         nodes = (node for node in self._everyone if module.is_on(node) and module.weights.get(node) != 0)
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 
-    def _owners(self, step: str) -> Steps[dict[str, str]]:
+    def _wait_for_owners(self, step: str) -> Steps[dict[str, str]]:
         """Wait until each module is served, and return its serving nodes by module name.
 
         A floating module's owner counts only when its checks have answered. `step` is the advice in a timeout's error.
@@ -413,18 +417,18 @@ class _TakeOver:
 
         def has_owner(module: ModuleConfig) -> bool:
             """Fetch the statuses of `module`, record who serves it, and return whether any node does."""
-            statuses.update(self._poll(module))
+            statuses.update(self._module_statuses(module))
             serving = [node for node, data in statuses.items() if data["serving"]]
-            owners[module.name] = _owner(statuses) if module.floating else listed(serving)
+            owners[module.name] = _serving_node(statuses) if module.floating else listed(serving)
             return bool(owners[module.name])
 
         for module in self._modules:
             statuses.clear()
             if not (yield from wait(lambda: has_owner(module), _WITHIN_S, what=f"an owner of {module.name}")):  # noqa: B023
-                raise _unserved(module, statuses, step)
+                raise _unserved_error(module, statuses, step)
         return owners
 
-    def _watch(self) -> Steps[None]:
+    def _verify_served(self) -> Steps[None]:
         """Wait for a round of checks, then raise FarmError if a module is unserved or keepalived still has a VIP.
 
         keepalived's last scripts may have stopped a service, and a stop command may have missed keepalived.
@@ -436,42 +440,47 @@ class _TakeOver:
         yield Progress("watch", "watching the modules' checks")
         yield from wait(lambda: time.monotonic() > until_s, _WATCH_S[1])
         for module in self._modules:
-            statuses = self._poll(module)
-            if not _owner(statuses):
-                raise _unserved(module, statuses, "See whether a notify script stops the service when keepalived ends")
-            if node := _holder(statuses):
+            statuses = self._module_statuses(module)
+            if not _serving_node(statuses):
+                raise _unserved_error(
+                    module, statuses, "See whether a notify script stops the service when keepalived ends"
+                )
+            if node := _keepalived_master(statuses):
                 raise KEEPALIVED_KEEPS_VIP.error(node=node)
 
     def _is_back(self) -> bool:
         """Return whether keepalived has the VIP of every module that is being served."""
-        return all(_holder(statuses) or not _owner(statuses) for statuses in map(self._poll, self._modules))
+        return all(
+            _keepalived_master(statuses) or not _serving_node(statuses)
+            for statuses in map(self._module_statuses, self._modules)
+        )
 
 
-def _bare(module: ModuleConfig) -> ModuleConfig:
+def _without_vips(module: ModuleConfig) -> ModuleConfig:
     """Return `module` without VIPs, rules and routes. A floating module then runs only where keepalived has its VIP."""
-    quiet = _quiet(module, ModuleAction.WAIT if module.floating else ModuleAction.NONE)
+    quiet = _for_take_over(module, ModuleAction.WAIT if module.floating else ModuleAction.NONE)
     return replace(quiet, vips=(), rules=(), routes=())
 
 
-def _is_quiet(module: ModuleConfig) -> bool:
+def _is_in_take_over(module: ModuleConfig) -> bool:
     """Return whether `module` is in the form that it has during a take-over, with the check for keepalived's VIP."""
     return any(check.name == _HOLDS for check in module.checks)
 
 
-def _quiet(module: ModuleConfig, action: ModuleAction = ModuleAction.NONE) -> ModuleConfig:
+def _for_take_over(module: ModuleConfig, action: ModuleAction = ModuleAction.NONE) -> ModuleConfig:
     """Return `module` without hooks and failback, and with a check for whether keepalived has its VIP locally."""
     command = f"ip -o address show to {module.vips[0]} | grep -qv '^1: lo '"
     holds = ModuleCheck(CheckKind.COMMAND, _HOLDS, command, CheckPhase.BEFORE, action, 1.0, 5.0, fall=1)
     return replace(module, hooks=(), failback=False, failback_delay_s=0.0, checks=(*module.checks, holds))
 
 
-def _owner(seen: Mapping[str, ModuleData]) -> str:
+def _serving_node(seen: Mapping[str, ModuleData]) -> str:
     """Return a node that serves the module and whose checks have all answered, from the statuses `seen`; else ""."""
     serving = (node for node, data in seen.items() if data["serving"])
     return next((node for node in serving if all(check["state"] != "init" for check in seen[node]["checks"])), "")
 
 
-def _holder(seen: Mapping[str, ModuleData]) -> str:
+def _keepalived_master(seen: Mapping[str, ModuleData]) -> str:
     """Return the node on which keepalived has the module's VIP, from the statuses `seen`; "" if there is none."""
     checks = ((node, check) for node, data in seen.items() for check in data["checks"])
     return next(
@@ -479,7 +488,7 @@ def _holder(seen: Mapping[str, ModuleData]) -> str:
     )
 
 
-def _unserved(module: ModuleConfig, seen: Mapping[str, ModuleData], step: str) -> FarmError:
+def _unserved_error(module: ModuleConfig, seen: Mapping[str, ModuleData], step: str) -> FarmError:
     """Return the error for a `module` that no node serves, with each node's reason and `step` as the remedy."""
     causes = "; ".join(
         f"on {node}, {data['waits_for'] or data['trouble'] or data['state']}" for node, data in seen.items()

@@ -46,20 +46,20 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
     if is_out:
         with _advise_rerun(node):
             yield from wait_in_force(cluster, configuration["revision"]["number"])
-    member, others = _members(cluster, "" if is_out else node)
+    member, others = _member_and_others(cluster, "" if is_out else node)
     if member["self"] and not is_out:
         raise REMOVE_ELSEWHERE.error(node=node)
-    _check_away(others, force)
+    _refuse_if_nodes_away(others, force)
     if not is_out:
         cluster.client().compare_configuration(remove=node)  # If a module needs the node, fail before the drain.
         if member["state"] not in SILENT:
-            yield from _let_go(cluster, member, leaves=len(others) > 1)
+            yield from _drain_and_leave(cluster, member, leaves=len(others) > 1)
         elif alone:
             yield from give_up_lost(cluster)
         # With only two servers the change needs no majority: `node` is drained, and no third server can change files.
         alone_now = alone or (not others and member["state"] not in SILENT)
         with _advise_rerun(node):
-            yield from _take_out(cluster, member, alone=alone_now)
+            yield from _remove_from_configuration(cluster, member, alone=alone_now)
     with _advise_rerun(node):
         yield from _rekey(cluster, others, alone=alone)
     yield from wait_for_voters(cluster, f"{node} is no longer in the cluster")
@@ -73,12 +73,12 @@ def replace_member(
     cluster: Clients, node: str, *, force: bool = False, alone: bool = False
 ) -> Steps[Answer[dict[str, Any]]]:
     """Replace the keys that the lost `node` knows. Returns the invitation for the server that takes its place."""
-    member, others = _members(cluster, node)
+    member, others = _member_and_others(cluster, node)
     if member["state"] not in SILENT:
         raise NODE_NOT_LOST.error(node=node, state=member["state"])
-    if _answers(cluster, node):
+    if _node_answers(cluster, node):
         raise NODE_STILL_ANSWERS.error(node=node)
-    _check_away(others, force)
+    _refuse_if_nodes_away(others, force)
     if alone and _lacks_lease(cluster):  # A new server can join only a cluster that serves.
         yield from give_up_lost(cluster)
     yield from _rekey(cluster, others, alone=alone)
@@ -87,9 +87,9 @@ def replace_member(
 
 def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False) -> Steps[None]:
     """Give the cluster new keys."""
-    _, others = _members(cluster, "")
-    _check_away(others, force)
-    _check_web(cluster, _present(others))
+    _, others = _member_and_others(cluster, "")
+    _refuse_if_nodes_away(others, force)
+    _check_web(cluster, _present_names(others))
     yield from _rekey(cluster, others, alone=alone)
     yield done("all nodes use the new keys")
 
@@ -102,7 +102,7 @@ def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
                 yield Progress("voters", f"{problem['text']}. {problem['next_step']}", kind="remark")
 
 
-def _take_out(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[None]:
+def _remove_from_configuration(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[None]:
     """Remove `member` from the configuration, and undrain it if that is refused.
 
     `member` is the node's status from before the drain.
@@ -129,7 +129,7 @@ def _lacks_lease(cluster: Clients) -> bool:
     )
 
 
-def _answers(cluster: Clients, node: str) -> bool:
+def _node_answers(cluster: Clients, node: str) -> bool:
     """Return whether the farmd on `node` answers a request for its status."""
     with suppress(FarmError):
         return bool(cluster.on(node).client().status())
@@ -148,7 +148,7 @@ def _advise_rerun(node: str) -> Iterator[None]:
         raise reworded(error, next_step=step) from error
 
 
-def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
+def _member_and_others(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
     """Return the status of the member `node`, and of all members except `node` and this one.
 
     If `node` is "", the first value is the first member. Raises FarmError if `node` is no member.
@@ -163,7 +163,7 @@ def _members(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberDa
     return named_member, [member for member in members if member["name"] != node and not member["self"]]
 
 
-def _check_away(others: Sequence[MemberData], force: bool) -> None:
+def _refuse_if_nodes_away(others: Sequence[MemberData], force: bool) -> None:
     """Raise Refused if one of `others` is silent and would miss the new keys, unless `force` is set."""
     away = [member["name"] for member in others if member["state"] in SILENT]
     if away and not force:
@@ -188,7 +188,7 @@ def _check_web(cluster: Clients, names: Sequence[str]) -> None:
         raise only_heard("new keys", mute)
 
 
-def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None]:
+def _drain_and_leave(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None]:
     """Drain `member` for a minute at most, and with `leaves` have it leave the cluster. A witness needs no drain.
 
     If the others need its vote, or if it does not answer, it stays in the farm until the new configuration is in force.
@@ -221,7 +221,7 @@ def _let_go(cluster: Clients, member: MemberData, *, leaves: bool) -> Steps[None
 
 def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: float) -> bool:
     """Wait up to `within_s` until the member `node` is in one of `states`. Return whether it is."""
-    return wait_until(lambda: _members(cluster, node)[0]["state"] in states, within_s)
+    return wait_until(lambda: _member_and_others(cluster, node)[0]["state"] in states, within_s)
 
 
 def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[None]:
@@ -233,7 +233,7 @@ def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[
     # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: cluster.client().configuration().data["is_settled"], _EVERYWHERE_S):
         raise REMOVED_VOTER_NEEDED.error()
-    names = _present(others)
+    names = _present_names(others)
     _wait_everywhere(cluster, names, cluster.client().configuration().data["revision"]["number"])
     for number, step in enumerate(_STEPS, start=1):
         revision = (yield from commit(cluster, keys=step, **how)).data["revision"]
@@ -241,7 +241,7 @@ def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[
         yield Progress("rekey", f"new keys: step {number} of {len(_STEPS)} is done", values={"keys": step})
 
 
-def _present(members: Sequence[MemberData]) -> list[str]:
+def _present_names(members: Sequence[MemberData]) -> list[str]:
     """Return the names of the `members` that are not silent."""
     return [member["name"] for member in members if member["state"] not in SILENT]
 
@@ -249,12 +249,12 @@ def _present(members: Sequence[MemberData]) -> list[str]:
 def _wait_everywhere(cluster: Clients, names: Sequence[str], revision: int) -> None:
     """Wait until `revision` is in force on each of the nodes `names`. Raises FarmError on a timeout."""
     for name in names:
-        if not wait_until(partial(_has, cluster.on(name).client(), revision), _EVERYWHERE_S):
+        if not wait_until(partial(_has_revision, cluster.on(name).client(), revision), _EVERYWHERE_S):
             late = not_in_force(cluster, revision, _EVERYWHERE_S, name)
             raise reworded(late, next_step=f"{late.next_step}. Then run the same command again")
 
 
-def _has(client: Client, revision: int) -> bool:
+def _has_revision(client: Client, revision: int) -> bool:
     """Return whether the node of `client` has `revision`, or a later one, in force."""
     configuration = client.configuration().data
     return bool(configuration["revision"]["number"] >= revision and configuration["is_in_force"])

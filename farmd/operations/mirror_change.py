@@ -54,7 +54,7 @@ def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptio
     yield from _propose(plan, name, wanted.other or standby, operator, asks=bool(plan["restarts"] or leaves))
     if plan["text"]:
         with _kept_from_taking_over(cluster, name, leaves):
-            yield from _write(cluster, config, name, plan["text"])
+            yield from _commit_module_toml(cluster, config, name, plan["text"])
         if leaves:
             operator.offer_module_ports(config, name)
     # farmd may be restarting for the new files. If it stays away, the wait below says so.
@@ -137,7 +137,7 @@ def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator
         raise
 
 
-def _write(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
+def _commit_module_toml(cluster: Clients, config: Path, name: str, text: str) -> Steps[None]:
     """Commit `text` as the module.toml of module `name` on all nodes, and wait until the local farmd has loaded it."""
     folder = config.absolute().parent / MODULES / name
     with store.undone_if_refused(config, name), tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:

@@ -77,7 +77,7 @@ def add_module(cluster: Clients, config: Path, new: NewModule, operator: Operato
     result = "replaced" if replaces else "up to date" if os.path.isdir(folder) else "added"
     with store.undone_if_refused(config, name):
         if not is_source(source):
-            yield from _add_ready(cluster, config, new, name, operator)
+            yield from _add_from_template(cluster, config, new, name, operator)
         elif wanted == ReadyOptions() and not new.access_logs and not new.affinity:
             findings: list[Finding] = []
             try:
@@ -116,7 +116,7 @@ def _backup_remark(folder: Path) -> str:
     )
 
 
-def _add_ready(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
+def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str, operator: Operator) -> Steps[None]:
     """Plan the module `new` from its template, have the operator confirm it, and store it beside `config` as `name`.
 
     The operator sees only a plan that has passed the checks.

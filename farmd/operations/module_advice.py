@@ -37,7 +37,7 @@ def advice_after_removal(
     peer = module.get("peer", "the other node")
     if has_data and "primary" not in (replica["role"], was) and not replica["peer"]["connected"]:
         raise PEER_MAY_BE_NEWER.error(module=name, peer=peer)
-    advice = _out_of_image(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
+    advice = _image_advice(replica) if replica.get("image_bytes") and not _is_new(replica) else ""
     if has_data and not replica["peer"].get("connected"):
         advice += f".\nIts mirror has no connection to {peer}"
         advice += ".\nYou cannot add the module again while that node is off, or a firewall blocks the mirror's port"
@@ -51,7 +51,7 @@ def advice_after_removal(
     return f"{advice}.\nNeither node runs it any more. To go on without farmd, run this on {where}: {start}"
 
 
-def _out_of_image(replica: Mapping[str, Any]) -> str:
+def _image_advice(replica: Mapping[str, Any]) -> str:
     """Return the advice on how the files of a removed mirror get out of its image."""
     place = replica["directory"]
     return (

@@ -10,7 +10,7 @@ from typing import Any
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.config.module import store
-from farmd.config.module.store import earlier
+from farmd.config.module.store import previous_version
 from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
 from farmd.model.answers import MemberData
 from farmd.model.nodes import SILENT
@@ -50,15 +50,15 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
     if is_cluster:
         refuse_without_majority(module, client.status().data["members"])
         patient_client(cluster).compare_configuration(module=module, ask_all=True)
-    before, then = _my_replica(client, module), ""
+    before, then = _replica_status(client, module), ""
     advice_after_removal(data, before)  # Called only for its check: it raises Refused before the application stops.
     start = f"farmctl module start {module}{' --node all' if is_cluster else ''}"
     yield Progress(
         "stop", f"stopping {module} on {where}. If this command is cut short, repeat it, or go back with `{start}`"
     )
     try:
-        yield from _stop(cluster, client, module, config)
-        replica, was = _my_replica(client, module), before.get("role", "")
+        yield from _stop_everywhere(cluster, client, module, config)
+        replica, was = _replica_status(client, module), before.get("role", "")
         then = advice_after_removal(data, replica, where, was, answer.node)
         if data["mode"] == "mirror":  # Say it now: the removal deletes the record, and farmctl may be cut off.
             yield Progress(
@@ -75,21 +75,21 @@ def remove_module(cluster: Clients, config: Path, module: str, operator: Operato
             yield Progress("stopped", f"If that list no longer has {module}, the removal has succeeded{then}")
         raise
     yield from wait_for_module(cluster, module, is_removed=True, patient=True)
-    yield module_done(_removed(config, module, then, "farm.toml" in preview["files"]))
+    yield module_done(_removal_message(config, module, then, "farm.toml" in preview["files"]))
 
 
 def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Steps[None]:
     """Remove `module` from this node's files, and put them in force. `then` is advice that ends the message."""
     with store.undone_if_refused(config, module), store.dropping_replaced_rules(config, module) as had:
         store.remove(config, module)
-        yield from put_in_force(cluster, config, _removed(config, module, then, had), module, is_removed=True)
+        yield from put_in_force(cluster, config, _removal_message(config, module, then, had), module, is_removed=True)
 
 
-def _removed(config: Path, module: str, then: str, had_rule: bool) -> str:
+def _removal_message(config: Path, module: str, then: str, had_rule: bool) -> str:
     """Return the message that `module` is removed and where its files are kept, followed by the advice `then`."""
     if had_rule:
         then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
-    return f"module {module} is removed; its settings and scripts are kept in {earlier(config, module)}{then}"
+    return f"module {module} is removed; its settings and scripts are kept in {previous_version(config, module)}{then}"
 
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
@@ -100,12 +100,12 @@ def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
         raise REMOVAL_LACKS_QUORUM.error(module=module, away=away)
 
 
-def _my_replica(client: Client, module: str) -> Mapping[str, Any]:
+def _replica_status(client: Client, module: str) -> Mapping[str, Any]:
     """Return the status of the mirror of `module` on the node of `client`, or {} if it has none."""
     return next((mirror for mirror in client.mirrors().data["mirrors"] if mirror["name"] == module), {})
 
 
-def _stop(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
+def _stop_everywhere(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
     """Have all nodes stop `module`, and wait until it has stopped on this node. Raises FarmError."""
     servers = [client]
     if is_managed(config):

@@ -27,7 +27,7 @@ def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "
     A node that is away, or where the module is stopped, fails the command once the others have had their turn.
     """
     with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
-        before = _where(roll, module)
+        before = _module_by_node(roll, module)
         started = [node for node, status in before.items() if status["wanted"]]
         if not started:
             raise STOPPED_MODULE_NOT_RESTARTED.error(module=module)
@@ -37,9 +37,9 @@ def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "
             """Restart the module on `node`, with the node drained meanwhile."""
             restart = _restart(roll, node, module, verb, pace.check_s)
             # An older farmd gives its new clients away by itself, but does not wait for its requests.
-            yield from restart if node in roll.leases.older else roll.around(node, restart)
+            yield from restart if node in roll.leases.older else roll.while_drained(node, restart)
 
-        finished = yield from roll.each(sorted(started, key=lambda node: before[node]["serving"]), take_turn)
+        finished = yield from roll.for_each_node(sorted(started, key=lambda node: before[node]["serving"]), take_turn)
     if missed := [node for node in (*roll.leases.away, *started) if node not in finished]:
         raise RESTART_MISSED.error(module=module, missed=missed, finished=finished)
     if stopped:
@@ -54,7 +54,7 @@ def run_in_turn(
     wanted = {"module": module, "script": script, "arguments": list(arguments)}
     with Roll(cluster, f"run of {module}'s {script}", pace, module=module) as roll:
         roll.refuse_older()
-        before = _where(roll, module)
+        before = _module_by_node(roll, module)
         for node in before:
             with suppress(NodeGone):
                 roll.leases.steer(node, "script", dry_run=True, **wanted)
@@ -71,11 +71,11 @@ def run_in_turn(
             if restarts and before[node]["wanted"]:
                 yield from _restart(roll, node, module, "restart", pace.check_s, is_result=False)
 
-        finished = yield from roll.each(list(before), lambda node: roll.around(node, run(node)))
+        finished = yield from roll.for_each_node(list(before), lambda node: roll.while_drained(node, run(node)))
     yield done(f"{script} has run on {listed(finished)}", roll.leases.me)
 
 
-def _where(roll: Roll, module: str) -> dict[str, ModuleData]:
+def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
     """Return the status of `module` on each node that has it. Raises NotFound if no node has it."""
     statuses = {}
     missing = None

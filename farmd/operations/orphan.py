@@ -31,18 +31,18 @@ def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Ca
             if revert is None:
                 return
             if roll.leases.held[roll.leases.me].get("stage") != RollStage.SERVING:
-                _take_turn(roll, revert)
+                _revert_while_drained(roll, revert)
                 return
 
         def when_free() -> None:
             """Begin a rolling operation for this node alone, and revert the node. Raises while another one runs."""
             with Roll(cluster, _WHAT, _PACE, paths=paths) as roll:
-                _take_turn(roll, revert)
+                _revert_while_drained(roll, revert)
 
         retry(when_free, _QUEUE_S, ROLL_BUSY.matches, _AGAIN_S)
 
 
-def _take_turn(roll: Roll, revert: Callable[[], None]) -> None:
+def _revert_while_drained(roll: Roll, revert: Callable[[], None]) -> None:
     """Drain this node, call `revert`, wait for its applications to recover, and undrain it."""
     me = roll.leases.me
     run(roll.take_out(me))

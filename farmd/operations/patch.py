@@ -94,7 +94,7 @@ class _Patch:
                 record.node = node
                 self._save()
             try:
-                yield from self._take_turn(node)
+                yield from self._patch_node(node)
             except NodeGone:
                 raise patching.PATCH_UNHEALTHY.error(node=node, cause=f"{node} has dropped out") from None
             record.finished.append(node)
@@ -149,12 +149,12 @@ class _Patch:
 
     # -- a node's turn ----------------------------------------------------------------------------------------------
 
-    def _take_turn(self, node: str) -> Steps[None]:
+    def _patch_node(self, node: str) -> Steps[None]:
         """Patch `node`: drain it, run the command, reboot it if asked to, wait until it is healthy, and undrain it."""
         record = self._record
         serves = self._members()[node]["role"] == Role.NODE
         if not record.is_changed:
-            with self._roll() as roll:
+            with self._hold_roll() as roll:
                 if serves:
                     yield from self._hand_over(roll, node)
                 if self._order.command:
@@ -166,7 +166,7 @@ class _Patch:
         if self._order.reboot:
             yield from self._reboot(node)
         if serves:
-            with self._roll() as roll:
+            with self._hold_roll() as roll:
                 if node not in roll.leases.held:
                     raise NodeGone
                 yield from roll.check(node)
@@ -181,7 +181,7 @@ class _Patch:
         yield Progress("patched", f"{node}: is healthy, and {state}", node)
 
     @contextmanager
-    def _roll(self) -> Iterator[Roll]:
+    def _hold_roll(self) -> Iterator[Roll]:
         """Yield a rolling operation that holds all nodes' leases, waiting while another operation has them.
 
         A deployment may have begun while a node rebooted.

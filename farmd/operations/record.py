@@ -32,7 +32,7 @@ def cancel_file(output: Path) -> Path:
     return output.with_suffix(".cancel")
 
 
-def is_written(output: Path) -> bool:
+def is_operation_running(output: Path) -> bool:
     """Return whether the operation with this `output` file still runs, which its lock on the steps file shows."""
     try:
         with steps_file(output).open() as file:

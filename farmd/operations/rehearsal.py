@@ -24,7 +24,7 @@ def rehearse(survey: VipSurvey) -> Steps[str]:
     if unready := (yield from roles.wait(lambda name: bool(roles.owners[name] and roles.standbys[name]), _READY_S)):
         raise REHEARSAL_UNREADY.error(module=unready)
     homes = dict(roles.owners)
-    before = yield from survey.note()
+    before = yield from survey.take_baseline()
     try:
         yield Progress("rehearse", "stopping each module on its owner")
         yield from roles.move_off(homes)

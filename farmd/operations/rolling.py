@@ -40,7 +40,7 @@ class RollPace:
 
 
 class Roll:
-    """One rolling operation. `each` runs it over the nodes; `take_out`, `check` and `give_back` are a node's step."""
+    """One rolling operation. `for_each_node` runs it over the nodes; `take_out`, `check` and `give_back` are a node's step."""
 
     def __init__(self, cluster: Clients, what: str, pace: RollPace, *, inherits: str = "", **subject: Any) -> None:
         """Set up a rolling operation that operators know as `what`.
@@ -77,7 +77,7 @@ class Roll:
         def importance(node: str) -> tuple[bool, ...]:
             """Return the sort key that puts `node` later the harder it is to spare."""
             return (
-                bool(_unrelieved(held[node], well_served(held[node]))),
+                bool(_groups_without_relief(held[node], well_served(held[node]))),
                 held[node]["is_primary"],
                 node == self.leases.me,
             )
@@ -89,7 +89,7 @@ class Roll:
         if self.leases.older:
             raise rolling.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
 
-    def each(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
+    def for_each_node(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
         """Run `take_turn` for each of `nodes` until one fails, and return the nodes that have finished.
 
         A node that dies is skipped.
@@ -108,7 +108,7 @@ class Roll:
             raise rolling.ROLL_NO_NODE.error(what=self.what)
         return finished
 
-    def around(self, node: str, action: Steps[None]) -> Steps[None]:
+    def while_drained(self, node: str, action: Steps[None]) -> Steps[None]:
         """Drain `node`, run `action`, wait until the node's checks pass, and give it its clients back."""
         yield from self.take_out(node)
         yield from action
@@ -125,8 +125,8 @@ class Roll:
         served = well_served(state)
         self._served[node] = served | self._served.get(node, set())
         may_keep = is_proven or self._pace.force
-        self._keeps[node] = _unrelieved(state, served)
-        self._enter(node, RollStage.DRAINING)
+        self._keeps[node] = _groups_without_relief(state, served)
+        self._enter_stage(node, RollStage.DRAINING)
         yield Progress("drain", f"{node}: lets its requests end ({self.turn})", node)
 
         def stranded() -> list[str]:
@@ -138,9 +138,11 @@ class Roll:
             """Fetch the node's state, and return whether all its clients that can move have moved."""
             nonlocal state
             state = self.leases.state(node)
-            if (keeps := _unrelieved(state, served)) != self._keeps[node]:  # Another node has failed, or is back.
+            if (keeps := _groups_without_relief(state, served)) != self._keeps[
+                node
+            ]:  # Another node has failed, or is back.
                 self._keeps[node] = keeps
-                self._enter(node, RollStage.DRAINING)
+                self._enter_stage(node, RollStage.DRAINING)
             return not stranded() and not any(group["serves"] and group["has_relief"] for group in state["groups"])
 
         def is_empty() -> bool:
@@ -159,7 +161,7 @@ class Roll:
             raise rolling.ROLL_LAST_NODE.error(node=node, groups=groups)
         if not is_moved:
             raise rolling.ROLL_CLIENTS_UNMOVED.error(node=node, moved="left", within_s=_MOVE_S)
-        self._enter(node, RollStage.OUT, cuts=cuts)
+        self._enter_stage(node, RollStage.OUT, cuts=cuts)
         if (count := state["connections"]) and cuts:
             text = f"{node}: cut {counted(count, 'connection')} after {drain_s:g} s; --within gives them longer"
             yield Progress("cut", text, node, {"count": count}, kind="warning")
@@ -172,7 +174,7 @@ class Roll:
 
         `excused` are the modules and checks that may go on failing.
         """
-        outcomes = yield from self._probe(node, self._pace.check_s if within_s is None else within_s)
+        outcomes = yield from self._run_checks(node, self._pace.check_s if within_s is None else within_s)
         for bad in _failing(outcomes, excused):
             message = printable(bad["said"])
             raise rolling.ROLL_CHECK_FAILED.error(node=node, module=bad["module"], check=bad["check"], said=message)
@@ -180,7 +182,7 @@ class Roll:
 
     def recover(self, node: str, excused: Collection[tuple[str, str]] = ()) -> Steps[None]:
         """Restart the modules whose checks fail on `node`, and `check` it again. No limit counts these starts."""
-        outcomes = yield from self._probe(node, min(self._pace.check_s, _RECOVER_S))
+        outcomes = yield from self._run_checks(node, min(self._pace.check_s, _RECOVER_S))
         if broken := sorted({outcome["module"] for outcome in _failing(outcomes, excused)}):
             for module in broken:
                 yield from self._start(node, module, "restart" if self._is_wanted(node, module) else "start")
@@ -201,7 +203,7 @@ class Roll:
         self.leases.ask(node, lambda client: client.order_module(module, verb))
         yield Progress(verb, f"{node}: starts {module} again", node)
 
-    def _probe(self, node: str, within_s: float) -> Steps[list[CheckOutcome]]:
+    def _run_checks(self, node: str, within_s: float) -> Steps[list[CheckOutcome]]:
         """Run the checks on `node` until all pass or `within_s` is over, and return the last round's outcomes."""
         modules = self.leases.held[node]["modules"]
         outcomes: list[CheckOutcome] = []
@@ -218,9 +220,9 @@ class Roll:
         """Give a node the clients that it had, or only `share_percent` of all clients, and wait until it has them."""
         served = self._served.get(node, set())
         if share_percent:  # The weight comes first, or the canary would have its whole share for a moment.
-            self._enter(node, RollStage.OUT, share_percent=share_percent)
+            self._enter_stage(node, RollStage.OUT, share_percent=share_percent)
             yield from self._await(node, lambda state: state["is_weighed"])
-        self._enter(node, RollStage.CANARY if share_percent else RollStage.SERVING, share_percent=share_percent)
+        self._enter_stage(node, RollStage.CANARY if share_percent else RollStage.SERVING, share_percent=share_percent)
         yield from self._await(node, lambda state: state["is_drained"] or served <= well_served(state))
         if served and not share_percent:
             yield Progress("back", f"{node}: has its clients again", node)
@@ -231,7 +233,7 @@ class Roll:
         if not (yield from wait(lambda: holds(self.leases.state(node)), _RETURN_S, what=what, ignores=())):
             raise rolling.ROLL_CLIENTS_UNMOVED.error(node=node, moved="returned", within_s=_RETURN_S)
 
-    def _enter(self, node: str, stage: RollStage, **wanted: Any) -> None:
+    def _enter_stage(self, node: str, stage: RollStage, **wanted: Any) -> None:
         """Tell `node` to enter the rolling operation's `stage`."""
         self.leases.steer(node, "stage", stage=stage, turn=self.turn, keeps=self._keeps.get(node), **wanted)
 
@@ -247,6 +249,6 @@ def _failing(outcomes: list[CheckOutcome], excused: Collection[tuple[str, str]] 
     return [outcome for outcome in failed if (outcome["module"], outcome["check"]) not in excused]
 
 
-def _unrelieved(state: RollData, groups: set[str]) -> list[str]:
+def _groups_without_relief(state: RollData, groups: set[str]) -> list[str]:
     """Return those of `groups` in which no other node can take the clients of the node with this `state`."""
     return [group["name"] for group in state["groups"] if group["name"] in groups and not group["has_relief"]]

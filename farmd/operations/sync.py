@@ -65,7 +65,7 @@ class FollowedJob:
                     if not step["values"]["bytes"] or heard_s - copied_s.get(step["node"], -inf) < _COPYING_S:
                         continue
                     copied_s[step["node"]] = heard_s
-                for line, kind in _lines(step, is_whole=self._action == "compare"):
+                for line, kind in _step_lines(step, is_whole=self._action == "compare"):
                     reported_s = heard_s
                     yield Progress(step["step"], line, step["node"], step["values"], kind=kind)
             if job["is_over"]:
@@ -79,14 +79,14 @@ class FollowedJob:
 
     def result(self) -> Progress:
         """Return the final `Progress` step for a sync job that has succeeded."""
-        text = _result(self._action, self.steps)
+        text = _summary(self._action, self.steps)
         last = self.steps[-1]["values"] if self.steps else {}
         data = {"text": text, "version": last.get("version", 0), "steps": self.steps}
         answer = envelope("SyncResult", data, node=self._begun.node)
         return Progress("done", text, outcome="done", kind="result", answer=answer)
 
 
-def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
+def _step_lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
     """Yield the lines to print for a sync job's `step`, each with its kind of `Progress`.
 
     `is_whole` lists all changes instead of the first `_SHOWN`.
@@ -153,7 +153,7 @@ def _lines(step: SyncStep, *, is_whole: bool) -> Iterator[tuple[str, Any]]:
             yield f"{node}: serves version {values['version']}", "progress"
 
 
-def _result(action: str, steps: Sequence[SyncStep]) -> str:
+def _summary(action: str, steps: Sequence[SyncStep]) -> str:
     """Return the sentence that sums up a finished sync `action`, from its `steps`."""
     last = {step["step"]: step["values"] for step in steps}
     if "published" in last:

@@ -25,7 +25,7 @@ _SHUTDOWN_S = 5.0
 def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[None]:
     """Let `node` have new clients again; with `alone`, even without a quorum."""
     client = cluster.client()
-    answer = client.ready(node, alone=True) if alone else _ready(client, node)
+    answer = client.ready(node, alone=True) if alone else _undrain_and_wait(client, node)
     yield from answered("undrain", answer)
     if not answer.data["accepted"]:
         raise NOT_AGREED.error(command=f"undrain of {node}")
@@ -66,7 +66,7 @@ def give_up_lost(cluster: Clients) -> Steps[None]:
         yield from wait(lambda: client.status().data["lease"]["valid"], SERVES_S)
 
 
-def _ready(client: Client, node: str) -> Answer[Operation]:
+def _undrain_and_wait(client: Client, node: str) -> Answer[Operation]:
     """Ask farmd to undrain `node`, wait for the node's return if it had left, and return farmd's answer.
 
     Raises TimedOut if `node` does not come back, and Refused if it leaves again.
@@ -75,7 +75,7 @@ def _ready(client: Client, node: str) -> Answer[Operation]:
     with suppress(FarmError):
         before = client.status().data
         has_left, is_leaving = _has_left(before, node), _is_leaving(before, node)
-        is_joining = not is_leaving and _state(before, node) == MemberState.JOINING
+        is_joining = not is_leaving and _member_state(before, node) == MemberState.JOINING
     answer = client.ready(node)
     if has_left or (is_joining and answer.data["accepted"]):
         # A server outside of the farm cannot end its own drain.
@@ -86,7 +86,7 @@ def _ready(client: Client, node: str) -> Answer[Operation]:
     return answer
 
 
-def _state(status: FarmStatus, node: str) -> str:
+def _member_state(status: FarmStatus, node: str) -> str:
     """Return the state of the member `node` in `status`, or "" if it is no member."""
     return next((member["state"] for member in status["members"] if member["name"] == node), "")
 
@@ -96,7 +96,7 @@ def _has_left(status: FarmStatus, node: str) -> bool:
 
     A node that has left accepts an undrain only for itself, so the phase `left` in its status is that of `node`.
     """
-    return status["phase"] == "left" or _state(status, node) == MemberState.LEFT
+    return status["phase"] == "left" or _member_state(status, node) == MemberState.LEFT
 
 
 def _is_leaving(status: FarmStatus, node: str) -> bool:
@@ -113,7 +113,7 @@ def _comes_back_drained(client: Client, node: str) -> bool:
     def is_back() -> bool:
         """Fetch the node's state, and return whether it is in the cluster again."""
         nonlocal state
-        state = _state(client.status().data, node)
+        state = _member_state(client.status().data, node)
         return bool(state) and state not in AWAY
 
     if not wait_until(is_back, _JOIN_S):

@@ -49,7 +49,7 @@ _DONE, _FAILURES = "done", ("went back", "failed")
 
 def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False) -> Steps[None]:
     """Upgrade the nodes one at a time, each with the package in `files` that fits it, unless it has that version."""
-    offered = _read(files)
+    offered = _read_packages(files)
     status = cluster.client().status().data
     health = diagnose(status, cluster.client().other_statuses(status))
     if not (health.is_healthy or force):
@@ -62,11 +62,11 @@ def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False)
         if member["name"] not in away
     }
     # Before any server is changed.
-    fitting = {name: _fitting(offered, name, _state_of(client)) for name, client in clients.items()}
+    fitting = {name: _fitting_package(offered, name, _state_of(client)) for name, client in clients.items()}
     for name in away:
         yield Progress("away", f"{name} is away and keeps its version: run this again when it is back", name)
     for name, client in clients.items():
-        yield from _upgrade_one(client, name, fitting[name], offered[fitting[name]])
+        yield from _upgrade_node(client, name, fitting[name], offered[fitting[name]])
     if not away:
         yield from _renew_mirrors(clients)
     yield done(f"all nodes {f'but {listed(away)} ' if away else ''}run the new version")
@@ -92,7 +92,7 @@ def _renew_mirrors(clients: Mapping[str, Client]) -> Steps[None]:
             yield Progress("mirrors", f"{name}: {problem['text']}. {problem['next_step']}", name, kind="warning")
 
 
-def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:
+def _upgrade_node(client: Client, name: str, new: package.Package, data: bytes) -> Steps[None]:
     """Install the package `new`, whose content is `data`, on the node `name`, unless the node runs it already."""
     upgrade_state = _state_of(client)
     if upgrade_state.get("runs"):
@@ -105,12 +105,12 @@ def _upgrade_one(client: Client, name: str, new: package.Package, data: bytes) -
         )
         return
     yield Progress("send", f"{name}: gets the package", name)
-    _send(client, data)
+    _send_and_install(client, data)
     version = yield from _follow(client, name)
     yield Progress("upgraded", f"{name} runs {version}", name, {"version": version})
 
 
-def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
+def _read_packages(files: Sequence[Path]) -> dict[package.Package, bytes]:
     """Read the package `files`, and map each package to its bytes.
 
     Raises FarmError unless they are of one version, and for different kinds of server.
@@ -129,7 +129,7 @@ def _read(files: Sequence[Path]) -> dict[package.Package, bytes]:
     return offered
 
 
-def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
+def _fitting_package(offered: Iterable[package.Package], name: str, server: Mapping[str, Any]) -> package.Package:
     """Return the `offered` package that fits the node `name`, whose upgrade state is `server`. Raises Refused."""
     kind, architecture = server["kind"], server["architecture"]
     if kind not in (Kind.DEB, Kind.RPM):
@@ -141,7 +141,7 @@ def _fitting(offered: Iterable[package.Package], name: str, server: Mapping[str,
     raise PACKAGE_MISSING.error(node=name, kind=kind, architecture=architecture)
 
 
-def _send(client: Client, data: bytes) -> None:
+def _send_and_install(client: Client, data: bytes) -> None:
     """Upload the package `data` to a node in pieces, and have the node install it."""
     for offset in range(0, len(data), _PIECE):
         client.send_package(offset, base64.b64encode(data[offset : offset + _PIECE]).decode())

@@ -63,14 +63,14 @@ class VipSurvey:
 
     def ask(self, services: Collection[str] = ()) -> Steps[dict[str, VipSurveyData]]:
         """Have all nodes probe the VIPs and `services` in parallel, and return each node's results."""
-        calls = {node: in_thread(partial(self._ask, node, sorted(services)))[1] for node in self.nodes}
+        calls = {node: in_thread(partial(self._survey_from, node, sorted(services)))[1] for node in self.nodes}
         return (
             yield from slow_call(
                 lambda: {node: call.result() for node, call in calls.items()}, "the nodes to try the VIPs"
             )
         )
 
-    def note(self) -> Steps[VipAnswers]:
+    def take_baseline(self) -> Steps[VipAnswers]:
         """Probe the VIPs from all nodes, and return what answers now, as the baseline for `lost`."""
         surveys = yield from self.ask()
         # A port that is the same on two nodes is no accident.
@@ -85,7 +85,7 @@ class VipSurvey:
             tried.update(
                 str(VipService(rule.vip, rule.ports[0], rule.protocol)) for rule in module.rules if len(rule.ports) == 1
             )
-        answers = self._answers(
+        answers = self._merge_surveys(
             (yield from self.ask([service for service in tried if _port(service) not in self.ignored]))
         )
         answers = VipAnswers(answers.resolved, answers.listening & listening, answers.answered)
@@ -115,7 +115,7 @@ class VipSurvey:
             """Probe the services that are still missing, and return whether none is left."""
             nonlocal missing
             surveys = yield from self.ask(missing.answered)
-            missing -= self._answers(surveys)
+            missing -= self._merge_surveys(surveys)
             untestable = frozenset(
                 service for service in missing.answered if self._is_untestable(VipService.parse(service), surveys)
             )
@@ -139,7 +139,7 @@ class VipSurvey:
             explain(source, port).data["owner"] == node for node, source in sources.items() for port in CLIENT_PORTS[:8]
         )
 
-    def _ask(self, node: str, services: list[str]) -> VipSurveyData:
+    def _survey_from(self, node: str, services: list[str]) -> VipSurveyData:
         """Have `node` probe the VIPs and `services`, in batches of `MOST_SERVICES`, and return the merged result."""
         client = self.cluster.on(node).client()
         vips = sorted({str(vip) for module in self.modules for vip in module.vips})
@@ -151,7 +151,7 @@ class VipSurvey:
             "VipSurveyData", parts[0] | {"answered": [service for part in parts for service in part["answered"]]}
         )
 
-    def _answers(self, seen: Mapping[str, VipSurveyData]) -> VipAnswers:
+    def _merge_surveys(self, seen: Mapping[str, VipSurveyData]) -> VipAnswers:
         """Merge the nodes' surveys `seen` into the floating VIPs that resolve, and the services
         that listen or answer.
         """

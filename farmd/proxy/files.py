@@ -103,21 +103,21 @@ def check(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) ->
         if parent:
             parent.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(prefix=".farmd-proxy-", dir=parent) as folder:
-            text = _write(Path(folder), site, files, routing)
+            text = _write_all(Path(folder), site, files, routing)
             argv = [HAPROXY, "-c", "-f", f"{folder}/{CONFIG_FILE}"]
             about = "farmd checks a proxy's settings"
             end = programs.run(systemd.unconfined(argv, about, Path(folder), (), _CHECK_S), _CHECK_S)
     except OSError as error:
         raise HAPROXY_REJECTS.error(module=site.module, me=me, cause=reason(error)) from error
     if end.status:
-        raise HAPROXY_REJECTS.error(module=site.module, me=me, cause=_cause(end, text, files))
+        raise HAPROXY_REJECTS.error(module=site.module, me=me, cause=_first_alert(end, text, files))
 
 
 def install(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) -> None:
     """Write the files for HAProxy's next start or reload, if it accepts them. Raises FarmError and OSError."""
     check(site, files, routing, me)
     site.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    _write(site.folder, site, files, routing)
+    _write_all(site.folder, site, files, routing)
 
 
 def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
@@ -132,7 +132,7 @@ def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routing: Pro
     return text
 
 
-def _write(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
+def _write_all(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
     """Write all of a proxy's files and certificate links into `folder`, and return the text of `CONFIG_FILE`."""
     new = folder / "new"
     new.unlink(missing_ok=True)
@@ -162,7 +162,7 @@ def _map_text(entries: Mapping[str, str]) -> str:
     return "".join(f"{key} {value}\n" for key, value in entries.items())
 
 
-def _cause(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
+def _first_alert(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
     """Return HAProxy's first error message, with farmd's line numbers and link names made meaningful.
 
     The line's `text` replaces its number, and each certificate's real path replaces its link.

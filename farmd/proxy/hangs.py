@@ -83,7 +83,7 @@ class HangWatch:
                 self._probed.add(node)
                 self._tasks.start(self._probe(node))
 
-    async def repeat_waiting(self) -> None:
+    async def retry_waiting_requests(self) -> None:
         """Reset HAProxy's connections to lost and frozen nodes, so that it retries their requests elsewhere.
 
         Call this once HAProxy has been told to leave those nodes out. Raises OSError.

@@ -104,7 +104,7 @@ class NodeOutliers:
         """Return the nodes that should get no requests now."""
         return [node for node, failures in self._failures.items() if now_s < failures.ejected_until_s]
 
-    def failures(self, node: NodeId, now_s: float) -> RepeatedFailures | None:
+    def recent_failures(self, node: NodeId, now_s: float) -> RepeatedFailures | None:
         """Return the retried failures of `node`, or None once `RECENT_S` have passed since them and its ejection."""
         record = self._failures.get(node)
         return record if record and now_s < max(record.at_s, record.ejected_until_s) + RECENT_S else None
@@ -123,11 +123,11 @@ class NodeOutliers:
             votes = Votes(node_counts.repeated, node_counts.ended)
             # A retry that is under way may still fail.
             if is_no_chance(votes, Votes(others.failed + waiting_elsewhere, others.ended + waiting_elsewhere)):
-                self._blame(node, now_s, votes)
+                self._record_failures(node, now_s, votes)
                 if votes.fraction >= _EJECTED_FROM:
                     return
 
-    def _blame(self, node: NodeId, now_s: float, votes: Votes) -> None:
+    def _record_failures(self, node: NodeId, now_s: float, votes: Votes) -> None:
         """Record the failures `votes` of `node`, and eject it for a growing time if their share is large enough."""
         before = self._failures.get(node)
         if before is None or now_s - before.at_s > _FORGIVEN_S:

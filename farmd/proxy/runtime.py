@@ -68,12 +68,12 @@ async def read(site: ProxySite) -> ProxyReading:
         facts = dict(re.findall(r"^(Pid|description): (.*)", info, re.MULTILINE))
         entries = [dict(line.split()[1:3] for line in text.splitlines()) for text in maps]
         by_name = dict(zip((FIRST_CHOICES, CHALLENGES), entries, strict=True))
-        return ProxyReading(int(facts["Pid"]), facts.get("description", ""), _servers(stat), by_name)
+        return ProxyReading(int(facts["Pid"]), facts.get("description", ""), _parse_servers(stat), by_name)
     except (LookupError, ValueError) as error:  # It has ended in mid-answer.
         raise OSError(f"HAProxy's answer is incomplete: {error!r}") from error
 
 
-def _servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
+def _parse_servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
     """Parse the CSV of HAProxy's `show stat` into the servers that have an address, by backend and node."""
     head, *lines = stat.splitlines()
     columns = head.removeprefix("# ").split(",")
@@ -81,11 +81,11 @@ def _servers(stat: str) -> dict[str, dict[NodeId, ServerReading]]:
     for line in lines:
         if line.partition(",")[0] in servers and f",{NO_ADDRESS}:" not in line:
             row = dict(zip(columns, line.split(","), strict=False))
-            servers[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _server(row)
+            servers[row["pxname"]][NodeId(int(row["svname"].removeprefix("id")))] = _parse_server(row)
     return servers
 
 
-def _server(row: Mapping[str, str]) -> ServerReading:
+def _parse_server(row: Mapping[str, str]) -> ServerReading:
     """Convert one row of HAProxy's `show stat` to a `ServerReading`."""
 
     def total(*columns: str) -> int:

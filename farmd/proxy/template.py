@@ -157,7 +157,7 @@ class ProxySite:
     def of(cls, config: FarmConfig, module: ModuleConfig) -> ProxySite:
         """Build this node's proxy settings for `module`, which must have a `[proxy]` table."""
         assert module.proxy is not None
-        binds = sorted({(config.reached(str(rule.vip)), rule.ports[0]) for rule in module.rules})
+        binds = sorted({(config.local_address_for(str(rule.vip)), rule.ports[0]) for rule in module.rules})
         addresses = {node.id: node.addresses[0] for node in config.nodes}
         folder = config.run_dir / "proxy" / module.name
         return cls(module.name, module.proxy, binds, config.me.id, addresses, folder, module.request_affinity)
@@ -218,13 +218,13 @@ def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
         own_requests=_OWN_REQUESTS,
         own_files=_OWN_FILES,
         files=_FILES,
-        request_servers=_servers(site, routing, REQUESTS),
-        stream_servers=_servers(site, routing, STREAMS),
+        request_servers=_server_lines(site, routing, REQUESTS),
+        stream_servers=_server_lines(site, routing, STREAMS),
         binds="\n".join(binds),
         alive=ALIVE_PATH,
         acme=_ACME,
         challenges=CHALLENGES,
-        forwarded="\n".join(f"    {line}" for line in _forwarded(settings.trusted_proxies)),
+        forwarded="\n".join(f"    {line}" for line in _forwarded_rules(settings.trusted_proxies)),
         redirects=redirect_rules(settings.port),
         draws=DRAWS,
         first_choices=FIRST_CHOICES,
@@ -250,7 +250,7 @@ def _draw_condition(site: ProxySite) -> str:
     return f" unless {{ req.cook({site.settings.cookie}) -m found }}" if site.settings.cookie else ""
 
 
-def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
+def _server_lines(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
     """Return the `server` lines of an HAProxy `backend`, one for each slot.
 
     Their checks only connect: a page that fails or hangs on all nodes must not take them all out.
@@ -270,7 +270,7 @@ def _servers(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str
     return "\n".join(lines)
 
 
-def _forwarded(trusted_proxies: Sequence[str]) -> list[str]:
+def _forwarded_rules(trusted_proxies: Sequence[str]) -> list[str]:
     """Return the HAProxy rules that accept forwarding headers from `trusted_proxies` only, and delete forged ones.
 
     Behind a trusted proxy, they also set `src` to the client's address.

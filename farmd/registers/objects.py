@@ -60,7 +60,7 @@ class ObjectStore:
     def _tag_of(self, answer: StoreAnswer) -> str:
         """Return the ETag of a successful `answer`. Raises PeerError for any other answer."""
         if answer.status != 200 or not answer.etag:
-            raise no_answer(self._place, _why(answer))
+            raise no_answer(self._place, _describe_failure(answer))
         return answer.etag
 
     def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> StoreAnswer:
@@ -91,7 +91,7 @@ def _is_missing(answer: StoreAnswer) -> bool:
     return answer.status == 404 and _code(answer) == "NoSuchKey"
 
 
-def _why(answer: StoreAnswer) -> str:
+def _describe_failure(answer: StoreAnswer) -> str:
     """Describe a failed `answer` by its status and S3 error code, with the needed rights if access was denied.
 
     Status 403 alone may mean a wrong secret, a wrong clock, or too few rights.

@@ -24,10 +24,10 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason, reason_and_file
 from farmd.base.net.accepting import BACKLOG, Acceptor
 from farmd.base.net.rpc_format import Message, answer_line
-from farmd.base.service_manager import show_life
+from farmd.base.service_manager import feed_watchdog
 from farmd.channel.keys import WITNESS, Keys, check_name, node_name
 from farmd.config.farm.values import MOST_SLACK
-from farmd.config.mirror.reader import address
+from farmd.config.mirror.reader import parse_host_port
 from farmd.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
 from farmd.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
 from farmd.model.arbiter import decode_register
@@ -161,7 +161,7 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
         listener.setblocking(False)
         sys.stderr.write(f"registers: listening on {listen[0]}:{listen[1]}\n")
         sys.stderr.flush()
-        living = asyncio.create_task(show_life(MOST_SLACK))  # It outlives changes of the timing.
+        living = asyncio.create_task(feed_watchdog(MOST_SLACK))  # It outlives changes of the timing.
         watching = asyncio.create_task(server.watch_disk())
         while not living.done():
             written_ns = keys.written_ns()
@@ -197,7 +197,7 @@ def main() -> None:
         disk = VoterDisk(arguments.folder, ALONE if arguments.alone else None)
         disk.migrate()
         with contextlib.suppress(KeyboardInterrupt):
-            asyncio.run(_run(address(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))
+            asyncio.run(_run(parse_host_port(arguments.listen), RegisterServer(disk, only_nodes=arguments.alone), keys))
     except (FarmError, OSError) as error:
         sys.exit(f"registers: {reason_and_file(error)}")
 

@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from farmd.base.errors import FarmError, reason
-from farmd.base.net.rpc_format import Message, opened, request_line
+from farmd.base.net.rpc_format import Message, answer_or_error, request_line
 from farmd.findings.catalogue.registers import (
     NO_MAJORITY_ANSWERS,
     REGISTER_CONTENDED,
@@ -174,7 +174,7 @@ class _VoterConnection:
             )
         reader, writer = self._streams
         writer.write(request_line("register", 1, question))  # Only one request is under way, so one number will do.
-        answer = opened(json.loads(await reader.readline()))
+        answer = answer_or_error(json.loads(await reader.readline()))
         if isinstance(answer, FarmError):
             raise answer
         return answer

@@ -118,18 +118,18 @@ class RevisionArchive:
         """
         return self._files("left")
 
-    def note_left(self) -> None:
+    def record_left(self) -> None:
         """Record that this server has left its cluster, so that any valid farm.toml may follow. Errors are ignored."""
         with suppress(OSError):
             (self._folder / "used").replace(self._folder / "left")
 
-    def note_checked(self, files: ClusterFiles) -> None:
+    def store_checked(self, files: ClusterFiles) -> None:
         """Store the `files` that a reload has checked, for the next farmd to start with. Raises OSError."""
         self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         replace_file(self._folder / "checked", json.dumps(files.encode()).encode())
 
     def take_checked(self) -> ClusterFiles | None:
-        """Return and delete the files that `note_checked` has stored; None if there are none. They
+        """Return and delete the files that `store_checked` has stored; None if there are none. They
         last for one start.
         """
         files = self._files("checked")

@@ -14,7 +14,7 @@ from typing import Any
 
 from farmd.base.errors import ConfigError
 from farmd.base.places import AUTHORITY as AUTHORITY
-from farmd.config.edit import Remove, Rename, Set, edit, means, section_text, values_of
+from farmd.config.edit import Remove, Rename, Set, edit, parses_to, section_text, values_of
 from farmd.config.farm.reader import plain_farm
 from farmd.config.positions import EntryPart, Path
 from farmd.config.store_url import CREDENTIALS
@@ -50,14 +50,14 @@ class ClusterFiles:
     modules: Mapping[str, StoredFile] = field(default_factory=dict)
     """By path below `modules/`, such as `nginx/module.toml`."""
 
-    def with_those_of(self, earlier: ClusterFiles) -> ClusterFiles:
+    def reverted_with_current_keys(self, earlier: ClusterFiles) -> ClusterFiles:
         """Return the `earlier` files with the present keys, because a removed node knows the old keys."""
         return replace(earlier, keys=self.keys)
 
     def with_parts_of(self, earlier: ClusterFiles, parts: Collection[str]) -> ClusterFiles:
         """Return these files with `parts` reverted to their `earlier` version. See `changed_parts`."""
-        kept = {path: file for path, file in self.modules.items() if _part(path) not in parts}
-        back = {path: file for path, file in earlier.modules.items() if _part(path) in parts}
+        kept = {path: file for path, file in self.modules.items() if _module_part(path) not in parts}
+        back = {path: file for path, file in earlier.modules.items() if _module_part(path) in parts}
         return replace(self, farm_toml=(earlier if FARM_TOML in parts else self).farm_toml, modules=kept | back)
 
     def undone_to(self, earlier: ClusterFiles) -> ClusterFiles:
@@ -76,7 +76,7 @@ class ClusterFiles:
             for path, file in modules.items():
                 if path.partition("/")[2] == "module.toml":
                     modules[path] = replace(file, data=_with_name(file.data.decode("utf-8-sig"), old, new).encode())
-        return replace(self.with_those_of(earlier), farm_toml=text, modules=modules)
+        return replace(self.reverted_with_current_keys(earlier), farm_toml=text, modules=modules)
 
     def encode(self) -> dict[str, Any]:
         """Return the files as plain JSON values, secrets included. The inverse of `decode`."""
@@ -89,7 +89,7 @@ class ClusterFiles:
 
         Raises KeyError, TypeError or ValueError for bad data, or for a path outside `modules/`.
         """
-        modules = {_inside(path): _decoded(file) for path, file in data["modules"].items()}
+        modules = {_checked_module_path(path): _decoded(file) for path, file in data["modules"].items()}
         return cls(
             str(data["farm_toml"]), {name: str(data["keys"][name]) for name in KEYS if name in data["keys"]}, modules
         )
@@ -97,16 +97,16 @@ class ClusterFiles:
 
 def shared(farm_toml: str) -> str:
     """Return the text `farm_toml` as all nodes get it: with plain spellings, and without the node's own `[node]`."""
-    return plain_farm(_split(farm_toml)[0].rstrip() + "\n")
+    return plain_farm(_split_node_table(farm_toml)[0].rstrip() + "\n")
 
 
 def with_own(farm_toml: str, here: str) -> str:
     """Return the text `farm_toml` with its `[node]` table replaced by that of the farm.toml text `here`."""
-    node_table = _split(here)[1]
+    node_table = _split_node_table(here)[1]
     return f"{shared(farm_toml)}\n{node_table}" if node_table else shared(farm_toml)
 
 
-def _split(text: str) -> tuple[str, str]:
+def _split_node_table(text: str) -> tuple[str, str]:
     """Return a farm.toml without its `[node]`, and that table. The text may have errors."""
     rest = _OWN_TABLE.sub("", f"{text}\n")
     node_table = "".join(match[0].rstrip() + "\n" for match in _OWN_TABLE.finditer(f"{text}\n"))
@@ -115,10 +115,10 @@ def _split(text: str) -> tuple[str, str]:
     except ConfigError:  # A server keeps its own table also when another line is wrong.
         return rest, node_table
     node = values.pop("node", {})
-    if means(rest, values) or not isinstance(node, dict):
+    if parses_to(rest, values) or not isinstance(node, dict):
         return rest, node_table
     node_table = section_text(text, ("node",))
-    if not means(node_table, {"node": node}):  # Dotted keys or an inline table cannot follow the other tables.
+    if not parses_to(node_table, {"node": node}):  # Dotted keys or an inline table cannot follow the other tables.
         node_table = edit("", *(Set(("node", key), value) for key, value in node.items()))
     return edit(text, Remove(("node",))), node_table
 
@@ -150,18 +150,18 @@ def edited(old: ClusterFiles, new: ClusterFiles) -> list[str]:
 
 def changed_parts(old: ClusterFiles, new: ClusterFiles) -> list[str]:
     """Return the changed parts that can be undone separately: `farm.toml`, and `modules/NAME` for each module."""
-    modules = {_part(path) for path, _ in old.modules.items() ^ new.modules.items()}
+    modules = {_module_part(path) for path, _ in old.modules.items() ^ new.modules.items()}
     return [FARM_TOML] * (old.farm_toml != new.farm_toml) + sorted(modules)
 
 
-def _part(path: str) -> str:
+def _module_part(path: str) -> str:
     """Return `modules/NAME` for the `path` of a file of the module NAME."""
     return f"modules/{path.partition('/')[0]}"
 
 
 def difference(old: ClusterFiles, new: ClusterFiles) -> str:
     """Return the unified diff from the `old` to the `new` files; "" if they are equal. Keys are named, not shown."""
-    return "\n".join(_difference(old, new))
+    return "\n".join(_diff_lines(old, new))
 
 
 def summary(old: ClusterFiles, new: ClusterFiles) -> str:
@@ -176,9 +176,9 @@ def summary(old: ClusterFiles, new: ClusterFiles) -> str:
     return ", ".join(phrases)
 
 
-def _difference(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
+def _diff_lines(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
     """Yield the lines of the diff between two sets of cluster files. Keys and binary files are only named."""
-    yield from _lines("farm.toml", old.farm_toml, new.farm_toml)
+    yield from _unified_diff("farm.toml", old.farm_toml, new.farm_toml)
     yield from (f"{name}: changed" for name in KEYS if old.keys.get(name) != new.keys.get(name))
     for path in sorted(old.modules.keys() | new.modules.keys()):
         before, after = old.modules.get(path), new.modules.get(path)
@@ -188,10 +188,10 @@ def _difference(old: ClusterFiles, new: ClusterFiles) -> Iterator[str]:
         if None in texts or texts[0] == texts[1]:
             yield f"modules/{path}: changed"
         else:
-            yield from _lines(f"modules/{path}", texts[0] or "", texts[1] or "")
+            yield from _unified_diff(f"modules/{path}", texts[0] or "", texts[1] or "")
 
 
-def _lines(name: str, old: str, new: str) -> Iterator[str]:
+def _unified_diff(name: str, old: str, new: str) -> Iterator[str]:
     """Return the lines of a unified diff between the `old` and `new` text of the file `name`."""
     return difflib.unified_diff(old.splitlines(), new.splitlines(), f"{name} (old)", f"{name} (new)", "", "", 2, "")
 
@@ -214,7 +214,7 @@ def _decoded(data: Mapping[str, Any]) -> StoredFile:
     return StoredFile(base64.b64decode(data["data"], validate=True), bool(data["is_program"]))
 
 
-def _inside(path: str) -> str:
+def _checked_module_path(path: str) -> str:
     """Return `path` if it names a file inside a module's folder; otherwise raise ValueError."""
     parts = PurePosixPath(path).parts
     if len(parts) < 2 or path.startswith(("/", ".")) or ".." in parts or "\0" in path:
@@ -234,7 +234,7 @@ def _with_addresses(text: str, pairs: MemberPairs) -> str:
     members = enumerate(member["addresses"][0] for member in values_of(text).get("member", ()))
     meant = edit(text, *(Set(("member", i, "addresses"), moved[first]) for i, first in members if first in moved))
     released = _ADDRESSES.sub(move, text)
-    return released if means(released, values_of(meant)) else meant
+    return released if parses_to(released, values_of(meant)) else meant
 
 
 def _with_name(text: str, old: str, new: str) -> str:

@@ -22,7 +22,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, MOST_BYTES, plain_file
 from farmd.config.module.review import review
-from farmd.config.module.store import earlier, keep, named_as
+from farmd.config.module.store import archive_module, named_as, previous_version
 from farmd.config.text_file import decode_anyhow
 from farmd.config.toml_text import read_text, tables
 from farmd.findings.catalogue.revisions import (
@@ -77,11 +77,11 @@ def modules_in(folder: Path, left: float = MOST_BYTES) -> Iterator[tuple[str, St
 
     Raises Refused if they have more than `left` bytes.
     """
-    for path, file in _as_saved(folder, left):
+    for path, file in _raw_module_files(folder, left):
         yield path, replace(file, data=plain_file(path.partition("/")[2], file.data))
 
 
-def _as_saved(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
+def _raw_module_files(folder: Path, left: float) -> Iterator[tuple[str, StoredFile]]:
     """Yield the relative path and raw content of each module file in `folder`. Raises Refused beyond `left` bytes."""
     for path in sorted(folder.glob("[!.]*/**/*")):  # Earlier versions lie in a folder that begins with a dot.
         if not path.is_file():
@@ -109,7 +109,7 @@ def review_changes(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
     """
     with _staged(new, farm_toml) as staged:
         for module in sorted((staged.parent / MODULES).iterdir()):
-            if _of(old.modules, module.name) != _of(new.modules, module.name):
+            if _files_of_module(old.modules, module.name) != _files_of_module(new.modules, module.name):
                 review(module, lambda _: None)
 
 
@@ -122,13 +122,13 @@ def put(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> None:
     folder = farm_toml.absolute().parent
     with _staged(files, farm_toml, own) as staged:
         (folder / MODULES).mkdir(mode=0o755, exist_ok=True)
-        installed = dict(_as_saved(folder / MODULES, math.inf))
+        installed = dict(_raw_module_files(folder / MODULES, math.inf))
         key_file = reader.load(staged).key_file
         for name in sorted({path.split("/")[0] for path in installed.keys() | files.modules.keys()}):
-            if _of(installed, name) != _of(files.modules, name):
+            if _files_of_module(installed, name) != _files_of_module(files.modules, name):
                 if (new := staged.parent / MODULES / name).exists():
                     sync_tree(new)
-                keep(folder / MODULES, name)
+                archive_module(folder / MODULES, name)
                 if new.exists():
                     os.rename(new, folder / MODULES / name)
         sync_folder(folder / MODULES)
@@ -149,7 +149,7 @@ def archive_of(farm_toml: Path) -> RevisionArchive:
     return RevisionArchive(DEFAULT_STATE_DIR)
 
 
-def finish(
+def install_newest(
     farm_toml: Path,
     archive: RevisionArchive,
     emit: Callable[[str], None] = lambda _: None,
@@ -179,14 +179,14 @@ def finish(
         current_text = decode_anyhow(text)
         is_unedited = (
             shared(current_text) in (files.farm_toml for files in known_files)
-            and _with_good_table(farm_toml) == current_text
+            and _node_table_source(farm_toml) == current_text
         )
         if own or not (saved and is_unedited):
-            saved.append(_save(farm_toml.with_name(EDITED), text))
+            saved.append(_save_edit(farm_toml.with_name(EDITED), text))
     for kept in saved:
-        emit(f"{_shown(kept, 'a ')} was edited here and not applied: the edit is now {kept}")
+        emit(f"{_edit_name(kept, 'a ')} was edited here and not applied: the edit is now {kept}")
     put(newest.revision.files, farm_toml, own)
-    _mark(saved)
+    _mark_edits_aside(saved)
     with writing(farm_toml, "See `df`"):
         archive.set_installed(newest.revision)
     return True
@@ -229,19 +229,21 @@ def go_back(farm_toml: Path, archive: RevisionArchive) -> str:
     edits = {} if text == used.farm_toml.encode() else {EDITED: text}
     if on_disk is not None and on_disk.keys[FARM_KEY] != back.keys[FARM_KEY]:
         edits[EDITED_KEY] = on_disk.keys[FARM_KEY].encode()
-    saved = [_save(farm_toml.with_name(name), data) for name, data in edits.items()] + _save_modules(farm_toml, known)
+    saved = [_save_edit(farm_toml.with_name(name), data) for name, data in edits.items()] + _save_modules(
+        farm_toml, known
+    )
     put(back, farm_toml, own=used.farm_toml)
-    _mark(saved)
-    places = "".join(f"; the edited {_shown(kept)} is kept as {kept}" for kept in saved)
+    _mark_edits_aside(saved)
+    places = "".join(f"; the edited {_edit_name(kept)} is kept as {kept}" for kept in saved)
     return f"farmd has restored the configuration from before the edit{places}"
 
 
-def _shown(kept: Path, article: str = "") -> str:
+def _edit_name(kept: Path, article: str = "") -> str:
     """Return what messages call the original of the saved edit `kept`: its file name, or `article` plus "module"."""
     return f"{article}module" if kept.name == EDITED_MODULES else kept.stem
 
 
-def _save(kept: Path, edited: bytes) -> Path:
+def _save_edit(kept: Path, edited: bytes) -> Path:
     """Write `edited` to the file `kept`, and return that path. Raises FarmError.
 
     A different edit that lies there already gets a number at the end of its name.
@@ -261,7 +263,7 @@ def _save_modules(farm_toml: Path, known: Sequence[ClusterFiles]) -> list[Path]:
     with suppress(OSError, Refused):  # `put` also keeps the last versions of each module, however large.
         for path, file in modules_in(farm_toml.with_name(MODULES)):
             if all(files.modules.get(path) != file for files in known):
-                _save(kept / path, file.data)
+                _save_edit(kept / path, file.data)
                 edited = True
     return [kept] if edited else []
 
@@ -290,7 +292,7 @@ def edits_aside(farm_toml: Path) -> list[Path]:
     return edits
 
 
-def _mark(saved: Iterable[Path]) -> None:
+def _mark_edits_aside(saved: Iterable[Path]) -> None:
     """Give each `saved` edit the modification time of the file that replaced it, by which `edits_aside` finds it.
 
     That mark outlasts a restart of farmd.
@@ -317,11 +319,11 @@ def earlier_module(farm_toml: Path, name: str) -> Iterator[Path]:
 
     The revisions decide, if they have the module. The versions on this disk include edits that nobody applied.
     """
-    current = _of(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
+    current = _files_of_module(dict(modules_in(farm_toml.with_name(MODULES), math.inf)), name)
     revisions = [entry.revision for entry in reversed(archive_of(farm_toml).all())]
-    versions = [_of(revision.files.modules, name) for revision in revisions]
+    versions = [_files_of_module(revision.files.modules, name) for revision in revisions]
     if not any(versions):
-        yield earlier(farm_toml, name)
+        yield previous_version(farm_toml, name)
         return
     if (
         back := next((index for index, version in enumerate(versions) if version and version != current), None)
@@ -349,12 +351,12 @@ def write_modules(modules: Mapping[str, StoredFile], staging: Path, mode: int = 
             (staging / parent).chmod(mode)
 
 
-def _of(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
+def _files_of_module(modules: Mapping[str, StoredFile], name: str) -> dict[str, StoredFile]:
     """Return those of the files in `modules` that belong to the module `name`."""
     return {path: file for path, file in modules.items() if path.split("/")[0] == name}
 
 
-def _with_good_table(farm_toml: Path) -> str:
+def _node_table_source(farm_toml: Path) -> str:
     """Return the farm.toml text from which this node's `[node]` table is to be taken.
 
     That is the present farm.toml, or, if its table has an error, the farm.toml with which farmd last came up.
@@ -400,7 +402,7 @@ def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Ite
         named_as(folder, Path(name)),
     ):
         staging = Path(name)
-        table = _following_rename(own or _with_good_table(farm_toml), files.farm_toml, farm_toml)
+        table = _following_rename(own or _node_table_source(farm_toml), files.farm_toml, farm_toml)
         (staging / farm_toml.name).write_text(with_own(files.farm_toml, table))
         write_modules(files.modules, staging)
         yield staging / farm_toml.name

@@ -53,7 +53,7 @@ def entries_of(
 
     `certbots` are the shared paths that certbot publishes.
     """
-    entries = _of_revisions(revisions) + _of_versions(releases, certbots)
+    entries = _revision_entries(revisions) + _release_entries(releases, certbots)
     for failed in reversed(releases.get("rejected", [])):
         what = ": ".join(filter(None, (failed["path"], failed["note"], failed["cause"])))
         by = f"{failed['by']} on {failed['node']}"
@@ -62,7 +62,7 @@ def entries_of(
     return sorted(entries, key=lambda entry: datetime.fromisoformat(entry.at).replace(microsecond=0))
 
 
-def _of_revisions(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntry]:
+def _revision_entries(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntry]:
     """Convert farmd's list of configuration `revisions` to history entries, without revision 0."""
     undone = {revision["number"] - 1 for revision in revisions if revision["is_undo"]}
     entries = []
@@ -84,7 +84,7 @@ def _of_revisions(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntry]:
     return entries
 
 
-def _of_versions(releases: SyncHistory, certbots: Collection[str]) -> list[ChangeEntry]:
+def _release_entries(releases: SyncHistory, certbots: Collection[str]) -> list[ChangeEntry]:
     """Convert the versions of shared paths in `releases` to history entries, oldest first."""
     entries = []
     rejected_paths: set[str] = set()

@@ -58,10 +58,10 @@ def for_cluster(text: str, in_force: str) -> str:
     for cluster_member in members.values():
         edits.append(Append(("member",), {key: value for key, value in cluster_member.items() if key != "weight"}))
     merged = edit(text, *edits)
-    return in_force if _essence(merged) == _essence(in_force) else merged
+    return in_force if _comparable(merged) == _comparable(in_force) else merged
 
 
-def _essence(farm_toml: str) -> tuple[object, ...]:
+def _comparable(farm_toml: str) -> tuple[object, ...]:
     """Return a comparable form of `farm_toml` that ignores the order of members and empty lines."""
     values = values_of(shared(farm_toml))
     members = {member["name"]: member for member in values.pop("member")}

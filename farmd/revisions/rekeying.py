@@ -27,7 +27,9 @@ class KeyStep(StrEnum):
     DROP = "drop"
 
 
-def after(step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str], tuple[str, str]]) -> ClusterFiles:
+def apply_key_step(
+    step: KeyStep, files: ClusterFiles, make_authority: Callable[[str, str], tuple[str, str]]
+) -> ClusterFiles:
     """Return the cluster's `files` after the rekeying `step`. `USE` is refused unless `ADD` came before it.
 
     `make_authority` takes the present authority's certificate and key, and returns those of its successor.

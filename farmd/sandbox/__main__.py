@@ -59,7 +59,7 @@ def main() -> None:
     request = json.load(sys.stdin)
     answer: Message | FarmError
     try:
-        answer = to_json(_try(from_json(SandboxJob, request)))
+        answer = to_json(_run_drill(from_json(SandboxJob, request)))
     except FarmError as error:
         answer = error
     except OSError as error:
@@ -67,19 +67,19 @@ def main() -> None:
     sys.stdout.buffer.write(answer_line(request["n"], answer))
 
 
-def _try(job: SandboxJob) -> TrialOutcome:
+def _run_drill(job: SandboxJob) -> TrialOutcome:
     """Enter the sandbox, run the drill `job`, and return its outcome.
 
     Raises FarmError if a failure may be due to the sandbox's lack of memory or room.
     """
-    left_out = _enter(job)
+    left_out = _enter_sandbox(job)
     oom_kills = _oom_kills()
     began_s = time.monotonic()
     if job.application is None:
         status, message = _run_script(job, job.request.within_s, as_owner=True)
         outcome = TrialOutcome(status == 0, message)
     else:
-        outcome = _try_units(job, job.application, left_out)
+        outcome = _drill_units(job, job.application, left_out)
     if outcome.good:
         return replace(outcome, seconds=round(time.monotonic() - began_s, 2))
     if _oom_kills() != oom_kills:
@@ -89,7 +89,7 @@ def _try(job: SandboxJob) -> TrialOutcome:
     return replace(outcome, paths=paths_in(outcome.said))
 
 
-def _enter(job: SandboxJob) -> list[Path]:
+def _enter_sandbox(job: SandboxJob) -> list[Path]:
     """Isolate this process in the sandbox. Return the paths that the server has, and the sandbox lacks."""
     os.umask(0o022)
     texts = units.read(job.application.units) if job.application else {}
@@ -108,7 +108,7 @@ def _enter(job: SandboxJob) -> list[Path]:
     return [*left_out, *(Path(os.path.realpath(path)) for path in (*sockets, "/dev", "/sys", "/proc/sys"))]
 
 
-def _try_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[Path]) -> TrialOutcome:
+def _drill_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[Path]) -> TrialOutcome:
     """Start the application's units, run the job's query script if it has one, and return the drill's outcome."""
     status: int | None = 0
     try:
@@ -116,7 +116,7 @@ def _try_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[P
     except CheckFailed as error:
         status = 1
         message = printable_line(str(error))
-    application_lines, of_systemd = application.logged()
+    application_lines, of_systemd = application.recent_log_lines()
     _log([*application_lines, *of_systemd])
     if status:
         cause = cause_in(application_lines) or (

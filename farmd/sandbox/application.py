@@ -49,7 +49,7 @@ async def start(application: SandboxApplication, within_s: float) -> str:
     while True:
         await _check_running(application)
         try:
-            answer = await _ask(application)
+            answer = await _run_checks(application)
             break
         except CheckFailed:
             if now_s() > until_s:
@@ -94,7 +94,7 @@ def _closed_port(application: SandboxApplication) -> str:
     return ""
 
 
-async def _ask(application: SandboxApplication) -> str:
+async def _run_checks(application: SandboxApplication) -> str:
     """Run the application's checks once, and return their answers as text. Raises CheckFailed."""
     # Connect only to open ports: a refused connection would count as the application's (`has_called_in_vain`).
     if port := _closed_port(application):
@@ -104,7 +104,7 @@ async def _ask(application: SandboxApplication) -> str:
     return ", ".join(answers) or ("it listens on its ports" if application.ports else "it runs")
 
 
-def logged() -> tuple[list[str], list[str]]:
+def recent_log_lines() -> tuple[list[str], list[str]]:
     """Return the last lines that the application has logged, and systemd's own errors."""
     programs.run(["journalctl", "--sync"], _BOOT_S)
     journal = programs.run(["journalctl", "--quiet", "--all", "--output=json", "--lines=500"], _BOOT_S)

@@ -52,7 +52,7 @@ async def run(job: SandboxJob, log: Path) -> BackupOutcome:
     except TimeoutError:
         failure = f"its command has not ended within {duration(job.backup.timeout_s)}"
     finally:
-        await _end(process.pid)
+        await _end_process_group(process.pid)
         await process.wait()
     if process.returncode and not failure:
         lines = tail(log)
@@ -61,7 +61,7 @@ async def run(job: SandboxJob, log: Path) -> BackupOutcome:
     return BackupOutcome(state_s, time.monotonic() - began_s, failure)
 
 
-async def _end(group: int) -> None:
+async def _end_process_group(group: int) -> None:
     """Interrupt the processes left in the process `group`, and kill those that last longer than `_CLEAN_UP_S`."""
     until_s = time.monotonic() + _CLEAN_UP_S
     with suppress(ProcessLookupError):

@@ -55,7 +55,7 @@ def enter(clones: Mapping[str, CheckedPath]) -> list[Path]:
     with ExitStack() as held:
         # Open these first: the scratch space hides what is below it.
         lowers = [(entry, held.enter_context(scoped(open_folder(entry.path)))) for entry in shown]
-        opened = {path: held.enter_context(scoped(_open(*place))) for path, place in clones.items()}
+        opened = {path: held.enter_context(scoped(_open_checked(*place))) for path, place in clones.items()}
         mount("tmpfs", _SCRATCH, options=f"size={SCRATCH_BYTES},mode=700")
         for entry, lower in lowers:
             _overlay(entry, lower)
@@ -80,7 +80,7 @@ def show_clones(clones: Mapping[str, CheckedPath]) -> None:
     # The server's unmounts must arrive here: a copy of another mirror's mount would hold up its switchover.
     libc.call("mount", None, b"/", None, _MS_REC_SLAVE, None)
     with ExitStack() as held:
-        opened = {path: held.enter_context(scoped(_open(*place))) for path, place in clones.items()}
+        opened = {path: held.enter_context(scoped(_open_checked(*place))) for path, place in clones.items()}
         for path, clone in opened.items():
             _mount_clone(clone, Path(path))
 
@@ -178,7 +178,7 @@ def _empty_copy(folder: Path, *, with_files: bool) -> Path:
     """
     copy = _new_folder()
     _take_owner_and_mode(copy, folder.stat())
-    for path, status in islice(_names(folder, is_deep=with_files), _MOST_NAMES):
+    for path, status in islice(_walk_entries(folder, is_deep=with_files), _MOST_NAMES):
         made = copy / path.relative_to(folder)
         if stat.S_ISDIR(status.st_mode):
             made.mkdir()
@@ -193,7 +193,7 @@ def _empty_copy(folder: Path, *, with_files: bool) -> Path:
     return copy
 
 
-def _names(top: Path, *, is_deep: bool) -> Iterator[tuple[Path, os.stat_result]]:
+def _walk_entries(top: Path, *, is_deep: bool) -> Iterator[tuple[Path, os.stat_result]]:
     """Yield the path and `lstat` of each entry of `top`, and with `is_deep` of all entries below it."""
     folders = [top]
     for folder in folders:
@@ -220,7 +220,7 @@ def _mount_clone(clone: int, place: Path) -> None:
         bind(Path(through(clone)), place)
 
 
-def _open(path: str, device: int, inode: int) -> int:
+def _open_checked(path: str, device: int, inode: int) -> int:
     """Open `path` with O_PATH, and return the descriptor. Raises OSError unless it has this `device` and `inode`."""
     fd = os.open(path, os.O_PATH)
     status = os.fstat(fd)

@@ -118,7 +118,7 @@ class Draft:
         fields["known"] = tuple(sentences_in(known) if isinstance(known, str) else known)
         return cls(**fields)
 
-    def own(self, moments: Iterable[Moment]) -> list[Moment]:
+    def own_events(self, moments: Iterable[Moment]) -> list[Moment]:
         """Return those of `moments` that are events of this story's first node and its module, since it began."""
         subject = (self.nodes[0], self.module)
         return [
@@ -154,12 +154,12 @@ class StoryBook:
                     draft.awaits = ""
             return
         if moment.kind == EventType.SHARE_ADJUSTED:
-            self._adjusted(number, moment)
+            self._on_share_adjusted(number, moment)
             return
         if moment.kind == EventType.VIEW_STARTED:
             self._first = moment.data["members"][:1] in ([], [self._me])
         if moment.kind == EventType.MEMBER_FAILED:
-            self._lost(number, moment)
+            self._on_member_failed(number, moment)
             return
         if moment.kind == EventType.LEASE_REGAINED:
             self._open = [
@@ -231,7 +231,7 @@ class StoryBook:
             self._is_starting[module] = module_drafts == early
         return moment.kind == EventType.SERVICE_LOST and self._is_starting.get(module, False)
 
-    def _adjusted(self, number: int, moment: Moment) -> None:
+    def _on_share_adjusted(self, number: int, moment: Moment) -> None:
         """Begin or extend the story of a lowered share, which lasts until the share is whole again.
 
         A mild relapse soon after begins no new story.
@@ -247,7 +247,7 @@ class StoryBook:
             draft.last_ms = moment.at_ms
             draft.awaits = moment.kind if moment.data["percent"] < 100 else ""
 
-    def _lost(self, number: int, moment: Moment) -> None:
+    def _on_member_failed(self, number: int, moment: Moment) -> None:
         """Begin the story of the lost node in `moment`, or add it to that of nodes lost just before.
 
         Only the first node of the view writes these stories.

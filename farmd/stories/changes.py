@@ -118,7 +118,7 @@ class VerdictWatch:
         """
         present = _faults_of(diagnosis)
         held = {fault for fault in told.faults if fault in present or _may_go_on(fault, diagnosis)}
-        self._note({*present, *held}, told, now_s)
+        self._update_sightings({*present, *held}, told, now_s)
         covered = self._covered(present, diagnosis, now_s)
         waiting = present.keys() - told.faults
         due = set()
@@ -154,7 +154,7 @@ class VerdictWatch:
         sentences = _sentences(diagnosis, causes, faults, over, is_worse=bool(begun) or not over)
         return VerdictChange(record, sentences, causes, is_news=bool(begun or ended))
 
-    def _note(self, present: set[FaultKey], told: ToldFaults, now_s: float) -> None:
+    def _update_sightings(self, present: set[FaultKey], told: ToldFaults, now_s: float) -> None:
         """Update for how long each fault has been `present`, and forget untold faults that have stayed away."""
         for fault in present | told.faults:
             self._seen.setdefault(fault, _Sighting(now_s, now_s))
@@ -179,7 +179,7 @@ class VerdictWatch:
             seen.has_open_story = False
             for story in stories:
                 is_recent = not story["is_over"] or utc_ms(story["at"]) / 1000 > seen.first_s - _STORY_BEFORE_S
-                if is_recent and _tells(story, fault, diagnosis):
+                if is_recent and _is_story_about(story, fault, diagnosis):
                     covered.add(fault)
                     seen.has_open_story |= not story["is_over"]
         return covered
@@ -249,7 +249,7 @@ def _may_go_on(fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
     return any(problem.get("code") == fault.code and fault.node in problem.get("about", ()) for problem in hidden)
 
 
-def _tells(story: StoryData, fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
+def _is_story_about(story: StoryData, fault: FaultKey, diagnosis: ClusterDiagnosis) -> bool:
     """Return whether `story` is about `fault`, so that people need no second message."""
     if story["about"] == WHOLE_CLUSTER:
         return False

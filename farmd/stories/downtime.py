@@ -70,10 +70,10 @@ def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container
     ]
 
 
-def again(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
+def repeated_failures(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     """Return a sentence on the module's later failures in this story, after it had served again; () if none."""
     causes, serves = [], False
-    for moment in draft.own(moments):
+    for moment in draft.own_events(moments):
         if moment.kind == ModuleEventType.SHARE:
             if serves and not moment.serves:
                 causes.append((mirror_end(draft, moment.at_ms, moments) or moment).cause)

@@ -37,7 +37,7 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
     if notify.mail:
         server = ":".join(map(str, notify.smtp))
         try:
-            if refused := _mail(notify, farm, story):
+            if refused := _send_mail(notify, farm, story):
                 yield RECIPIENTS_REFUSED.error(server=server, recipients=refused)
         except (OSError, ValueError, FarmError) as error:  # Each SMTPException is an OSError.
             yield MAIL_NOT_SENT.error(server=server, cause=_reason(error))
@@ -54,7 +54,7 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
             yield WEBHOOK_FAILED.error(host=parts.netloc.rpartition("@")[2], cause=_reason(error))
 
 
-def _mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
+def _send_mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
     """Send `story` by SMTP to the addresses in `notify`, and return those that were refused, with the answers."""
     message = EmailMessage()
     first = re.sub(r"\s+", " ", story["sentences"][0]).strip()

@@ -49,7 +49,7 @@ def why_refused(refusal: Moment) -> str:
 
 def accepted_loss(draft: Draft, moments: Sequence[Moment]) -> tuple[str, ...]:
     """Return a sentence if an administrator has forced the story's node to be primary and accepted a loss; else ()."""
-    for moment in draft.own(moments):
+    for moment in draft.own_events(moments):
         if (word := moment.data.get("accept")) in ("stale", "inconsistent"):
             return (f"A person forced its start with --accept {word}, so writes of the other node may be missing",)
     return ()

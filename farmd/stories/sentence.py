@@ -12,7 +12,14 @@ from farmd.compat.stories import completed_story, former_owners, waits_for_modul
 from farmd.model.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
 from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
-from farmd.stories.downtime import again, is_noticed_late, left_before_asked, mirror_end, outage, silent_since
+from farmd.stories.downtime import (
+    is_noticed_late,
+    left_before_asked,
+    mirror_end,
+    outage,
+    repeated_failures,
+    silent_since,
+)
 from farmd.stories.moments import Moment, span
 from farmd.stories.replicas import accepted_loss, has_caught_up, why_refused
 
@@ -64,17 +71,21 @@ def compose(draft: Draft, moments: Sequence[Moment], down: Sequence[str] = ()) -
     `down` are the services that no node serves.
     """
     if draft.kind == EventType.SHARE_ADJUSTED:
-        return _adjusted(draft, moments)
+        return _lowered_share_story(draft, moments)
     if draft.module:
-        story = _takeover(draft, moments) if draft.kind == ModuleEventType.TAKES_OVER else _module(draft, moments, down)
-        more = accepted_loss(draft, moments) + (() if draft.ordered else again(draft, moments))
+        story = (
+            _takeover_story(draft, moments)
+            if draft.kind == ModuleEventType.TAKES_OVER
+            else _module_story(draft, moments, down)
+        )
+        more = accepted_loss(draft, moments) + (() if draft.ordered else repeated_failures(draft, moments))
         if story.present:
             return replace(story, present=story.present + more)
         return replace(story, lasting=story.lasting + more)
     # The events of a node that was removed since have no name any more.
     if EventType.MEMBER_FAILED in (draft.kind, *(moment.kind for moment in moments if moment.member in draft.nodes)):
-        return _lost_nodes(draft, moments, down)
-    return _host(draft, moments, down)
+        return _lost_nodes_story(draft, moments, down)
+    return _host_story(draft, moments, down)
 
 
 def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
@@ -145,27 +156,27 @@ _BACK = (*_FOUND, ModuleEventType.SHARE, EventType.SHARE_TAKEN)
 _FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.FAILED)
 
 
-def _module(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
+def _module_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Write the story of a module that failed or got a command on its node: the cause, the outcome, and the wait."""
     node = draft.nodes[0]
-    own = draft.own(moments)
+    own = draft.own_events(moments)
     kinds = {moment.kind for moment in own}
     subject = f"{draft.module} on {node}"
     if draft.ordered:
         done = next((words for kind, words in _COMMANDED.items() if kind in kinds), "changed")
         by = next((str(moment.data["by"]) for moment in own if "by" in moment.data), "somebody")
-        waited_ms = _handed_over(draft, moments) if ModuleEventType.SWAP_REQUESTED in kinds else None
+        waited_ms = _handover_gap_ms(draft, moments) if ModuleEventType.SWAP_REQUESTED in kinds else None
         waited = (f"Clients waited {span(waited_ms)}",) if waited_ms else ()
         return StoryText(f"{by} ordered it", (f"{subject} was {done}, because {by} ordered it", *waited), waited_ms)
     if draft.kind == ModuleEventType.SWAP_REQUESTED and own and own[0].cause:
-        return _asked_for(draft, own[0], moments)
+        return _asked_handover_story(draft, own[0], moments)
     broken = mirror_end(draft, draft.began_ms, moments)
     cause = _cause(own, moments) if broken is None else broken.cause
     departure = None
     if ModuleEventType.HANDS_OVER in kinds and (left := _departure(draft, moments, {node})) and left.was_rebooted:
         departure, cause = left, left.cause  # Its server was drained to be shut down.
     verb = next((words for kind, words in _OUTCOMES.items() if kind in kinds), "had no clients")
-    moved, waited_ms = _elsewhere(draft, moments, {draft.module}.difference(down))
+    moved, waited_ms = _served_elsewhere(draft, moments, {draft.module}.difference(down))
     share = next((moment for moment in reversed(own) if moment.kind == ModuleEventType.SHARE), None)
     story = StoryText(cause, (f"{subject} {verb}, because {cause}", *moved), waited_ms, departure=departure)
     if share is not None and share.serves:
@@ -194,13 +205,13 @@ def _unfinished(story: StoryText, present: str) -> StoryText:
     return replace(story, present=(present,), needs_help=True)
 
 
-def _asked_for(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
+def _asked_handover_story(draft: Draft, request: Moment, moments: Sequence[Moment]) -> StoryText:
     """Write the story of a primary that had dropped out of the cluster, and so was asked to hand its module over.
 
     `request` is that event. Clients waited before it.
     """
     since_ms = silent_since(draft, moments)
-    cause = (since_ms is not None and _confession(replace(draft, began_ms=since_ms), moments)) or request.cause
+    cause = (since_ms is not None and _self_reported_cause(replace(draft, began_ms=since_ms), moments)) or request.cause
     text = f"{draft.module} on {request.node} was {_COMMANDED[ModuleEventType.SWAP_REQUESTED]}, because {cause}"
     shares = _shares(draft, moments)
     served = next((moment for moment in shares if moment.at_ms > request.at_ms and moment.serves), None)
@@ -215,7 +226,7 @@ def _shares(draft: Draft, moments: Sequence[Moment]) -> list[Moment]:
     return [moment for moment in moments if (moment.kind, moment.module) == (ModuleEventType.SHARE, draft.module)]
 
 
-def _handed_over(draft: Draft, moments: Sequence[Moment]) -> int | None:
+def _handover_gap_ms(draft: Draft, moments: Sequence[Moment]) -> int | None:
     """Return for how many ms nobody served the module while it moved to its other node; None if it has not moved."""
     shares = _shares(draft, moments)
     left_ms = next(
@@ -256,7 +267,7 @@ def _gravest(causes: Sequence[Moment]) -> Moment | None:
     return next(iter([*ends[-1:], *acts, *causes]), None)
 
 
-def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[Sentences, int | None]:
+def _served_elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str]) -> tuple[Sentences, int | None]:
     """Return a sentence on which other nodes took over the clients of `groups`, and after how many ms.
 
     Returns no sentence and None if no other node served them.
@@ -285,10 +296,10 @@ def _elsewhere(draft: Draft, moments: Sequence[Moment], groups: Collection[str])
     return (), None
 
 
-def _takeover(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+def _takeover_story(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """Write the story of a module that moved to the story's node: why its last node lost it, and the clients' wait."""
     node = draft.nodes[0]
-    own = draft.own(moments)
+    own = draft.own_events(moments)
     served = next((moment for moment in own if moment.kind == ModuleEventType.SHARE and moment.serves), None)
     refusal = next((moment for moment in own if moment.kind == ModuleEventType.REFUSED), None)
     if served is None and refusal is not None and (refused := why_refused(refusal)):
@@ -420,7 +431,7 @@ _PHASES = {
 }
 
 
-def _lost_nodes(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
+def _lost_nodes_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Write the story of lost nodes: why they were lost, who took their clients and how soon, and what is `down`."""
     others = [moment for moment in moments if moment.node not in draft.nodes and moment.at_ms >= draft.began_ms - 1000]
     done = [moment for moment in others if moment.kind == EventType.FAILOVER_DONE]
@@ -478,10 +489,10 @@ def _why_lost(draft: Draft, moments: Sequence[Moment]) -> str:
     lost = listed(draft.nodes)
     if _were_unfit(draft, moments):
         return f"clients could not reach {lost}"
-    return _confession(draft, moments) or f"{lost} fell silent"
+    return _self_reported_cause(draft, moments) or f"{lost} fell silent"
 
 
-def _confession(draft: Draft, moments: Sequence[Moment]) -> str:
+def _self_reported_cause(draft: Draft, moments: Sequence[Moment]) -> str:
     """Return a clause on what happened to the story's nodes, such as a reboot, by their own events; "" if none says."""
     own = [moment for moment in moments if moment.node in draft.nodes and moment.at_ms >= draft.began_ms - 10_000]
     if (new_ms := next((moment.at_ms for moment in own if moment.kind == EventType.ENGINE_STARTED), None)) is not None:
@@ -517,29 +528,29 @@ _CONFESSIONS = {
 # -- this node itself -------------------------------------------------------------------------------------------------
 
 
-def _host(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
+def _host_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Write the story of trouble on this node itself, such as a lost lease or a port without a listener."""
     node = draft.nodes[0]
-    own = draft.own(moments)
+    own = draft.own_events(moments)
     kinds = [moment.kind for moment in own]
     if EventType.LEASE_LOST in kinds:
         command = next((moment for moment in own if moment.kind == EventType.ENGINE_ORDERED), None)
         earlier = own if command is None else own[: own.index(command)]  # What follows the command is not a cause.
-        cause = _confession(draft, [moment for moment in earlier if moment.kind != EventType.LEASE_LOST])
+        cause = _self_reported_cause(draft, [moment for moment in earlier if moment.kind != EventType.LEASE_LOST])
         cause = cause or f"{node} heard no majority of the voters"
         back = next((moment for moment in own if moment.kind == EventType.LEASE_REGAINED), None)
         lasted = "" if back is None else f" for {span(back.at_ms - draft.began_ms)}"
         story = StoryText(cause, (f"{cause}, so it served nobody{lasted}",), needs_help=back is None)
         return story if command is None else _ending(story, f"Then {command.text}")
     if draft.kind in _MISSED:
-        return _service(draft, own, moments, down)
+        return _listener_story(draft, own, moments, down)
     cause = next((moment.text for moment in own if moment.kind == draft.kind), "something changed")
     return StoryText(
         cause, (f"{node}: {cause}",), needs_help=EventType.HOST_TROUBLE in kinds and EventType.HOST_MENDED not in kinds
     )
 
 
-def _adjusted(draft: Draft, moments: Sequence[Moment]) -> StoryText:
+def _lowered_share_story(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     """Write the story of a node that took fewer clients of a group, because they fared worse than on the others."""
     node = draft.nodes[0]
     subject = (draft.kind, node, draft.module)
@@ -555,7 +566,7 @@ def _adjusted(draft: Draft, moments: Sequence[Moment]) -> StoryText:
     return _unfinished(story, "It does not have its whole share yet: see `farmctl status`")
 
 
-def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
+def _listener_story(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
     """Write the story of an application, not a module, that stopped listening on this node. `own` are its events."""
     missed = {str(moment.data["rule"]): str(moment.data.get("group")) for moment in own if moment.kind in _MISSED}
     # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
@@ -565,7 +576,7 @@ def _service(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], dow
         if moment.kind in _FOUND
     }
     cause = f"nothing on {draft.nodes[0]} listened on {some_of(sorted(missed))}"
-    moved, waited_ms = _elsewhere(draft, moments, set(missed.values()).difference(down))
+    moved, waited_ms = _served_elsewhere(draft, moments, set(missed.values()).difference(down))
     lacking = missed.keys() - returned.keys()
     story = StoryText(cause, (cause, *moved), waited_ms)
     # `moments_of` gives a group only to rules that the configuration still has.

@@ -44,10 +44,10 @@ def timeline(
         elif moment.node not in same:
             same.append(moment.node)
     merged = merged[-_MOST_ROWS:]
-    states = _owner_first(draft, moments) if has_one_owner else dict.fromkeys(columns, _SERVES)
+    states = _initial_owner_states(draft, moments) if has_one_owner else dict.fromkeys(columns, _SERVES)
     history = []
     for moment, _ in merged:
-        states |= _moves(draft.module, moment, states) if has_one_owner else _changes(moment)
+        states |= _owner_state_changes(draft.module, moment, states) if has_one_owner else _state_changes(moment)
         history.append(dict(states))
     first = sum(moment.at_ms < draft.began_ms - _LEAD_MS for moment, _ in merged)
     merged, history = merged[first:], history[first:]
@@ -109,7 +109,7 @@ def _is_same(earlier: Moment, other: Moment) -> bool:
     return (earlier.kind, earlier.text) == (other.kind, other.text) and other.at_ms - earlier.at_ms <= _SAME_MS
 
 
-def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
+def _state_changes(moment: Moment) -> dict[str, tuple[str, str]]:
     """Return the new state of each node that `moment` changes: its style in the console, and a word."""
     if moment.kind == "node.silent":
         return dict.fromkeys(moment.data["members"], _SILENCE)
@@ -124,7 +124,7 @@ def _changes(moment: Moment) -> dict[str, tuple[str, str]]:
     return {}
 
 
-def _owner_first(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str, str]]:
+def _initial_owner_states(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str, str]]:
     """Return the states of a module's owner and standby at the beginning of its story, as far as they are known."""
     node = draft.nodes[0]
     if draft.kind != ModuleEventType.TAKES_OVER:
@@ -136,10 +136,12 @@ def _owner_first(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str
     return dict.fromkeys([*lost, *other_nodes][:1], _SERVES) | {node: ("ready", "ready")}
 
 
-def _moves(module: str, moment: Moment, states: Mapping[str, tuple[str, str]]) -> dict[str, tuple[str, str]]:
+def _owner_state_changes(
+    module: str, moment: Moment, states: Mapping[str, tuple[str, str]]
+) -> dict[str, tuple[str, str]]:
     """Return the new state of each node that `moment` changes, for a `module` that runs on one node at a time."""
     if moment.kind in ("node.silent", EventType.MEMBER_FAILED):
-        return _changes(moment)
+        return _state_changes(moment)
     if moment.kind == EventType.MEMBER_JOINED:
         return {moment.member: ("none", "")}
     if moment.kind == EventType.LEASE_LOST and states.get(moment.node) == _SERVES:

@@ -131,13 +131,13 @@ class SyncAgent:
             case calls.GetSyncStatus():
                 return call.reply(self._status(call))
             case calls.BeginSyncJob():
-                return self._begin(call.verb, call.request)
+                return self._begin_job(call.verb, call.request)
             case calls.GetSyncJob():
-                return self._job(call.job, call.after)
+                return self._poll_job(call.job, call.after)
             case calls.SteerSyncJob():
                 if turns := self._turns.get(call.job):
                     turns.commands.put((call.command, call.cause if call.command == "abort" else call.node))
-                return {**self._known(call.job), "steps": []}
+                return {**self._find_job(call.job), "steps": []}
             case calls.GetSyncHistory():
                 return call.reply({"versions": self._history(), "rejected": self._rejected()})
             case calls.EndSyncAgent() if (
@@ -170,7 +170,7 @@ class SyncAgent:
             "silent": {name: why for name, why in self._upkeep.silent.items() if name in node.view.members},
         }
 
-    def _begin(self, verb: str, request: calls.SyncRequest) -> Message:
+    def _begin_job(self, verb: str, request: calls.SyncRequest) -> Message:
         """Start the sync job `verb` in a thread, and return its initial state."""
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
@@ -212,15 +212,15 @@ class SyncAgent:
         in_thread(run)
         return {**job, "steps": [], "is_over": False}
 
-    def _known(self, name: str) -> SyncJob:
+    def _find_job(self, name: str) -> SyncJob:
         """Return the sync job `name`. Raises FarmError if there is no such job."""
         if (job := self._jobs.get(name)) is None:
             raise NO_SUCH_SYNC_JOB.error()
         return job
 
-    async def _job(self, name: str, after: int) -> Message:
+    async def _poll_job(self, name: str, after: int) -> Message:
         """Return the sync job `name` without its first `after` steps, waiting a moment if it has no newer ones."""
-        job = self._known(name)
+        job = self._find_job(name)
         if turns := self._turns.get(name):
             turns.asked_s = time.monotonic()
         if len(job["steps"]) <= after and not job["is_over"]:

@@ -27,12 +27,12 @@ def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]
     Return their answers by node, and for each silent node the reason.
     """
     began_ns, members = boot_ns(), node.members
-    running = {name: in_thread(partial(_ask, node, name)) for name in members - {node.me}}
+    running = {name: in_thread(partial(_exchange_versions, node, name)) for name in members - {node.me}}
     answers, silent = {}, {}
     for name, future in running.items():
         try:
             answers[name] = future.result()
-            node.ledger.hear(answers[name].newest)
+            node.ledger.record_newest(answers[name].newest)
         except FarmError as error:
             silent[name] = str(error.values.get("cause", error.cause))
     if members and is_conclusive(running, answers):
@@ -40,7 +40,7 @@ def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]
     return answers, silent
 
 
-def _ask(node: SyncNode, peer: str) -> PeerVersions:
+def _exchange_versions(node: SyncNode, peer: str) -> PeerVersions:
     """Tell `peer` the newest versions that this node knows, and return the versions that the peer knows and holds."""
     with node.dial(peer) as channel:
         return channel.ask(calls.ExchangeVersions(node.versions().newest), within_s=_ANSWER_S * node.settings.slack)

@@ -31,11 +31,13 @@ def compare(
     left = [(name, version.entry(name), kinds[name] is not ChangeKind.PERMISSIONS) for name in sorted(kinds)]
     while left:
         name, old, is_deep = left.pop()
-        new = trees.about(top, name)
+        new = trees.lstat_or_none(top, name)
         if new is None or stat.S_ISSOCK(new.st_mode):
             kind = None if old is None else ChangeKind.REMOVED
         else:
-            kind = ChangeKind.ADDED if old is None else _kind(version, owners, f"{top}/{name}", old, new, since_ns)
+            kind = (
+                ChangeKind.ADDED if old is None else _change_kind(version, owners, f"{top}/{name}", old, new, since_ns)
+            )
         are_directories = bool(old and new and old.is_directory and stat.S_ISDIR(new.st_mode))
         if not (kind or are_directories) or trees.is_excluded(patterns, name):
             continue
@@ -49,7 +51,7 @@ def compare(
     return changes
 
 
-def _kind(
+def _change_kind(
     version: Manifest, owners: OwnerNames, path: str, old: ManifestEntry, new: os.stat_result, since_ns: int
 ) -> ChangeKind | None:
     """Return how the file at `path`, whose stat is `new`, differs from its manifest entry `old`; None if equal."""

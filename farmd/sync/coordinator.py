@@ -166,7 +166,7 @@ class CommitCoordinator:
                     return error
         for name, answer in self._answers.items():
             peer_versions = answer.versions
-            node.ledger.hear(peer_versions.newest)
+            node.ledger.record_newest(peer_versions.newest)
             for tree in self._trees:
                 if node.settings.holds(name, tree.config) and tree.path not in peer_versions.held:
                     return SYNC_FAILED.error(path=tree.path, me=name, cause="its configuration lacks this path")
@@ -262,7 +262,7 @@ class CommitCoordinator:
         self._gather({name: partial(commit, name) for name in (node.me, *self._answers)})
         if failures.keys() >= {node.me, *self._answers} and node.ledger[next(iter(newest))].version != version:
             raise failures[node.me]
-        node.ledger.hear(dict.fromkeys(newest, version))
+        node.ledger.record_newest(dict.fromkeys(newest, version))
         for name in self._channels.keys() - self._answers.keys():  # They must give their clients away now.
             with suppress(FarmError):
                 self._gather({name: partial(self._ask, name, calls.ExchangeVersions(newest))})
@@ -270,7 +270,7 @@ class CommitCoordinator:
         node.emit("sync.published", f"version {version.number} of {', '.join(newest)} is published", data)
         for name, error in failures.items():
             try:
-                self._excuse(name, error)
+                self._drop_or_raise(name, error)
             except FarmError:
                 return SYNC_INCOMPLETE.error(version=version.number, peer=name, cause=error.cause)
         return None
@@ -313,14 +313,14 @@ class CommitCoordinator:
             try:
                 results[name] = future.result()
             except FarmError as error:
-                self._excuse(name, error)
+                self._drop_or_raise(name, error)
         return results
 
     def _is_gone(self, name: str) -> bool:
         """Return whether the node `name` has left the view. False while this node has no view itself."""
         return bool(members := self._node.members) and name not in members
 
-    def _excuse(self, name: str, error: FarmError) -> None:
+    def _drop_or_raise(self, name: str, error: FarmError) -> None:
         """Drop the node `name` if `error` is a lost connection and the node leaves the view. Else raise `error`."""
         if not SYNC_UNREACHABLE.matches(error) or error.values["peer"] != name:
             raise error

@@ -38,7 +38,7 @@ class ReleaseJob:
     def compare(self) -> None:
         """Report what `deploy` would change, and change nothing."""
         with self._node.locked(SyncWork.LOOKING, LOCK_S), self._all.transaction:
-            self._read()
+            self._record_release()
 
     def deploy(self) -> None:
         """Stage the release on all nodes, and then switch them as the rolling operation commands through `turns`."""
@@ -46,7 +46,7 @@ class ReleaseJob:
         with nodes.locked():
             nodes.is_stale(self._tree)
             nodes.refuse_older()
-            manifest, changes = self._read()
+            manifest, changes = self._record_release()
             if changes:
                 version = nodes.next_release(self._tree, changes, [self._site])
                 nodes.transaction.take(self._tree, version, manifest, self._site)
@@ -54,7 +54,7 @@ class ReleaseJob:
             if nodes.prepare():
                 self.turns.follow(nodes, nodes.run_checks())
 
-    def _read(self) -> tuple[Manifest, Changes]:
+    def _record_release(self) -> tuple[Manifest, Changes]:
         """Record the source folder as the next version, and return its manifest and its changes
         from the current one.
         """

@@ -45,7 +45,7 @@ class TreeExtractor:
         for name in directories:
             if (entry := self.version.entry(name)) is not None:
                 with trees.opened(root, name) as fd:
-                    self._give(fd, entry)
+                    self._apply_attributes(fd, entry)
 
     def extract(self, root: Path, names: Iterable[str]) -> None:
         """Create the version's entries `names` in `root`, with everything below them.
@@ -85,7 +85,7 @@ class TreeExtractor:
 
     def _plain(self, last: str, entry: ManifestEntry) -> PlainFile:
         """Return the description of the small file `entry`, named `last`, that `make_plain` needs to write it."""
-        uid, gid = self._numbers(entry)
+        uid, gid = self._owner_ids(entry)
         self._count(entry.size)
         return last, entry.mode, uid, gid, entry.mtime_ns, self.version.packs.get(entry.data)
 
@@ -111,7 +111,7 @@ class TreeExtractor:
                     trees.begin_flush(fd)
             if entry.size >= BLOCK_BYTES:
                 os.ftruncate(fd, entry.size)
-            self._give(fd, entry)
+            self._apply_attributes(fd, entry)
 
     def _make_other(self, parent: int, last: str, entry: ManifestEntry) -> None:
         """Create the directory, symbolic link or special file `entry` as `last` in the open directory `parent`."""
@@ -122,17 +122,17 @@ class TreeExtractor:
         else:
             os.mknod(last, stat.S_IFMT(entry.mode), int(entry.data), dir_fd=parent)
         with scoped(os.open(last, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)) as fd:
-            self._give(fd, entry)
+            self._apply_attributes(fd, entry)
 
-    def _give(self, fd: int, entry: ManifestEntry) -> None:
+    def _apply_attributes(self, fd: int, entry: ManifestEntry) -> None:
         """Give the open file `fd` the owner, mode, time and extended attributes of `entry`."""
-        uid, gid = self._numbers(entry)
+        uid, gid = self._owner_ids(entry)
         label = {name: value for name, value in attributes.extended(fd).items() if name == LABEL}
         mtime_ns = time.time_ns() if entry.is_directory else entry.mtime_ns
         mode = stat.S_IMODE(entry.mode)
         attributes.apply(fd, {"m": mode, "u": uid, "g": gid, "t": mtime_ns, "x": label | entry.extended})
 
-    def _numbers(self, entry: ManifestEntry) -> tuple[int, int]:
+    def _owner_ids(self, entry: ManifestEntry) -> tuple[int, int]:
         """Return the local user and group ids for the owner of `entry`. Raises FarmError if this node lacks one."""
         if (uid := self._owners.uid(entry.user)) is None:
             raise SYNC_UNKNOWN_OWNER.error(kind="user", name=entry.user, **self._subject)

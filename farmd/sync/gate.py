@@ -49,7 +49,7 @@ class SyncGate:
     """When this node was last without a lease, as long as its agent has not asked the others since; else 0."""
     said: SyncStatus | None = None
 
-    def hear(self, status: SyncStatus) -> None:
+    def record_status(self, status: SyncStatus) -> None:
         """Store the sync agent's latest `status`, and end the doubt after an absence once it has asked the others."""
         away_ns = max(self.away_ns, status["away_ns"])
         self.said, self.away_ns = status, 0 if status["sure_ns"] > away_ns else away_ns
@@ -89,10 +89,10 @@ class SyncGate:
             )
         for path in status["paths"]:
             if path["state"] in FIT_STATES and path["change_count"]:
-                yield _changed(me, path)
+                yield _local_change_finding(me, path)
 
 
-def _changed(me: str, path: SharedPathData) -> Finding:
+def _local_change_finding(me: str, path: SharedPathData) -> Finding:
     """Return the finding for unpublished local changes or deletions in the shared `path`."""
     names = [change["name"] or "." for change in path["changes"][:_NAMED]]
     names += [f"{path['change_count'] - _NAMED:,} more"] if path["change_count"] > _NAMED else []

@@ -18,7 +18,7 @@ def mount_points(top: Path) -> list[str]:
     return [below(entry.path, top) for entry in MountTable().entries if entry.path.is_relative_to(top)]
 
 
-def held(top: Path) -> Iterator[str]:
+def names_in_use(top: Path) -> Iterator[str]:
     """Yield the names below `top` that are a mount point, mounted elsewhere, or a working directory."""
     yield from mount_points(top)
     yield from (name for _, name, is_deleted in _mounted_from(top) if not is_deleted)

@@ -146,7 +146,9 @@ class LiveDirectory:
                 if kind is not ChangeKind.PERMISSIONS and trees.is_directory(self.real, top):
                     yield from (name for name, _ in trees.walk(self.real, top, self.patterns))
 
-        statuses = (trees.about(self.real, name) for name in names() if not trees.is_excluded(self.patterns, name))
+        statuses = (
+            trees.lstat_or_none(self.real, name) for name in names() if not trees.is_excluded(self.patterns, name)
+        )
         return any(status is not None and status.st_ctime_ns > at_ns for status in statuses)
 
     def expect_switch(self, units: set[str]) -> Changes:

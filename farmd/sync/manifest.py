@@ -114,7 +114,7 @@ class Manifest:
         """
         if folder is None or not folder.is_directory:
             return {}
-        listing = self._listings.pop(folder.data, None) or _parse(self.packs.get(folder.data))
+        listing = self._listings.pop(folder.data, None) or _parse_listing(self.packs.get(folder.data))
         self._listings[folder.data] = listing
         if len(self._listings) > _CACHED_LISTINGS:
             del self._listings[next(iter(self._listings))]
@@ -200,7 +200,7 @@ def blobs_of(versions: Iterable[Manifest]) -> Iterator[Digest]:
                 yield from version.blocks(entry)
 
 
-def _parse(data: bytes) -> Listing:
+def _parse_listing(data: bytes) -> Listing:
     """Parse a directory's JSON listing. Raises OSError if it is invalid, or if a name could leave the directory.
 
     A peer may have sent the listing.

@@ -280,7 +280,7 @@ class SyncNode:
         """
         local = tree.live.local
         lost = significant(local)
-        self.emit_kept(tree, lost, self.keep(tree, tree.live.real, lost), why="a crash may have damaged them")
+        self.emit_kept(tree, lost, self.copy_to_kept(tree, tree.live.real, lost), why="a crash may have damaged them")
         self.ledger.update({tree.path: {"unswitched": local, "owes_reload": True, "since_ns": 0}})
         tree.is_untidy = True
         self.tidy(tree)
@@ -318,12 +318,12 @@ class SyncNode:
             self.ledger.update({tree.path: {**owed, "unswitched": {}}}, must=False)
         return failure
 
-    def keep(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
+    def copy_to_kept(self, tree: SharedTree, root: Path, lost: Changes) -> Path | None:
         """Copy the names `lost` from `root` durably into a new folder in `kept`, and return that folder.
 
         Return None if none of the names exists.
         """
-        if not (existing := {name: kind for name, kind in lost.items() if trees.about(root, name) is not None}):
+        if not (existing := {name: kind for name, kind in lost.items() if trees.lstat_or_none(root, name) is not None}):
             return None
         with self._kept_folder(tree, root, existing) as folder:
             copying.copy(root, folder, existing, tree.path, tree.live.patterns)
@@ -429,7 +429,7 @@ class SyncNode:
             return "behind"
         return "not-reloaded" if record.owes_reload else "current" if record.version else "unpublished"
 
-    def data_of(self, tree: SharedTree) -> SharedPathData:
+    def path_status(self, tree: SharedTree) -> SharedPathData:
         """Return the status of the shared path `tree`: its versions, state and unpublished changes."""
         record, local = self.ledger[tree.path], significant(tree.live.local)
         return SharedPathData(

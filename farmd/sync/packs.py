@@ -55,7 +55,7 @@ class Packs:
         for number in numbers:
             self._files[number] = self._path(number).open("rb", buffering=0)
             offset = 0
-            for digest, length in _ROW.iter_unpack(_rows_of(self._files[number].fileno())):
+            for digest, length in _ROW.iter_unpack(_read_index(self._files[number].fileno())):
                 self._places[digest.hex()] = _PLACE.pack(number, offset, length)
                 offset += length
         self._number = max(numbers, default=0) + 1
@@ -86,14 +86,14 @@ class Packs:
             data = os.pread(self._files[number].fileno(), length, offset)
             if self.digest_of(data) == digest:
                 return data
-        raise self._damage()
+        raise self._damage_error()
 
     def read_many(self, digests: Iterable[Digest]) -> tuple[list[int], Iterator[bytes]]:
         """Return the lengths of the blobs `digests` in disk order, and their bytes in large pieces, unverified."""
         try:
             places = [_PLACE.unpack(place) for place in sorted(self._places[digest] for digest in digests)]
         except KeyError:
-            raise self._damage() from None
+            raise self._damage_error() from None
         runs: list[list[int]] = []
         end = None
         for number, offset, length in places:
@@ -108,10 +108,10 @@ class Packs:
         """Read `length` bytes at `offset` of the pack `number`. Raises OSError if the pack lacks them."""
         file = self._files.get(number)
         if file is None or len(data := os.pread(file.fileno(), length, offset)) < length:
-            raise self._damage()
+            raise self._damage_error()
         return data
 
-    def _damage(self) -> OSError:
+    def _damage_error(self) -> OSError:
         """Return the error for a damaged store, with advice on how to repair it."""
         cause = "it is damaged. Remove this folder, and the node fetches the current version again"
         return OSError(errno.EBADMSG, cause, str(self._folder))
@@ -122,7 +122,7 @@ class Packs:
         """Store `data` as a blob unless it is stored already, and return its digest."""
         digest = self.digest_of(data)
         if digest not in self._places:
-            new = self._new or self._begin()
+            new = self._new or self._open_new_pack()
             new.write(data)
             self._places[digest] = _PLACE.pack(self._number, self._written_bytes, len(data))
             self._rows += _ROW.pack(bytes.fromhex(digest), len(data))
@@ -132,7 +132,7 @@ class Packs:
                 self._flushed_bytes = self._written_bytes
         return digest
 
-    def _begin(self) -> BinaryIO:
+    def _open_new_pack(self) -> BinaryIO:
         """Create the pack file `new`, and return it open for writing."""
         file = self._folder / "new"
         self._new = file.open("xb", buffering=BATCH_BYTES)
@@ -158,19 +158,19 @@ class Packs:
             self.seal()
             (self._folder / "new").rename(self._path(self._number))
             self._number += 1
-            self._end()
+            self._close_new_pack()
             sync_folder(self._folder)
 
     def discard(self) -> None:
         """Drop the blobs that were added since the last `commit`."""
         for digest, _ in _ROW.iter_unpack(self._rows):
             del self._places[digest.hex()]
-        self._end()
+        self._close_new_pack()
         if file := self._files.pop(self._number, None):
             file.close()
         (self._folder / "new").unlink(missing_ok=True)
 
-    def _end(self) -> None:
+    def _close_new_pack(self) -> None:
         """Close the new pack's file, and reset the state of writing."""
         if self._new is not None:
             with suppress(OSError):  # After a full disk, it tries to write once more.
@@ -218,7 +218,7 @@ class Packs:
             self._path(number).unlink()
 
 
-def _rows_of(fd: int) -> bytes:
+def _read_index(fd: int) -> bytes:
     """Return the index of the open pack file `fd`, as packed rows of digest and length; b"" if it is damaged."""
     end = os.fstat(fd).st_size - _END.size
     if end < 0:

@@ -70,15 +70,15 @@ class Publication:
             self._snapshot(changed)
             if not self._all.prepare():
                 return
-            guarded = self._guarded()
+            guarded = self._revertible_trees()
             before = self._all.run_checks() if guarded else {}
             if failing := fails_only_on(me, before):
-                raise SYNC_SOURCE_UNHEALTHY.error(me=me, accept="unhealthy", **_words(failing))
+                raise SYNC_SOURCE_UNHEALTHY.error(me=me, accept="unhealthy", **_check_values(failing))
             if self._request.roll:
                 self.turns.follow(self._all, before)
                 return
             failure = self._all.commit()
-            if not (broken := self._broken(guarded, before)):
+            if not (broken := self._find_broken_check(guarded, before)):
                 self._all.conclude(failure)
                 return
             version = self._node.pending
@@ -96,7 +96,7 @@ class Publication:
             if self._request.prefers_turns and not self._all.without_turns():
                 self._all.report("needs-turns")
                 return
-            for path, goal in self._goals().items():
+            for path, goal in self._rollback_targets().items():
                 self._rewind(self._node.trees[path], goal, rejected)
             if not self._all.prepare():
                 return
@@ -196,7 +196,7 @@ class Publication:
             version = self._all.next_release(tree, changes) if is_in_turn else self._all.next_version(tree, changes)
             self._all.offer(tree, version, self._all.transaction.snapshot(tree, version, changes))
 
-    def _goals(self) -> dict[str, Version]:
+    def _rollback_targets(self) -> dict[str, Version]:
         """Return the version to which the requested rollback takes each path that it changes. Raises NotFound."""
         node = self._node
         number = self._request.version
@@ -255,7 +255,7 @@ class Publication:
 
     # -- whether it stands ------------------------------------------------------------------------------------------
 
-    def _guarded(self) -> list[SharedTree]:
+    def _revertible_trees(self) -> list[SharedTree]:
         """Return the offered trees that are rolled back if a check breaks.
 
         Those are the trees with an earlier version, except certbot's: a new certificate is never the worse one.
@@ -265,7 +265,7 @@ class Publication:
         offered = (tree for tree in self._trees if tree.path in self._all.offers)
         return [tree for tree in offered if self._node.ledger[tree.path].version and not tree.config.certbot]
 
-    def _broken(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
+    def _find_broken_check(self, guarded: list[SharedTree], before: ResultsByNode) -> tuple[str, CheckOutcome] | None:
         """Return a node and a check that passed there `before` the commit and keeps failing now;
         None if there is none.
         """
@@ -275,7 +275,7 @@ class Publication:
             time.sleep(_SIGNAL_S)
         with suppress(FarmError):  # A node that cannot be asked proves nothing against the version.
             if failing := newly_failing(before, self._all.run_checks()):
-                self._on_step("check-fails", failing[0], _words(failing[1]))
+                self._on_step("check-fails", failing[0], _check_values(failing[1]))
                 return newly_failing(before, self._all.run_checks(_RECOVERS_S))
         return None
 
@@ -284,7 +284,7 @@ class Publication:
 
         Return the error with which the publication ends.
         """
-        values = {"version": version.number, "peer": name, **_words(failing)}
+        values = {"version": version.number, "peer": name, **_check_values(failing)}
         note = f"undoes {version.number}: check {failing['check']} failed on {name}"
         request = SyncRequest([tree.path for tree in guarded], note=note, by=self._request.by)
         try:
@@ -302,6 +302,6 @@ def report_changes(report: ReportStep, tree: SharedTree, changes: Changes, *, is
         report("changes", path=tree.path, count=len(changes), changes=first_of(changes, _SHOWN), is_first=is_first)
 
 
-def _words(result: CheckOutcome) -> dict[str, Any]:
+def _check_values(result: CheckOutcome) -> dict[str, Any]:
     """Return the module, check and message of a check's `result`, as values for an error or a step."""
     return {"module": result["module"], "check": result["check"], "said": result["said"]}

@@ -50,7 +50,7 @@ class TreeRecorder:
 
     def whole(self) -> Manifest:
         """Record the whole source directory in the store, and return its manifest."""
-        if (root := self._tree("")) is None:
+        if (root := self._record_tree("")) is None:
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), str(self._source))
         return Manifest(self._packs, root)
 
@@ -59,7 +59,7 @@ class TreeRecorder:
         edits: dict[str, ManifestEntry | None] = {}
         for name in sorted(changes):
             if changes[name] is not ChangeKind.PERMISSIONS:
-                edits[name] = self._tree(name) if trees.is_directory(self._source, name) else self._single(name)
+                edits[name] = self._record_tree(name) if trees.is_directory(self._source, name) else self._single(name)
             elif (old := base.entry(name)) is not None:
                 with trees.opened(self._source, name) as fd:
                     edits[name] = self._directory(fd)._replace(data=old.data)
@@ -85,20 +85,20 @@ class TreeRecorder:
             folder = folder._replace(user=owner[0], group=owner[1])
         return base.edited(edits | {site: folder._replace(data=self.whole().root.data)})
 
-    def _tree(self, top: str) -> ManifestEntry | None:
+    def _record_tree(self, top: str) -> ManifestEntry | None:
         """Record the directory `top` with all below it, and return its entry; None if it has vanished.
 
         Any user can nest directories without limit, so this does not recurse.
         """
-        way = [first] if (first := self._enter(top)) else []
+        way = [first] if (first := self._read_directory(top)) else []
         while way:
             name, folder, listing, left = way[-1]
             if left:
-                way += filter(None, [self._enter(trees.joined(name, left.pop()))])
+                way += filter(None, [self._read_directory(trees.joined(name, left.pop()))])
                 continue
             way.pop()
             if (base := self._released) is not None:
-                old = base.listing(base.entry(self._shared(name)))
+                old = base.listing(base.entry(self._name_in_shared_path(name)))
                 for last, entry in listing.items():
                     listing[last] = _as_released(_given_to(self._new_owner, entry), old.get(last))
             folder = folder._replace(data=put_listing(self._packs, listing))
@@ -107,11 +107,11 @@ class TreeRecorder:
             way[-1][2][os.path.basename(name)] = folder
         return None
 
-    def _shared(self, name: str) -> str:
+    def _name_in_shared_path(self, name: str) -> str:
         """Return the name in the shared path of the source's entry `name`, which a release puts below its site."""
         return trees.joined(self._site, name) if name else self._site
 
-    def _enter(self, name: str) -> tuple[str, ManifestEntry, Listing, list[str]] | None:
+    def _read_directory(self, name: str) -> tuple[str, ManifestEntry, Listing, list[str]] | None:
         """Record the files in the directory `name`, or return None if it has vanished.
 
         The result is the name, the directory's own entry, its files' entries, and the names of its subdirectories.
@@ -119,7 +119,7 @@ class TreeRecorder:
         listing: Listing = {}
         folders = []
         files = []
-        shared = self._shared(name)
+        shared = self._name_in_shared_path(name)
         try:
             with trees.opened(self._source, name) as fd, os.scandir(fd) as entries:
                 for child in entries:
@@ -131,7 +131,7 @@ class TreeRecorder:
                         files.append(child.name)
                     elif entry := self._leaf(fd, name, child.name, is_file=False):
                         listing[child.name] = entry
-                return name, self._directory(fd), listing | self._files(fd, name, sorted(files)), folders
+                return name, self._directory(fd), listing | self._record_files(fd, name, sorted(files)), folders
         except OSError as error:
             if error.errno == errno.EXDEV:
                 raise self._unreadable(name, "a file system is mounted there") from error
@@ -139,7 +139,7 @@ class TreeRecorder:
                 return None
             raise
 
-    def _files(self, parent: int, folder: str, names: list[str]) -> Listing:
+    def _record_files(self, parent: int, folder: str, names: list[str]) -> Listing:
         """Store the regular files `names` of the open directory `parent`, called `folder`, and return their entries."""
         listing = {}
         for last, mode, uid, gid, mtime_ns, data in read_plain(parent, names, BLOCK_BYTES):
@@ -158,7 +158,7 @@ class TreeRecorder:
 
     def _single(self, name: str) -> ManifestEntry | None:
         """Record the file, link or device `name`, and return its entry; None if it is missing or a socket."""
-        if (status := trees.about(self._source, name)) is None:
+        if (status := trees.lstat_or_none(self._source, name)) is None:
             return None
         with trees.opened(self._source, parent_of(name)) as fd:
             return self._leaf(fd, parent_of(name), os.path.basename(name), is_file=stat.S_ISREG(status.st_mode))
@@ -184,13 +184,13 @@ class TreeRecorder:
                 if not is_file:
                     data = os.readlink("", dir_fd=fd) if stat.S_ISLNK(status.st_mode) else str(status.st_rdev)
                     return self._entry(status, attributes.extended(fd), 0, data)
-                data = self._contents(fd, status.st_size)
+                data = self._store_contents(fd, status.st_size)
                 after = os.fstat(fd)
                 if after.st_ctime_ns == status.st_ctime_ns and after.st_size == status.st_size:
                     return self._entry(status, attributes.extended(fd, is_open=True), status.st_size, data)
         raise self._unreadable(trees.joined(folder, last), "it changes all the time")
 
-    def _contents(self, fd: int, size: int) -> Digest:
+    def _store_contents(self, fd: int, size: int) -> Digest:
         """Store the `size` bytes of the open file `fd` in blocks, and return the digest of its block or block list."""
         if size <= BLOCK_BYTES:
             self._count(size)

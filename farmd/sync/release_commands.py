@@ -89,16 +89,16 @@ class _GrowingOutput:
             *lines, begun = (self._begun + more).replace(b"\r", b"\n").split(b"\n")
             self._begun = begun[: 4 * _LONGEST_LINE]
             for line in lines:
-                self._take(line)
+                self._show_line(line)
 
     def show_rest(self) -> None:
         """Show the remaining output after the program's end, and how many lines were left out."""
         self.show_new_lines()
-        self._take(self._begun)
+        self._show_line(self._begun)
         if self._count > _MOST_LINES:
             self._show(f"and {self._count - _MOST_LINES:,} more lines")
 
-    def _take(self, line: bytes) -> None:
+    def _show_line(self, line: bytes) -> None:
         """Remember a non-empty `line` as the last one, and show it unless `_MOST_LINES` were shown already."""
         if text := printable(line.decode(errors="replace")[:_LONGEST_LINE]).rstrip():
             self.last_line = text.strip()

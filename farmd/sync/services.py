@@ -55,7 +55,9 @@ def running_from(top: Path, folders: Sequence[Path]) -> list[LoadedService]:
         unit = service["Id"].removesuffix(".service")
         if not _should_run(service) or any(fnmatch(unit, pattern) for pattern in _NEVER):
             continue
-        places = [place for place in _places(service) if place.is_relative_to(top) or place.is_relative_to(real_top)]
+        places = [
+            place for place in _paths_named_by(service) if place.is_relative_to(top) or place.is_relative_to(real_top)
+        ]
         if any(place.is_relative_to(folder) or folder.is_relative_to(place) for place in places for folder in folders):
             loaded.append(LoadedService(unit, _listens(service["ControlGroup"])))
     return loaded
@@ -73,7 +75,7 @@ def _should_run(service: dict[str, str]) -> bool:
     return service["ActiveState"] in ("active", "activating", "reloading")
 
 
-def _places(service: dict[str, str]) -> list[Path]:
+def _paths_named_by(service: dict[str, str]) -> list[Path]:
     """Return the paths that the unit of `service` and its main process refer to, also with links resolved.
 
     Its other processes do not count: they may be anybody's shell or job.

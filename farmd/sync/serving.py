@@ -77,7 +77,7 @@ class _PeerCall:
                         self._channel.send(self._answer(request))
                     request = self._channel.receive()
             if request["ask"] == calls.FetchVersion.NAME:
-                self._fetch(from_json(calls.FetchVersion, request))
+                self._send_version(from_json(calls.FetchVersion, request))
         finally:
             if self._transaction is not None:  # The leader may have died after others have switched.
                 self._on_news()
@@ -87,7 +87,7 @@ class _PeerCall:
         try:
             match call := calls.SyncPeerCall[Any].decode(request):
                 case calls.ExchangeVersions():
-                    return call.reply(self._hear(call))
+                    return call.reply(self._exchange_versions(call))
                 case calls.RunChecks():
                     return call.reply(self._node.run_checks(call.within_s))
                 case calls.LockNode():
@@ -118,10 +118,10 @@ class _PeerCall:
             raise NOT_SHARED.error(path=path, known=list(self._node.trees))
         return tree
 
-    def _hear(self, call: calls.ExchangeVersions) -> PeerVersions:
+    def _exchange_versions(self, call: calls.ExchangeVersions) -> PeerVersions:
         """Record the newest versions that the peer reports, and return this node's versions."""
         before = self._node.ledger.records
-        self._node.ledger.hear(call.newest)
+        self._node.ledger.record_newest(call.newest)
         if self._node.ledger.records is not before:
             self._on_news()
         return self._node.versions()
@@ -166,7 +166,7 @@ class _PeerCall:
         node = self._node
         transaction.roll = call.roll
         if call.newest is not None:
-            node.ledger.hear(call.newest)
+            node.ledger.record_newest(call.newest)
             node.sure_ns = max(node.sure_ns, self._called_ns)
         for path, new in call.offers.items():
             node.pending = self._versions[path] = new.version
@@ -180,7 +180,7 @@ class _PeerCall:
         try:
             transaction.commit()
         finally:
-            self._node.ledger.hear(self._versions)
+            self._node.ledger.record_newest(self._versions)
 
     def _send_blobs(self, call: calls.FetchBlobs) -> None:
         """Send the blobs that `call` asks for: first their lengths, then their bytes.
@@ -198,7 +198,7 @@ class _PeerCall:
         for piece in pieces:
             self._channel.write(piece)
 
-    def _fetch(self, call: calls.FetchVersion) -> None:
+    def _send_version(self, call: calls.FetchVersion) -> None:
         """Send a version's files by the checksum engine, to a peer of release f4aa1ade, which has no packs."""
         node = self._node
         try:

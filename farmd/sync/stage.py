@@ -59,7 +59,7 @@ class VersionStage:
         self._is_unused = False
         """This process has built the stage and not switched, so it holds only copies and links."""
 
-    def _place(self) -> Path:
+    def _stage_folder(self) -> Path:
         """Return the path of the stage's folder: beside the live directory, or in it if that is a mount point.
 
         Only a rename within one mount is atomic.
@@ -82,7 +82,7 @@ class VersionStage:
         self._todo = todo
         self._exchanged = []
         linked = self._exchangeable() if has_clients and len(replaced) > 1 else []
-        with private_folder(self._place()) as private:
+        with private_folder(self._stage_folder()) as private:
             self._is_unused = True
             stage = private / _TREE
             stage.mkdir(0o700, parents=True)
@@ -110,7 +110,7 @@ class VersionStage:
                 inner = (trees.joined(folder, entry.name) for entry in entries if entry.is_dir(follow_symlinks=False))
                 if not changed.issuperset(inner):
                     return []
-        return [] if any(is_within(name, top) for name in in_use.held(real)) else folders
+        return [] if any(is_within(name, top) for name in in_use.names_in_use(real)) else folders
 
     def _link_unchanged(self, stage: Path, folders: Iterable[str]) -> None:
         """Hard-link the unchanged files of `folders` from the live directory into `stage`."""
@@ -137,7 +137,7 @@ class VersionStage:
         The directories on the way to the changes are made anew. Their files are hard links, their directories mounts.
         """
         real = self._live.real
-        place = self._place()
+        place = self._stage_folder()
         folders = directories_of(self._todo)
         replaced = whole(self._todo)
         made = {*folders, STAGE}
@@ -150,7 +150,11 @@ class VersionStage:
                     with trees.opened(source, folder) as old, trees.opened(preview, folder) as new:
                         for last in os.listdir(old):
                             name = trees.joined(folder, last)
-                            if name not in made and (name in replaced) == is_new and _needs_mount(old, new, last):
+                            if (
+                                name not in made
+                                and (name in replaced) == is_new
+                                and _link_or_make_mount_point(old, new, last)
+                            ):
                                 mounts.append((path / name, place / _PREVIEW / name))
         return [*mounts, (place / _PREVIEW, real)]
 
@@ -160,7 +164,7 @@ class VersionStage:
         """Exchange the staged names with those in the live directory, durably, and put excluded entries back."""
         real = self._live.real
         units = set(self._units)
-        with private_folder(self._place(), make=False) as private:
+        with private_folder(self._stage_folder(), make=False) as private:
             stage = private / _TREE
             late = self._live.expect_switch(units)
             self._is_unused = False
@@ -175,7 +179,7 @@ class VersionStage:
 
     def switch_back(self, old: Manifest) -> None:
         """Undo the renames of `switch`. That needs no room, and brings the very inodes back."""
-        with private_folder(self._place(), make=False) as private:
+        with private_folder(self._stage_folder(), make=False) as private:
             stage = private / _TREE
             self._exchange(stage, self._exchanged[::-1])
             self._put_back(stage, partial(self._renamed, stage, inverted(self._todo), old))
@@ -210,7 +214,7 @@ class VersionStage:
 
     def outdated_mounts(self) -> set[str]:
         """Return the names of which a program still has an earlier version mounted."""
-        return in_use.outdated_mounts(self._live.real, self._place() / _TREE)
+        return in_use.outdated_mounts(self._live.real, self._stage_folder() / _TREE)
 
     def _rescue(self, displaced: Path, late: Changes) -> None:
         """Move the `late` changes, made between `build` and `switch`, from `displaced` back to the live directory.
@@ -221,8 +225,8 @@ class VersionStage:
         units = set(self._units)
         replaced = whole(self._todo)
         for name in whole(late):
-            old = trees.about(displaced, name)
-            new = trees.about(real, name)
+            old = trees.lstat_or_none(displaced, name)
+            new = trees.lstat_or_none(real, name)
             if old is None or not is_within(name, units) or (new is not None and os.path.samestat(old, new)):
                 continue
             if not (is_within(name, replaced) or trees.is_directory(real, name)):
@@ -252,7 +256,7 @@ class VersionStage:
 
         if real.is_dir():
             trees.flush(real, confined(lambda: set(move()), displaced, real))
-        return [name for name in names if trees.about(displaced, name) is not None]
+        return [name for name in names if trees.lstat_or_none(displaced, name) is not None]
 
     def _renamed(self, displaced: Path, done: Changes, version: Manifest, old: str) -> str:
         """Return the new name of the removed directory `old`: the only added one with the same files, or ""."""
@@ -277,7 +281,7 @@ class VersionStage:
         The path is for `stranded` and `unsaved`.
         """
         self._live.follow_links()
-        place = self._place()
+        place = self._stage_folder()
         if self._is_unused or place.is_symlink() or not trees.is_directory(place, _TREE):
             yield None
             return
@@ -303,10 +307,10 @@ class VersionStage:
             }
         unsaved = []
         for name in trees.covered(displaced, suspects, patterns):
-            file = trees.about(displaced, name)
+            file = trees.lstat_or_none(displaced, name)
             if file is None or not (stat.S_ISREG(file.st_mode) or stat.S_ISLNK(file.st_mode)):
                 continue
-            live = trees.about(self._live.real, name)
+            live = trees.lstat_or_none(self._live.real, name)
             if self._linked.get(name) == file.st_ino or (live is not None and os.path.samestat(file, live)):
                 continue
             if not any(_has_copy(folder, displaced, name, file) for folder in copies):
@@ -316,14 +320,14 @@ class VersionStage:
     def clear(self) -> None:
         """Remove the stage, or after `switch` what it has displaced. Save what is `stranded` or `unsaved` first."""
         with SuppressGone():
-            remove_private(self._place(), STAGE)
+            remove_private(self._stage_folder(), STAGE)
         self._is_unused = False
         self._linked = {}
 
 
 def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool:
     """Return whether `folder` has a copy of the file or link `name` of `root`, whose stat result is `file`."""
-    copy = trees.about(folder, name)
+    copy = trees.lstat_or_none(folder, name)
     if copy is None or (copy.st_mode, copy.st_size) != (file.st_mode, file.st_size):
         return False
     if stat.S_ISLNK(file.st_mode):
@@ -331,7 +335,7 @@ def _has_copy(folder: Path, root: Path, name: str, file: os.stat_result) -> bool
     return copy.st_mtime_ns == file.st_mtime_ns
 
 
-def _needs_mount(old: int, new: int, name: str) -> bool:
+def _link_or_make_mount_point(old: int, new: int, name: str) -> bool:
     """Hard-link `name` from the open directory `old` into `new`, and return False.
 
     If it cannot be linked, create a mount point for it in `new`, and return True.
@@ -354,7 +358,7 @@ def _move_back(displaced: Path, name: str, live: Path, place: str) -> bool:
     """
     last = os.fsencode(os.path.basename(name))
     with trees.opened(displaced, parent_of(name)) as old, trees.opened(live, parent_of(place)) as new:
-        if (existing := trees.about(live, place)) and os.path.samestat(existing, os.lstat(last, dir_fd=old)):
+        if (existing := trees.lstat_or_none(live, place)) and os.path.samestat(existing, os.lstat(last, dir_fd=old)):
             os.unlink(last, dir_fd=old)  # Else it would come back after its program has deleted it.
             return False
         libc.call("renameat2", old, last, new, last, _NO_REPLACE)

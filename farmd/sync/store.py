@@ -94,7 +94,7 @@ class VersionLedger:
                     raise
             self.records = records
 
-    def hear(self, newest: Mapping[str, Version]) -> None:
+    def record_newest(self, newest: Mapping[str, Version]) -> None:
         """Record those of the versions in `newest`, by path, that are newer than any this node knows of."""
         if news := {path: {"heard": version} for path, version in newest.items() if version > self[path].newest}:
             self.update(news, must=False)

@@ -224,7 +224,7 @@ class Transaction:
                     # A node that catches up may have lost its files, and must get all of them back.
                     is_sync = node.work is SyncWork.PUBLISHING and plan.site is None
                     deployed = deployed_in(node.ledger[plan.tree.path].history) if is_sync else ()
-                    _compare(plan, old, deployed, keeps_additions=keeps_additions)
+                    _plan_changes(plan, old, deployed, keeps_additions=keeps_additions)
                     self._stage(plan, may_overwrite=may_overwrite, is_first=old is None)
                 plan.tree.store.packs.seal()
                 _flush_own(plan, is_first=old is None)
@@ -268,7 +268,7 @@ class Transaction:
             kind = SYNC_FIRST_CONFLICT if is_first else SYNC_CONFLICT
             names = some_names(plan.lost)
             raise kind.error(path=tree.path, me=node.me, names=names, kept=node.settings.kept, accept="overwrite")
-        plan.kept = node.keep(tree, tree.live.real, plan.lost)
+        plan.kept = node.copy_to_kept(tree, tree.live.real, plan.lost)
         node.clear_stage(tree)
         if plan.todo:
             files = node.extractor(tree, plan.manifest, _ByteCounter(self._report, tree.path).count)
@@ -290,12 +290,12 @@ class Transaction:
             return
         with node.switching, node.keeping_turn(self.roll):
             with node.failing("sync"):
-                node.ledger.update({plan.tree.path: self._unswitched(plan) for plan in self._plans})
+                node.ledger.update({plan.tree.path: self._fields_before_switch(plan) for plan in self._plans})
             for plan in self._plans:
                 plan.tree.is_tentative = True
             self._switch()
             for plan in self._plans:
-                if failure := node.reload(plan.tree, self._tell, migrates=plan.tree.path in migrates):
+                if failure := node.reload(plan.tree, self._report_quietly, migrates=plan.tree.path in migrates):
                     raise failure
 
     def revert(self) -> None:
@@ -310,9 +310,9 @@ class Transaction:
                     with suppress(OSError):  # `tidy` makes what is left from the store.
                         plan.tree.stage.switch_back(old)
             steps = [step for plan in switched for step in self._clear_release(plan)]
-            failures = [node.reload(plan.tree, self._tell) for plan in switched]
+            failures = [node.reload(plan.tree, self._report_quietly) for plan in switched]
         for step in steps:
-            self._tell(step.step, **step.values)
+            self._report_quietly(step.step, **step.values)
         for failure in filter(None, failures):
             raise failure
 
@@ -326,7 +326,7 @@ class Transaction:
             self._node.ledger.update({plan.tree.path: {"failed": failed[-_KEPT_FAILURES:]}}, must=False)
         self.revert()
 
-    def _tell(self, step: str, **values: Any) -> None:
+    def _report_quietly(self, step: str, **values: Any) -> None:
         """Report a `step`, and ignore a failure to do so: the work must go on if the caller is gone."""
         with suppress(FarmError):
             self._report(step, **values)
@@ -359,14 +359,14 @@ class Transaction:
             with node.failing("sync"):
                 for plan in self._plans:
                     plan.tree.store.packs.commit()
-                node.ledger.update({plan.tree.path: self._fields(plan) for plan in self._plans})
+                node.ledger.update({plan.tree.path: self._committed_fields(plan) for plan in self._plans})
             self._is_committed = True
             for plan in self._plans:
                 plan.tree.is_tentative = False
                 plan.tree.live.local = plan.staying  # What has happened since the last `refresh` is still noticed.
             if not self._has_switched:
                 self._switch()
-                failures = [node.reload(plan.tree, self._tell) for plan in self._plans]
+                failures = [node.reload(plan.tree, self._report_quietly) for plan in self._plans]
         for plan in self._plans:
             with suppress(FarmError, OSError):  # The stage stays until `tidy` has set aside what is in it.
                 self._report_leftovers(plan)
@@ -405,7 +405,7 @@ class Transaction:
         for step in self._node.set_aside(plan.tree) if plan.todo else ():
             self._report(step.step, **step.values)
 
-    def _unswitched(self, plan: _PathPlan) -> dict[str, Any]:
+    def _fields_before_switch(self, plan: _PathPlan) -> dict[str, Any]:
         """Return the ledger fields to write for `plan` before its files are switched, so that a
         crash can be repaired.
         """
@@ -413,13 +413,13 @@ class Transaction:
         fields = {"unswitched": plan.todo, "owes_reload": True, "pending": pending}
         return fields if plan.recorded_ns else fields | {"since_ns": 0}
 
-    def _fields(self, plan: _PathPlan) -> dict[str, Any]:
+    def _committed_fields(self, plan: _PathPlan) -> dict[str, Any]:
         """Return the ledger fields that committing `plan` changes."""
         tree = plan.tree
         record = self._node.ledger[tree.path]
         names = plan.manifest.listing(plan.manifest.root)
         loaded = {"unswitched": {}, "owes_reload": False, "pending": NOTHING_PENDING}
-        fields = loaded if self._has_switched else self._unswitched(plan)
+        fields = loaded if self._has_switched else self._fields_before_switch(plan)
         if plan.version not in record.history:
             tree.store.has_garbage |= len(record.history) > tree.config.keep
             fields["history"] = (*record.history, plan.version)[-1 - tree.config.keep :]
@@ -432,7 +432,7 @@ class Transaction:
         }
 
 
-def _compare(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *, keeps_additions: bool) -> None:
+def _plan_changes(plan: _PathPlan, old: Manifest | None, deployed: Collection[str], *, keeps_additions: bool) -> None:
     """Set the `todo`, `lost` and `staying` changes of `plan`, by comparing its version with the live directory.
 
     The folders `deployed` are left alone, unless the version changes them.

@@ -57,7 +57,7 @@ def opened(root: Path, name: str, flags: int = os.O_RDONLY | os.O_DIRECTORY) -> 
         yield fd
 
 
-def about(root: Path | str, name: str) -> os.stat_result | None:
+def lstat_or_none(root: Path | str, name: str) -> os.stat_result | None:
     """Return the `lstat` result of `name` below `root`, or None if nothing is there."""
     try:
         return os.lstat(f"{root}/{name}")
@@ -67,7 +67,7 @@ def about(root: Path | str, name: str) -> os.stat_result | None:
 
 def is_directory(root: Path, name: str) -> bool:
     """Return whether `name` below `root` is a directory, and not a link to one."""
-    return (status := about(root, name)) is not None and stat.S_ISDIR(status.st_mode)
+    return (status := lstat_or_none(root, name)) is not None and stat.S_ISDIR(status.st_mode)
 
 
 def has_entries(root: Path, patterns: Patterns) -> bool:
@@ -97,7 +97,7 @@ def covered(root: Path, changes: Changes | None, patterns: Patterns = ()) -> Ite
     """Yield the names in `root` that a copy of `changes` writes to, or all names if `changes` is None."""
     yield from directories_of(changes or {})
     for top in [""] if changes is None else whole(changes):
-        if about(root, top) is not None:
+        if lstat_or_none(root, top) is not None:
             yield top
             if is_directory(root, top):
                 yield from (name for name, _ in walk(root, top, patterns) if not is_excluded(patterns, name))
@@ -110,7 +110,7 @@ def flush(root: Path, names: Iterable[str]) -> None:
         flush_all(root)
         return
     for name in few:
-        if (status := about(root, name)) and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
+        if (status := lstat_or_none(root, name)) and (stat.S_ISREG(status.st_mode) or stat.S_ISDIR(status.st_mode)):
             with opened(root, name, os.O_RDONLY | os.O_NONBLOCK) as fd:
                 os.fsync(fd)
 

@@ -38,7 +38,7 @@ class SyncUpkeep:
     def __init__(self, node: SyncNode, on_change: Callable[[], None] = lambda: None) -> None:
         """Set up the background work for `node`. `on_change` is called when `paths` or `sure_ns` is new."""
         self._node, self._on_change = node, on_change
-        self.paths: list[SharedPathData] = [node.data_of(tree) for tree in node.trees.values()]
+        self.paths: list[SharedPathData] = [node.path_status(tree) for tree in node.trees.values()]
         self.silent: dict[str, str] = {}
         """The members of the view that did not answer, and why."""
         self.heard: dict[str, PeerVersions] = {}
@@ -77,7 +77,7 @@ class SyncUpkeep:
         node = self._node
         with node.switching:
             sure_ns = node.sure_ns
-            paths = [node.data_of(tree) for tree in node.trees.values()]
+            paths = [node.path_status(tree) for tree in node.trees.values()]
             is_news = paths != self.paths or self.sure_ns <= node.view.away_ns < sure_ns
             self.paths = paths
             self.sure_ns = sure_ns

@@ -18,7 +18,7 @@ from typing import cast
 from farmd.base.errors import FarmError, reason
 from farmd.base.net.codec import from_json
 from farmd.base.net.declared import DeclaredCall, Reply
-from farmd.base.net.rpc_format import Message, answer_line, opened
+from farmd.base.net.rpc_format import Message, answer_line, answer_or_error
 from farmd.channel.framing import HEADER_BYTES, Framing
 from farmd.channel.keys import WITNESS, Keys
 from farmd.channel.tls import in_plain, secured
@@ -102,7 +102,7 @@ class SyncChannel:
         try:
             self._tls.settimeout(within_s)
             length = _FRAMING.length(self.read(HEADER_BYTES))
-            message = opened(json.loads(self.read(length)))
+            message = answer_or_error(json.loads(self.read(length)))
             self._tls.settimeout(None)
         except (OSError, ValueError) as error:
             raise self._broken(reason(error)) from error

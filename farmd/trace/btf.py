@@ -92,7 +92,7 @@ class Types:
 
         Anonymous structs and unions are searched, too.
         """
-        at = self._solid(at)
+        at = self._underlying_type(at)
         _name, info, _size = _TYPE.unpack_from(self._blob, at)
         if info >> 24 & 0x1F not in (_STRUCT, _UNION):
             return None
@@ -106,7 +106,7 @@ class Types:
                 return offset + inner[0], inner[1]
         return None
 
-    def _solid(self, at: int) -> int:
+    def _underlying_type(self, at: int) -> int:
         """Follow typedefs and qualifiers from the type at `at`, and return the place of the underlying type."""
         while True:
             _name, info, target = _TYPE.unpack_from(self._blob, at)

@@ -31,7 +31,7 @@ _SOURCE_VARIABLE = "BCC_KERNEL_SOURCE"
 
 def load_bcc(places: Sequence[Path] = ()) -> Any:
     """Import and return the distribution's `bcc` module. Raises FarmError, naming the package, if it is missing."""
-    module = sys.modules.get("bcc") or _import_ours(places or _system_places())
+    module = sys.modules.get("bcc") or _import_bcc(places or _system_places())
     if module is None:
         raise BCC_MISSING.error(advice=install_advice("bcc"))
     if not hasattr(module, "BPF"):
@@ -47,7 +47,7 @@ def _system_places() -> list[Path]:
     return [DISTRIBUTION, *sorted(Path("/usr/lib").glob("python3.*/site-packages"))]
 
 
-def _import_ours(places: Sequence[Path]) -> Any:
+def _import_bcc(places: Sequence[Path]) -> Any:
     """Import bcc from the first of `places` that has it, or else by the normal search. Return None if both fail."""
     for place in places:
         if not (place / "bcc" / "__init__.py").is_file():

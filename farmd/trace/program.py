@@ -86,7 +86,7 @@ def source(types: Types, symbols: Sequence[str], scope: Scope) -> str:
         "CLIENT_MASK_1": f"{mask[1]}ULL",
         "CLIENT_0": f"{value[0]}ULL",
         "CLIENT_1": f"{value[1]}ULL",
-        "EVENT_LIMIT": a_window(scope.events_per_s),
+        "EVENT_LIMIT": events_per_window(scope.events_per_s),
         "FILTER_CODE": _within(filters),
         "FILTER_REASON": _tc_reason(types) if scope.at_tc else "~0U",
         "QUESTION_CODE": _within(code_of(_QUESTIONS, symbols)),
@@ -100,7 +100,7 @@ def _tc_reason(types: Types) -> int:
     return numbers["SKB_DROP_REASON_TC_INGRESS"]
 
 
-def a_window(a_second: int) -> int:
+def events_per_window(a_second: int) -> int:
     """Convert a limit of events per second into the limit for one of the probes' 100 ms windows, 20 at least."""
     return max(_LEAST_BURST, a_second // _WINDOWS_PER_S)
 

@@ -71,7 +71,7 @@ class Sampler:
             packet = packet.turned()  # it was taken as it left
         rule = self._rules.get(sample.rule)
         place = self._places.of(packet, rule)
-        data = _who("verdict", packet) | {
+        data = _common_fields("verdict", packet) | {
             "length": sample.length,
             "verdict": sample.verdict.value,
             "reason": None if sample.reason is None else sample.reason.value,
@@ -94,7 +94,7 @@ class Sampler:
                 return
             detail = detail.lower().replace("_", "-")
         rule = self._rule(packet.target, packet)
-        data = _who(_NAMES[record.kind], packet) | {"detail": detail, "rule": rule.name if rule else None}
+        data = _common_fields(_NAMES[record.kind], packet) | {"detail": detail, "rule": rule.name if rule else None}
         yield TraceLine(record.at_ns, data | asdict(self._places.of(packet, rule)))
 
     def _rule(self, vip: Address, packet: Packet) -> Rule | None:
@@ -105,7 +105,7 @@ class Sampler:
         return None
 
 
-def _who(kind: str, packet: Packet) -> dict[str, Any]:
+def _common_fields(kind: str, packet: Packet) -> dict[str, Any]:
     """Return the fields that every trace line has: its type `kind`, the client (the sender), the
     VIP and the protocol.
     """

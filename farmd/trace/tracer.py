@@ -79,8 +79,8 @@ def run(config: FarmConfig, options: TraceRequest, emit: TraceOutput) -> None:
         sampler = Sampler(config, places, names)
         before = _counters(daemon)
         tap.read(0)  # What came during the compilation is not in the summary's counts.
-        emit(_start(config, modes, headers))
-        pace = _watch(probes, tap, sampler, options, emit, pcap)
+        emit(_start_line(config, modes, headers))
+        pace = _emit_events(probes, tap, sampler, options, emit, pcap)
         emit(_summary(probes, tap, pace, before, _counters(daemon)))
 
 
@@ -116,7 +116,7 @@ def _wanted_packets(options: TraceRequest) -> WantedPackets:
     return WantedPackets(options.verdicts, mask, client, vip, options.rate)
 
 
-def _watch(
+def _emit_events(
     probes: Any, tap: Tap, sampler: Sampler, options: TraceRequest, emit: TraceOutput, pcap: PcapFile | None
 ) -> LineLimit:
     """Emit events until the time or line limit is reached. Return the limiter, which has counted them."""
@@ -174,7 +174,7 @@ def _modes(config: FarmConfig) -> dict[str, AttachMode]:
     return {facts.name: mode_of(config.pin_dir, facts.ifindex) or AttachMode.GENERIC for facts in served}
 
 
-def _start(config: ClusterConfig, modes: dict[str, AttachMode], headers: str) -> dict[str, Any]:
+def _start_line(config: ClusterConfig, modes: dict[str, AttachMode], headers: str) -> dict[str, Any]:
     """Return the trace's first line, which names the node, its interfaces with their modes, and the kernel headers."""
     attached = [{"interface": name, "mode": mode.value} for name, mode in modes.items()]
     return {"type": "start", "node": config.me.name, "interfaces": attached, "headers": headers}

@@ -108,7 +108,7 @@ class ClusterHistory:
     def __init__(self) -> None:
         self._given: dict[str, tuple[float, TrafficHistoryData]] = {}
 
-    def note(self, node: str, history: TrafficHistoryData, now_s: float) -> None:
+    def update(self, node: str, history: TrafficHistoryData, now_s: float) -> None:
         """Store the `history` that `node` has sent at `now_s`, replacing its previous one."""
         self._given[node] = (now_s, history)
 

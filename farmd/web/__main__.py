@@ -22,7 +22,7 @@ from farmd.base.log import log_libraries
 from farmd.base.net.accepting import BACKLOG
 from farmd.base.net.httpd import ClientLimits, HttpServer
 from farmd.base.places import AUTHORITY, DEFAULT_CONFIG, DEFAULT_SOCKET
-from farmd.base.service_manager import show_life
+from farmd.base.service_manager import feed_watchdog
 from farmd.base.shared import SharedAnswer
 from farmd.client import network_socket
 from farmd.config.farm.values import API_PORT, MOST_SLACK
@@ -51,11 +51,11 @@ def build(folder: Path, farmd: Farmd) -> Starlette:
 
 def _console(farmd: Farmd) -> ASGIApp:
     """Return the console, which is loaded at its first request: on most nodes nobody ever opens it."""
-    installed = installed_code.stamp()
+    installed = installed_code.installation_fingerprint()
 
     def load() -> ASGIApp:
         """Import and return the console, or a 503 page if farmd was upgraded since this process started."""
-        if installed_code.stamp() != installed:  # The new files may not fit the code that is loaded.
+        if installed_code.installation_fingerprint() != installed:  # The new files may not fit the code that is loaded.
             text = "farmd is being upgraded here. If this page stays, run `systemctl restart farm-web`\n"
             return PlainTextResponse(text, 503, {"Refresh": "2"})
         from farmd.console.site import Console
@@ -85,7 +85,7 @@ async def _serve(folder: Path, api_socket: Path) -> None:
         server = HttpServer(app, listener, _LIMITS, certificates.tls)
         await server.start()
         # farm-web cannot read the timing, so its watchdog waits as long as the slowest asks for.
-        living = asyncio.create_task(show_life(MOST_SLACK))
+        living = asyncio.create_task(feed_watchdog(MOST_SLACK))
         await stop.wait()
         living.cancel()
         await server.stop()

@@ -16,7 +16,7 @@ from farmd.base.net.tls import for_browsers
 from farmd.base.places import CERTIFICATE, KEY, NAMED, NAMED_KEY
 
 
-def _stamp(file: Path) -> int:
+def _mtime_ns(file: Path) -> int:
     """Return the modification time of `file` in nanoseconds, or 0 if it is missing."""
     with contextlib.suppress(OSError):
         return file.stat().st_mtime_ns
@@ -43,7 +43,7 @@ class ShownCertificates:
     def _current(self, certificate: str, key: str) -> ssl.SSLContext | None:
         """Return the TLS context for the files `certificate` and `key`, reloaded if changed; None if there is none."""
         loaded_mtime_ns, context = self._loaded.get(certificate, (0, None))
-        if (mtime_ns := _stamp(self._folder / certificate)) != loaded_mtime_ns:
+        if (mtime_ns := _mtime_ns(self._folder / certificate)) != loaded_mtime_ns:
             with contextlib.suppress(OSError):  # Only one of certificate and key is written yet.
                 context = for_browsers(self._folder / certificate, self._folder / key) if mtime_ns else None
                 self._loaded[certificate] = (mtime_ns, context)

@@ -28,7 +28,7 @@ _HEADERS = ("authorization", "content-type", "farmd-within")
 """The only headers that farmd gets."""
 
 
-def _silent(status: int, kind: FindingKind, **values: object) -> HttpAnswer:
+def _error_answer(status: int, kind: FindingKind, **values: object) -> HttpAnswer:
     """Return an HTTP answer with `status` and an error of `kind`, for when farmd does not answer."""
     node = os.uname().nodename
     data = error_data(kind.error(me=node, **values))
@@ -47,9 +47,9 @@ class Farmd:
             async with asyncio.timeout(_ANSWER_S):
                 return await exchange(await self._connect(), method, target, headers, body)
         except TimeoutError:
-            return _silent(504, OWN_FARMD_TIMED_OUT, within_s=_ANSWER_S)
+            return _error_answer(504, OWN_FARMD_TIMED_OUT, within_s=_ANSWER_S)
         except OSError:
-            return _silent(503, OWN_FARMD_SILENT)
+            return _error_answer(503, OWN_FARMD_SILENT)
 
     async def _connect(self) -> StreamPair:
         """Connect to farmd, waiting for it if it restarts, as it does for each new configuration. Raises OSError."""

@@ -63,7 +63,7 @@ from farmd.filter import fence, lone_fence, waiting
 pins = pathlib.Path("/sys/fs/bpf/alone")
 alone = lone_fence.LoneFence(pins, [socket.if_nametoindex("eth0")])
 alone.fence_applications(fence.LocalPrograms(frozenset([os.stat("/sys/fs/cgroup/application").st_ino])))
-waiting.put_in_place(pins, waiting.number_of(waiting.newest(pins)))
+waiting.put_in_place(pins, waiting.bitmaps_map_id(waiting.newest_pin_dir(pins)))
 """
 
 

@@ -11,7 +11,7 @@ from rich.console import Console
 from rich.terminal_theme import TerminalTheme
 
 from farmd.cli.top.polling import TopPoller
-from farmd.cli.top.screen import TopChoices, as_text, screen
+from farmd.cli.top.screen import TopChoices, as_text, screen_lines
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
@@ -64,7 +64,7 @@ def take_all(lab, browser):
         time.sleep(_GRAPHS_S / 2)
         farm.wait("node3 is slow", lambda: "node-slow" in farm.problems("node3"), seconds=120)
         reading = TopPoller(lab.api("node1")).poll(with_clients=False)
-        draw_terminal(browser, as_text(screen(reading, TopChoices(), 80, 24)), FOLDER / "top.png")
+        draw_terminal(browser, as_text(screen_lines(reading, TopChoices(), 80, 24)), FOLDER / "top.png")
         take("slow", "/modules/shop", "node3 is slower")
     farm.wait_full_shares("shop")
     database.lose_power(lab, "node1")

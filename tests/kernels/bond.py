@@ -31,8 +31,8 @@ def test_filter_and_fence_follow_a_card_into_a_bond() -> None:
         assert not bond.has_lro, "its card has none"
         with connection(rig, rig.client, VIP4) as (server, client):
             assert talks(server, client)
-        assert not rig.run(proofs.passes_fence, bond.name, bond.mac)
+        assert not rig.run(proofs.bypasses_fence, bond.name, bond.mac)
         rig.run(proofs.ask_own_filter, bond.name, bond.mac)
-        assert rig.run(proofs.heard) == {bond.name: True}
+        assert rig.run(proofs.read_stamps) == {bond.name: True}
         rig.hold_lease(-1)
         assert not is_served(rig, rig.client, VIP4)

@@ -248,7 +248,7 @@ def a_node_is_cut_off_in_its_turn(farm, build):
     order = ReleaseOrder(paths=[str(home(farm, "node1") / "www/shop")], source=str(build))
     try:
         with nobody_fails(farm):
-            run(operation.carry_out(cluster, order), cut)
+            run(operation.run_release_order(cluster, order), cut)
     finally:
         farm.lab.link_up("node2")
     farm.wait("it catches up", lambda: farm.has_full_share("node2", "web"), seconds=90)

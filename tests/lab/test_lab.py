@@ -38,7 +38,7 @@ Lab(LabPlan({name!r})).up()
 HOLD = """
 from farmd.lab.lab import Lab
 from farmd.lab.plan import LabPlan
-with Lab(LabPlan({name!r}))._alone():
+with Lab(LabPlan({name!r}))._build_lock():
     print(1, flush=True)
     input()
 """

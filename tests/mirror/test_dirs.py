@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.files.durable import sync_folder
-from farmd.mirror.datapath.kernel_mounts import is_ours
+from farmd.mirror.datapath.kernel_mounts import is_mirror_mount
 from tests.mirror.support.nodes import DEADLINE_S, Failed, MirrorNode, TwoNodes, begin, equal, fail_over, mutated
 from tests.mirror.support.operations import Actor, Planner, name_fd, prepare
 from tests.mirror.support.pair import stop
@@ -29,7 +29,7 @@ OPERATIONS = int(os.environ.get("FARMD_MIRROR_OPERATIONS", "1500"))
 
 
 def _mounted(node: MirrorNode) -> list[bool]:
-    return [is_ours(path) for path in node.directories]
+    return [is_mirror_mount(path) for path in node.directories]
 
 
 @pytest.mark.parametrize("second", ["tmpfs", "ext4"])

@@ -15,10 +15,10 @@ rotates = pytest.mark.rotates(1, group="variants")
 SAYS_NOTHING_OF_FILES = """
 from farmd.mirror.connection.peer import MirrorPeer
 
-def say(peer, message, say=MirrorPeer.say):
+def say(peer, message, say=MirrorPeer.send_message):
     say(peer, {name: value for name, value in message.items() if name != "has_files"})
 
-MirrorPeer.say = say
+MirrorPeer.send_message = say
 """
 
 

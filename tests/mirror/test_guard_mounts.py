@@ -21,7 +21,7 @@ from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.directories import UNWATCHED, flag_unguarded_replicas, guard_all
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.guard_mounts import NOTICE, guard, is_guarded, own_mounts
-from farmd.mirror.datapath.kernel_mounts import is_ours, layers
+from farmd.mirror.datapath.kernel_mounts import is_mirror_mount, layers
 from farmd.mirror.datapath.removal import remove
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
@@ -317,7 +317,7 @@ def test_an_idle_primarys_directory_that_was_unmounted_is_mounted_again() -> Non
                 subprocess.run(["umount", str(place)], check=True)
                 with pytest.raises(OSError, match="Read-only"):
                     (place / "file").write_text("into the backing directory")
-        one.wait("mounted again", lambda _: all(is_ours(place) for place in one.places.values()))
+        one.wait("mounted again", lambda _: all(is_mirror_mount(place) for place in one.places.values()))
         (one.wal / "file").write_text("x")
         assert (two.wal / "file").read_text() == "x"
         one.wait("telling of it", lambda status: "mirror.mounted-again" in {each["type"] for each in status["events"]})
@@ -688,7 +688,7 @@ def test_removing_the_package_warns_of_a_half_synced_replica_and_of_the_only_cur
 def test_removing_the_package_shows_why_leave_fails_unless_there_is_no_cluster(tmp_path: Path, has_left: bool) -> None:
     backend = MagicMock()
     backend.name, backend._daemon.left = "node1", has_left
-    said = f"farmctl: {ServerBackend.outside(backend)}\n"
+    said = f"farmctl: {ServerBackend.no_cluster_error(backend)}\n"
     script = layout.scriptlet(layout.Kind.DEB, "leave")
     script = 'farmctl() { echo data; printf %s "$SAID" >&2; return 1; }\n' + script
     script = script.replace("-S /run/farmd/api.sock", f"-d {tmp_path}")

@@ -17,7 +17,7 @@ from farmd.base.net.rpc import Line
 from farmd.config.mirror.reader import NEXT, NEXT_REFUSED, SOCKET, Directory, as_text, load
 from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.mirror.datapath.kernel_mounts import FUSE_TYPE, is_ours, layers
+from farmd.mirror.datapath.kernel_mounts import FUSE_TYPE, is_mirror_mount, layers
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.sharing import run
 
@@ -37,7 +37,7 @@ if "farmd.mirror.node" in sys.orig_argv:
                 os._exit(9)
             return real(*words, **more)
         setattr(owner, name, step)
-    dying(layout, "_change"), dying(layout.guard_mounts, "unguard"), dying(layout, "sync_folder")
+    dying(layout, "_switch_layout"), dying(layout.guard_mounts, "unguard"), dying(layout, "sync_folder")
 """
 
 
@@ -84,7 +84,7 @@ def test_a_directory_is_added_and_dropped_though_each_step_is_cut_short(tmp_path
                 assert subprocess.run(words, timeout=60, check=False).returncode == 9
         one.start()
         one.ctl("promote")
-        assert is_ours(one.second / "wal")
+        assert is_mirror_mount(one.second / "wal")
         assert (one.second / "wal/new").read_text() == "committed, too"
 
         two.ctl("stop")

@@ -16,7 +16,7 @@ import pytest
 
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from farmd.cli.mirror.directories import directories_of
+from farmd.cli.mirror.directories import parse_directories
 from farmd.config.mirror.reader import IMAGE_FILE, Directory, MirrorConfig
 from farmd.host import datafolders
 from farmd.mirror.datapath import guard_mounts, kernel_mounts
@@ -207,7 +207,7 @@ def test_each_directory_of_a_primary_keeps_the_restrictions_of_its_own_disk() ->
         disks = {"data": os.statvfs(one.home).f_flag & HARMLESS, "wal": HARMLESS}
         assert disks["data"] != HARMLESS
         begin(nodes)
-        assert all(map(kernel_mounts.is_ours, one.places.values()))
+        assert all(map(kernel_mounts.is_mirror_mount, one.places.values()))
         assert {name: os.statvfs(place).f_flag & HARMLESS for name, place in one.places.items()} == disks
 
 
@@ -227,7 +227,7 @@ def test_a_users_link_does_not_choose_the_replica(top: Path, link: str, target: 
     with pytest.raises(PermissionError, match=f"chown -h root {top / link}"):
         datafolders.make([str(top / "15/main")])
     with pytest.raises(FarmError):
-        directories_of([str(top / "15/main")], [], 0)
+        parse_directories([str(top / "15/main")], [], 0)
     assert os.listdir(top / "etc") == ["main"]
 
 

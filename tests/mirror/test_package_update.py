@@ -24,7 +24,7 @@ def test_the_mark_ends_with_the_package_manager(tmp_path: Path) -> None:
 def test_what_is_written_to_scratch_is_thrown_away_and_the_guard_stays(tmp_path: Path) -> None:
     (path := tmp_path / "data").mkdir()
     try:
-        guard_mounts._hide(tmp_path, path, "notice")
+        guard_mounts._mount_guard(tmp_path, path, "notice")
         assert not package_update.is_scratch(path)
         package_update.mount_scratch(tmp_path, path)
         (path / "ibdata1").write_text("1")

@@ -127,7 +127,7 @@ def test_no_file_comes_out_of_the_image_into_one_that_a_user_has_open(disk: Disk
     with (backing / "lost+found/key").open() as held:
         pack(backing, SIZE, folder)
         assert (backing / "lost+found").exists() == (owner == 0)
-        with (backing / IMAGE_FILE).open("r+b") as image, packing._opened(image.fileno()) as inside:
+        with (backing / IMAGE_FILE).open("r+b") as image, packing._mounted_image(image.fileno()) as inside:
             (inside / "lost+found/key").write_text("secret")
         unpack(backing, folder)
         assert held.read() == ""

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.farm.values import ServerConfig
-from farmd.config.mirror.reader import WANTED, address, load
+from farmd.config.mirror.reader import WANTED, load, parse_host_port
 from farmd.doctor.examine import daemon_and_mirrors
 from tests.mirror.support.nodes import DEADLINE_S, MirrorNode, TwoNodes, begin, equal
 
@@ -154,7 +154,7 @@ def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() ->
     with TwoNodes("msp") as nodes:
         _, two = begin(nodes)
         two.kill()
-        take = f"import socket; s = socket.create_server({address(load(two.state / 'm').listen)}); print(); input()"
+        take = f"import socket; s = socket.create_server({parse_host_port(load(two.state / 'm').listen)}); print(); input()"
         command = ["nsenter", f"--net=/run/netns/{two.netns}", sys.executable, "-uc", take]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as stranger:
             assert stranger.stdout is not None

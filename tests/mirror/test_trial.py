@@ -28,7 +28,7 @@ import pytest
 from farmd.base.errors import FarmError, Refused
 from farmd.base.files.handles import scoped
 from farmd.base.net.rpc import Line
-from farmd.base.net.rpc_format import opened, request_line
+from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.base.privacy import unmarked
 from farmd.config.mirror.reader import IMAGE_FILE, SOCKET, TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED
 from farmd.mirror.connection.agent_calls import TrialRequest
@@ -97,7 +97,7 @@ def result(node: MirrorNode, process: subprocess.Popen[bytes]) -> dict[str, Any]
     assert process.wait(DEADLINE_S) == 0
     assert not list(node.home.glob(".*.farmd-trial"))
     assert not (node.state / "m" / TRIAL_RUNNING).exists()
-    told = opened(json.loads((node.state / "m" / TRIAL_RESULT).read_text()))
+    told = answer_or_error(json.loads((node.state / "m" / TRIAL_RESULT).read_text()))
     return {"good": False, "said": f"{told.subject}: {told.cause}"} if isinstance(told, FarmError) else told
 
 
@@ -191,7 +191,7 @@ def test_the_owner_of_the_data_cannot_lead_a_trial_to_other_files(
         config: Any = SimpleNamespace(directories=[SimpleNamespace(path=str(data), image_bytes=0)])
         with suppress(FarmError, OSError):
             asyncio.run(
-                trial._run_trial(top, config, SandboxJob(TrialRequest("#!/bin/sh\necho trial >file\n", 60, {})))
+                trial._run_drill(top, config, SandboxJob(TrialRequest("#!/bin/sh\necho trial >file\n", 60, {})))
             )
 
         assert roots.read_text() == "untouched"

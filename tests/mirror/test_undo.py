@@ -120,7 +120,7 @@ from farmd.mirror.protocol import target
 from farmd.trees.undo.rollback import Rollback
 
 target.on_done = lambda *_: None
-Rollback._fill = lambda *_: os._exit(1)
+Rollback._restore_inode = lambda *_: os._exit(1)
 """
 
 

@@ -59,7 +59,7 @@ def test_the_kernel_agrees_with_the_oracle(rig: Rig, farm: int) -> None:
     oracle.notes = False
     with closing(KernelBitmaps(rig.pin_dir)) as control:
         if world.sends_on:
-            control.send_on()
+            control.enable_forwarding()
         for group, states in enumerate(oracle.bitmaps):
             control.write(group, CLOSED)
             control.write(group, bitmaps_of(bytes(OWN if state & FORMER else 0 for state in states)))

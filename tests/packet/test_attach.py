@@ -260,10 +260,10 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
         made = fresh.run(Filter.attach, fresh.config, KEY, [fresh.facts], in_force=ConfigId(1))
         assert made.fresh_maps
         assert fresh.program_on(fresh.facts.ifindex) == before
-        assert waiting.newest(fresh.pin_dir) != fresh.pin_dir
+        assert waiting.newest_pin_dir(fresh.pin_dir) != fresh.pin_dir
         made.close()
 
-    number = waiting.number_of(waiting.folder(fresh.pin_dir))
+    number = waiting.bitmaps_map_id(waiting.folder(fresh.pin_dir))
     with raises_kind(FILTER_OVERTAKEN):
         fresh.run(waiting.put_in_place, fresh.pin_dir, number - 1)
     with closing(KernelRoutes(fresh.pin_dir)) as routes:
@@ -273,7 +273,7 @@ def test_a_new_layout_waits_for_an_engine_that_fills_it(fresh: Rig) -> None:
     with closing(KernelRoutes(fresh.pin_dir)) as routes:
         assert routes.macs_of(NodeId(2)) == {b"abcdef"}, "else `directed` drops packets for up to a second"
     assert fresh.program_on(fresh.facts.ifindex) not in (0, before)
-    assert waiting.newest(fresh.pin_dir) == fresh.pin_dir
+    assert waiting.newest_pin_dir(fresh.pin_dir) == fresh.pin_dir
     again = fresh.attach()
     assert not again.fresh_maps
     again.close()

@@ -209,7 +209,7 @@ def test_lo_has_the_fence_of_the_filter_that_serves_and_only_for_a_database() ->
         (rig.pin_dir / "fenced").unlink()  # As after an upgrade, the next filter needs maps of its own.
         rig.run(Filter.attach, with_data, KEY, [rig.facts], in_force=ConfigId(1)).close()
         assert on_lo() == first, "the new filter has no lease yet"
-        rig.run(waiting.put_in_place, rig.pin_dir, waiting.number_of(waiting.folder(rig.pin_dir)))
+        rig.run(waiting.put_in_place, rig.pin_dir, waiting.bitmaps_map_id(waiting.folder(rig.pin_dir)))
         assert on_lo() not in ("", first)
 
         rig.attach().close()

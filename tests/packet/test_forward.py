@@ -107,9 +107,9 @@ class DirectedRig:
 
 @pytest.fixture(scope="module")
 def opened(loaded: Rig) -> Iterator[tuple[KernelRoutes, KernelBitmaps]]:
-    """Once for all tests: `send_on` rewrites every group, which takes longer than most tests."""
+    """Once for all tests: `enable_forwarding` rewrites every group, which takes longer than most tests."""
     with closing(KernelRoutes(loaded.pin_dir)) as routes, closing(KernelBitmaps(loaded.pin_dir)) as sending:
-        sending.send_on()
+        sending.enable_forwarding()
         yield routes, sending
 
 
@@ -127,7 +127,7 @@ def packet(kind: str, version: int, port: int = 80, *, detour: bool = False) -> 
 
 def marked(frame: bytes, trail: int, node: int = 5) -> bytes:
     """The frame as it goes to or from a node before 0.4.0."""
-    return frame[:6] + tables.marker("test") + bytes([node, trail]) + frame[12:]
+    return frame[:6] + tables.forwarding_mac_prefix("test") + bytes([node, trail]) + frame[12:]
 
 
 def with_ttl(frame: bytes, ttl: int) -> bytes:
@@ -253,7 +253,7 @@ def test_behind_an_older_node_the_higher_count_holds(directed: DirectedRig, in_t
 def test_nobody_elses_mark_counts(directed: DirectedRig) -> None:
     directed.rig.state("none")
     frame = packet("data", 4)
-    stranger = frame[:6] + tables.marker("another farm") + bytes([5, HOPS]) + frame[12:]
+    stranger = frame[:6] + tables.forwarding_mac_prefix("another farm") + bytes([5, HOPS]) + frame[12:]
     expect_sent(directed.rig, stranger, "sent-to-owner", 1)
 
 

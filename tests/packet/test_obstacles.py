@@ -72,7 +72,7 @@ def guards(node: Rig):
 
 def prove(node: Rig, guards: SafeguardCheck, config: FarmConfig | None = None) -> tuple[bool, list[str]]:
     """Whether one round has repaired anything, and what it has found."""
-    mended = node.run(guards.prove, config or node.config, [node.facts])
+    mended = node.run(guards.check_and_repair, config or node.config, [node.facts])
     return bool(mended), [one.kind.code for one in guards.findings]
 
 
@@ -94,10 +94,10 @@ def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node:
     assert "farm_fence" not in node.node.shell("tc filter show dev eth0 ingress")
 
     with Program.get(node.pin_dir / "fence") as program:  # As at each start of farmd.
-        node.run(fence.put, program, node.facts.ifindex, node.pin_dir)
+        node.run(fence.attach_fence, program, node.facts.ifindex, node.pin_dir)
     assert answers_without_a_lease(node) != HAS_TCX
 
-    node.run(fence.take_away, node.facts.ifindex, node.pin_dir)
+    node.run(fence.detach_fence, node.facts.ifindex, node.pin_dir)
     assert answers_without_a_lease(node)
     node.node.shell("tc qdisc del dev eth0 parent ffff:fff1")
     assert (prove(node, guards), answers_without_a_lease(node)) == ((True, []), False)
@@ -105,7 +105,7 @@ def test_a_fence_that_a_traffic_shaper_displaces_comes_back_or_is_reported(node:
 
 def test_a_filter_that_was_taken_off_its_interface_comes_back(node: Rig, guards) -> None:
     assert [prove(node, guards) for _ in range(3)] == [(False, [])] * 3
-    node.run(ingress.take_away, node.facts.ifindex, node.pin_dir)
+    node.run(ingress.detach_filter, node.facts.ifindex, node.pin_dir)
 
     assert [prove(node, guards) for _ in range(4)] == [(False, []), (True, []), (False, []), (False, [])]
     assert node.mode() == "generic"
@@ -176,7 +176,7 @@ def test_a_fence_at_tcx_is_replaced_by_a_new_one_and_stays_there(node: Rig) -> N
     pin = node.pin_dir / f"tcx-{ifindex}"
 
     def put(program: Program) -> tuple[int, int] | None:
-        node.run(fence.put, program, ifindex, node.pin_dir)
+        node.run(fence.attach_fence, program, ifindex, node.pin_dir)
         if not pin.exists():
             return None
         with FilterLink.get(pin) as link:
@@ -215,7 +215,7 @@ def test_auto_takes_native_mode_only_where_the_filter_works_in_it(node: Rig, dri
     node.node.ip(f"link add c{driver[:3]}{mtu} type veth")
     card = replace(node.interface_facts(f"c{driver[:3]}{mtu}", ""), driver=driver, mtu=mtu)
 
-    node.run(node.filter.follow, replace(node.config, interfaces=()), KEY, [node.facts, card])
+    node.run(node.filter.follow_interfaces, replace(node.config, interfaces=()), KEY, [node.facts, card])
 
     assert node.filter.attachments[1].mode == mode
     assert attach_interrupts(card, AttachMode.AUTO) == (mode == "native")
@@ -225,12 +225,12 @@ def test_auto_takes_native_mode_only_where_the_filter_works_in_it(node: Rig, dri
 def test_the_filter_leaves_the_driver_when_jumbo_frames_are_switched_on(node: Rig) -> None:
     node.node.ip("link add card type veth")
     card, config = replace(node.interface_facts("card", ""), driver="mlx5_core"), replace(node.config, interfaces=())
-    node.run(node.filter.follow, config, KEY, [node.facts, card])
+    node.run(node.filter.follow_interfaces, config, KEY, [node.facts, card])
     before = node.run(watch.poll, ["card"], ())
     assert node.run(xdp_presence, card.ifindex).native
 
     node.node.ip("link set card mtu 9000")
-    node.run(node.filter.follow, config, KEY, [node.facts, replace(card, mtu=9000)])
+    node.run(node.filter.follow_interfaces, config, KEY, [node.facts, replace(card, mtu=9000)])
 
     assert node.run(watch.poll, ["card"], ()) != before
     assert node.mode(card.ifindex) == "tc"
@@ -245,10 +245,10 @@ def test_the_fences_qdisc_goes_with_it_unless_it_is_somebody_elses_too(node: Rig
     ifindex = node.interface_facts("lent").ifindex
     node.node.shell(before or "true")
     with Program.get(node.pin_dir / "fence") as program:
-        node.run(fence.put, program, ifindex, node.pin_dir)
+        node.run(fence.attach_fence, program, ifindex, node.pin_dir)
     node.node.shell(after or "true")
 
-    node.run(fence.take_away, ifindex, node.pin_dir)
+    node.run(fence.detach_fence, ifindex, node.pin_dir)
 
     qdiscs = node.node.shell("tc qdisc show dev lent")
     node.node.ip("link del lent")

@@ -13,7 +13,7 @@ from scapy.layers.l2 import Ether
 from scapy.packet import Raw
 
 from farmd.base.clock import boot_ns
-from farmd.filter.sessions import ANYBODY, note, sessions_since
+from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.rules import Affinity, ClientConnection, Protocol, Rule
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect
@@ -190,7 +190,7 @@ def test_a_connection_that_nat_passes_on_and_that_begins_in_transition_needs_nob
     expect(rig, follows, "drop-fresh-unknown", rule)
 
     since_ns = boot_ns()
-    note(rig.pin_dir, place, {}, since_ns)
+    record_nat_connections(rig.pin_dir, place, {}, since_ns)
     assert sessions_since(rig.pin_dir, since_ns) == [], "a port is not a connection"
     expect(rig, begins, "accept-fresh-new", rule)
     expect(rig, follows, "accept-fresh-socket", rule)

@@ -17,7 +17,7 @@ from scapy.layers.inet6 import IPv6
 from scapy.layers.l2 import Ether
 
 from farmd.base.clock import boot_ns
-from farmd.filter.sessions import ANYBODY, note, sessions_since
+from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
 from farmd.filter.syns import KernelSyns
 from farmd.host.net import sockets
 from farmd.model.rules import ClientConnection
@@ -182,14 +182,14 @@ def test_a_syn_that_the_old_owner_has_answered_is_left_to_it_for_a_while(rig: Ri
         told = [ClientConnection(found.client, 42006, found.vip, found.vport)]
         again = stranger.frame(42006, "S")
 
-        syns.leave_alone(told, boot_ns())
+        syns.mark_answered_elsewhere(told, boot_ns())
         check(rig, version, again, held="drop-held-new", fresh="drop-fresh-unknown")
         check(rig, version, stranger.frame(42007, "S"), held="drop-held-new", fresh="accept-fresh-new")
 
         check(rig, version, stranger.frame(42006, "A", ack=1), **AWAY)
         check(rig, version, again, held="drop-held-new", fresh="accept-fresh-new")
 
-        syns.leave_alone(told, boot_ns() - 4 * 10**9)
+        syns.mark_answered_elsewhere(told, boot_ns() - 4 * 10**9)
         check(rig, version, again, held="drop-held-new", fresh="accept-fresh-new")
 
 
@@ -219,13 +219,13 @@ def test_what_nat_passes_on_is_known_by_being_told(rig: Rig, version: int, proxy
     one = {ClientConnection(client, cport, vip, PORTS[version]): (0, 77)}
     with listener(rig, version) if proxy else nullcontext():
         check(rig, version, segment(version, cport, "A"), **AWAY)
-        assert note(rig.pin_dir, one, {}, now_ns) == []
+        assert record_nat_connections(rig.pin_dir, one, {}, now_ns) == []
         for flags in ("A", "PA", "FA", "R"):
             check(rig, version, segment(version, cport, flags), **HERE)
             check(rig, version, segment(version, cport + 1, flags), **AWAY)
         check(rig, version, too_big(version, cport), **HERE)
         assert sessions_since(rig.pin_dir, now_ns) == [(0, 77)]
-        note(rig.pin_dir, {}, one, now_ns)
+        record_nat_connections(rig.pin_dir, {}, one, now_ns)
         check(rig, version, segment(version, cport, "A"), **AWAY)
         assert sessions_since(rig.pin_dir, now_ns) == []
 
@@ -235,7 +235,7 @@ def begin_at_the_owner(
 ) -> int:
     """A SYN comes to a holder. NAT passes on what lives there of its port. Returns when that was noted."""
     now_ns, syn = boot_ns(), segment(version, ends.client_port, "S")
-    note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0), **here}, {}, now_ns)
+    record_nat_connections(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0), **here}, {}, now_ns)
     rig.state("held")
     expect(rig, syn, "drop-held-new", RULE[version])
     return now_ns
@@ -246,7 +246,7 @@ def test_a_client_that_begins_anew_at_the_owner_has_no_connection_here(rig: Rig,
     ends = ClientConnection(ip_address(CLIENT[version]), 43011, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {ends: (0, 77)})
     check(rig, version, segment(version, 43011, "PA", data=b"hello"), **AWAY)
-    assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns, known={ends}) == [ends]
+    assert record_nat_connections(rig.pin_dir, {ends: (0, 77)}, {}, now_ns, known={ends}) == [ends]
     check(rig, version, segment(version, 43011, "A"), **AWAY)
 
 
@@ -262,11 +262,11 @@ def test_the_segment_after_a_syn_tells_a_holder_whether_its_connection_lives(
     ends = ends_of(rig, version, cport := 43021 + is_forged)
     one = {ends: (0, 77)}
     now_ns = begin_at_the_owner(rig, version, ends, one)
-    assert note(rig.pin_dir, one, {}, now_ns, known=one) == []
+    assert record_nat_connections(rig.pin_dir, one, {}, now_ns, known=one) == []
     assert (0, 77) in sessions_since(rig.pin_dir, now_ns)
     for seq in (10**9, 2) if is_forged else (2, 10**9):  # Only the first one decides.
         check(rig, version, segment(version, cport, "A", seq=seq), **(HERE if is_forged else AWAY))
-    assert note(rig.pin_dir, one, {}, now_ns, known=one) == ([] if is_forged else [ends])
+    assert record_nat_connections(rig.pin_dir, one, {}, now_ns, known=one) == ([] if is_forged else [ends])
 
 
 @pytest.mark.parametrize("is_forged", [True, False])
@@ -276,22 +276,22 @@ def test_the_segment_after_a_syn_tells_the_owner_whether_a_connection_begins(
     """If our stack saw segments of a connection that lives at a holder, it would reset it."""
     ends = ends_of(rig, version, cport := 43031 + is_forged)
     one, now_ns = {ends: (0, 77)}, boot_ns()
-    note(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
+    record_nat_connections(rig.pin_dir, {replace(ends, client=ANYBODY, client_port=0): (0, 0)}, {}, now_ns)
     rig.state("own+fresh")
     syn = segment(version, cport, "S", seq=2**32 - 1)
     expect(rig, syn, "accept-fresh-new", RULE[version])
-    note(rig.pin_dir, {}, one, now_ns)  # An earlier one has ended.
-    assert note(rig.pin_dir, one, {}, now_ns, half_open=one) == []
+    record_nat_connections(rig.pin_dir, {}, one, now_ns)  # An earlier one has ended.
+    assert record_nat_connections(rig.pin_dir, one, {}, now_ns, half_open=one) == []
     for seq in (10**9, 0) if is_forged else (0, 10**9):
         check(rig, version, segment(version, cport, "A", seq=seq), **(AWAY if is_forged else HERE))
-    assert note(rig.pin_dir, one, {}, now_ns, half_open=one) == ([ends] if is_forged else [])
+    assert record_nat_connections(rig.pin_dir, one, {}, now_ns, half_open=one) == ([ends] if is_forged else [])
 
 
 def test_who_is_served_here_after_all_is_kept(rig: Rig, version: int) -> None:
     """The owner died before it answered, and our stack got the SYN from the engine."""
     ends = ClientConnection(ip_address(CLIENT[version]), 43013, ip_address(VIP[version]), PORTS[version])
     now_ns = begin_at_the_owner(rig, version, ends, {})
-    assert note(rig.pin_dir, {ends: (0, 77)}, {}, now_ns) == []
+    assert record_nat_connections(rig.pin_dir, {ends: (0, 77)}, {}, now_ns) == []
     check(rig, version, segment(version, 43013, "A"), **HERE)
 
 

@@ -39,9 +39,9 @@ def packet_socket(space, kind: int = 0) -> socket.socket:
 
 def move_to_qdisc(rig: Rig) -> None:
     """As before Linux 6.6."""
-    rig.run(ingress.take_away, rig.facts.ifindex, rig.pin_dir)
+    rig.run(ingress.detach_filter, rig.facts.ifindex, rig.pin_dir)
     with Program.get(rig.pin_dir / "filter_tc") as program:
-        rig.run(ingress.put_in_qdisc, program, rig.facts.ifindex, rig.pin_dir)
+        rig.run(ingress.attach_in_qdisc, program, rig.facts.ifindex, rig.pin_dir)
 
 
 def test_an_answer_keeps_the_vlan_tag_of_its_question(rig: Rig) -> None:
@@ -147,10 +147,10 @@ def test_an_upgrade_leaves_generic_mode_once_its_filter_is_in_place() -> None:
         config = replace(rig.config, attach_mode=AttachMode.AUTO)
         made = rig.run(Filter.attach, config, KEY, [rig.facts], in_force=ConfigId(1))
         with closing(made), closing(SafeguardCheck(made)) as check:
-            rig.run(check.prove, config, [rig.facts])
+            rig.run(check.check_and_repair, config, [rig.facts])
             assert rig.mode() == "generic"
-            rig.run(waiting.put_in_place, rig.pin_dir, waiting.number_of(waiting.folder(rig.pin_dir)))
-            assert rig.run(check.prove, config, [rig.facts]) == []
+            rig.run(waiting.put_in_place, rig.pin_dir, waiting.bitmaps_map_id(waiting.folder(rig.pin_dir)))
+            assert rig.run(check.check_and_repair, config, [rig.facts]) == []
             assert rig.mode() == made.attachments[0].mode == "tc"
 
 

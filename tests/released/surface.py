@@ -17,7 +17,7 @@ from typing import get_args
 import typer
 from pydantic import BaseModel
 
-from farmd.cli.command_line import build
+from farmd.cli.command_line import build_app
 from farmd.config.farm.schema import FarmFile
 from farmd.config.mirror.schema import MirrorFile
 from farmd.config.module.schema import ModuleFile
@@ -31,7 +31,7 @@ _NO_EVENT = re.compile(r"^(farmd|cgroup|fuse|uvicorn)\.|\.(jsonl?|txt|toml|pem|k
 
 def commands(command=None, name="farmctl") -> Iterator[str]:
     """Hidden commands and flags count: they are the aliases."""
-    command = command or typer.main.get_command(build())
+    command = command or typer.main.get_command(build_app())
     yield f"command {name}"
     flags = [flag for each in command.params for flag in (*each.opts, *each.secondary_opts) if flag.startswith("-")]
     flags += [flag for flag in ("--no-wait",) if _takes(command, flag)]  # It is no parameter of its own.

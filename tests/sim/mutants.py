@@ -84,7 +84,7 @@ def _send_first(self: Node) -> list[Command]:
     return sorted(out, key=lambda command: not isinstance(command, Send))
 
 
-_SAYS_OF = Peer.says_of
+_SAYS_OF = Peer.entry_for
 
 
 def _always_heard(self: Peer, node: NodeId, boot: BootId) -> tuple[int, Heard]:
@@ -100,8 +100,8 @@ _PATCHES: dict[Mutant, list[Patch]] = {
     Mutant.NO_RESTART_WAIT: [(Settings, "restart_ns", property(lambda self: 0))],
     Mutant.EXTEND_BEFORE_START: [(Lease, "echoed", _extend_early), (Lease, "new_view", _forget_early)],
     Mutant.OPEN_BEFORE_LEASE: [(Lease, "new_view", _still_proven)],
-    Mutant.PROMISE_BEFORE_RELEASE: [(Node, "_done", _send_first)],
-    Mutant.NO_TWO_WAY: [(Peer, "says_of", _always_heard)],
+    Mutant.PROMISE_BEFORE_RELEASE: [(Node, "_take_commands", _send_first)],
+    Mutant.NO_TWO_WAY: [(Peer, "entry_for", _always_heard)],
 }
 
 

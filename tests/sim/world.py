@@ -500,7 +500,7 @@ class World:
             self.at(self.now_ns + 10 * MS, self.doubted, name, group)
         elif node is not None:
             vouch(node._state, self._local(name), SetWeight(name, 1, group))
-            self._execute(self.hosts[name], node._done())
+            self._execute(self.hosts[name], node._take_commands())
 
     def _broken_off(self, host: Host, commands: list[Command] | list[object]) -> int | None:
         """At which command a host that is to be interrupted stalls."""

@@ -15,7 +15,7 @@ import typer.main
 
 from bench import figures
 from farmd.base.manual import title_of, topics
-from farmd.cli.command_line import build
+from farmd.cli.command_line import build_app
 from farmd.config.farm.schema import FarmFile, known_keys, tables_of
 from farmd.config.module.reader import load_module
 from farmd.config.module.schema import ModuleFile
@@ -64,7 +64,7 @@ def command_lines(page: Path) -> Iterator[list[str]]:
 
 
 def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
-    root = typer.main.get_command(build())
+    root = typer.main.get_command(build_app())
     wrong = []
     for page in set(WRITTEN) - {ROOT / "CHANGELOG.md"}:  # It has each release's own spellings.
         for words in command_lines(page):
@@ -90,7 +90,7 @@ def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
 
 def test_no_page_names_a_command_by_an_old_bare_word() -> None:
     """Such as `rekey`, which is `cluster rekey`. `command_lines` sees only what begins with farmctl."""
-    commands = typer.main.get_command(build()).commands
+    commands = typer.main.get_command(build_app()).commands
     old_words = {name for name, command in commands.items() if command.hidden} - {"ready", "metrics", "tiebreaker"}
     old_words -= {key for table in (None, *tables_of(FarmFile)) for key in known_keys(table)}
     wrong = []

@@ -19,7 +19,7 @@ _FLAGS = struct.Struct("=I")
 _LOOK_UP, _ROOT_INODE = 0xD0009412, 256
 
 
-def has(place: Path | int) -> bool:
+def is_on_btrfs(place: Path | int) -> bool:
     """Return whether the path or descriptor `place` is on a Btrfs file system. Raises OSError."""
     return libc.file_system_magic(place) == _MAGIC
 
@@ -28,7 +28,7 @@ def is_mount_point(path: Path) -> bool:
     """Return whether `path` is a mount point. Unlike `Path.is_mount`, this does not count a Btrfs subvolume."""
     if not path.is_mount():
         return False
-    return not has(path) or _mount_of(path) != _mount_of(path / "..")
+    return not is_on_btrfs(path) or _mount_of(path) != _mount_of(path / "..")
 
 
 def _mount_of(path: Path) -> str:
@@ -45,7 +45,7 @@ def file_system(folder: Path) -> bytes:
 
 def subvolume(fd: int) -> int:
     """Return the id of the Btrfs subvolume that the open file `fd` is in; 0 on other file systems. Raises OSError."""
-    if not has(fd):
+    if not is_on_btrfs(fd):
         return 0
     question = bytearray(struct.pack("=QQ4080x", 0, _ROOT_INODE))  # The kernel replaces the 0 by the subvolume.
     fcntl.ioctl(fd, _LOOK_UP, question)
@@ -54,7 +54,7 @@ def subvolume(fd: int) -> int:
 
 def subvolume_below(directory: Path) -> Path | None:
     """Return a Btrfs subvolume below `directory`, or None. Other mounts are not entered. Raises OSError."""
-    if not has(directory):
+    if not is_on_btrfs(directory):
         return None
     device = directory.stat().st_dev
     for path, entry_stat in names_below(directory, enters=lambda child_stat: child_stat.st_dev == device):
@@ -76,7 +76,7 @@ def overwrite_in_place(fd: int) -> None:
 
     Raises OSError.
     """
-    if has(fd):
+    if is_on_btrfs(fd):
         set_nocow(fd, True)
 
 

@@ -68,14 +68,14 @@ class MountTable:
         way: list[MountEntry] = []
         for folder in (*reversed(path.parents), path):
             candidates = list(self._by_path.get(folder, ()))
-            while (entry := self._next(candidates, way[-1] if way else None)) is not None:
+            while (entry := self._mounted_on(candidates, way[-1] if way else None)) is not None:
                 candidates.remove(entry)
                 way.append(entry)
                 if folder == folder.parent:
                     break  # A mount over "/" does not change the root of a process.
         return way
 
-    def _next(self, here: list[MountEntry], last: MountEntry | None) -> MountEntry | None:
+    def _mounted_on(self, here: list[MountEntry], last: MountEntry | None) -> MountEntry | None:
         """Return the mount among `here` that is mounted on `last`, or with None the root mount;
         None if there is none.
         """

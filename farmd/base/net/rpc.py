@@ -24,7 +24,7 @@ from typing import Any, Self
 
 from farmd.base.clock import utc_text
 from farmd.base.errors import DaemonUnreachable, FarmError, KernelError, TimedOut, reason, reason_and_file
-from farmd.base.net.rpc_format import Message, answer_line, event_line, opened, request_line
+from farmd.base.net.rpc_format import Message, answer_line, answer_or_error, event_line, request_line
 from farmd.base.tasks import Tasks
 
 LINE_LIMIT = 4 << 20
@@ -94,7 +94,7 @@ class Line:
                 self.answers += 1
                 waiting = self._waiting.get(message["n"])
                 if waiting is not None and not waiting.done():
-                    waiting.set_result(opened(message))
+                    waiting.set_result(answer_or_error(message))
         except ConnectionError:
             pass
         except ValueError:

@@ -39,7 +39,7 @@ def event_line(event: Message) -> bytes:
     return _line({"event": event})
 
 
-def opened(answer: Message) -> Message | FarmError:
+def answer_or_error(answer: Message) -> Message | FarmError:
     """Return the decoded `answer` itself, or the FarmError that it carries if it is a refusal."""
     if "error" not in answer:
         return answer

@@ -23,7 +23,7 @@ def read(name: str) -> int | None:
         return None
     except (OSError, ValueError) as error:
         raise KernelError(
-            spoken(name), f"it cannot be read: {reason(error)}", "Check that /proc is mounted."
+            sysctl_name_of(name), f"it cannot be read: {reason(error)}", "Check that /proc is mounted."
         ) from error
 
 
@@ -33,10 +33,10 @@ def write(name: str, value: int) -> None:
         (_ROOT / name).write_text(f"{value}\n")
     except OSError as error:
         cause = f"it cannot be set to {value}: {reason(error)}"
-        step = f"Run as root, or set {spoken(name)}={value} in /etc/sysctl.d where /proc/sys is read-only."
-        raise KernelError(f"setting {spoken(name)}", cause, step) from error
+        step = f"Run as root, or set {sysctl_name_of(name)}={value} in /etc/sysctl.d where /proc/sys is read-only."
+        raise KernelError(f"setting {sysctl_name_of(name)}", cause, step) from error
 
 
-def spoken(name: str) -> str:
+def sysctl_name_of(name: str) -> str:
     """Convert a path below /proc/sys/net to sysctl(8)'s dotted name. A dot in an interface's name becomes a slash."""
     return "net." + "/".join(part.replace("/", ".") for part in name.replace(".", "\0").split("\0"))

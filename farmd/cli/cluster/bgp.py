@@ -50,14 +50,14 @@ def bgp(
     """
     from farmd.joining import founding
 
-    addresses = list(dict.fromkeys(map(_router, routers)))
+    addresses = list(dict.fromkeys(map(_parse_router, routers)))
     own_address = founding.address_towards(min(addresses, key=lambda address: address.version))
     peering = Peering(local_as, router_as, addresses, IPv4Address(int(own_address) & 0xFFFFFFFF or 1))
     text = frr_text(peering) if daemon is RoutingDaemon.FRR else bird_text(peering)
     session.emit("BgpConfiguration", {"daemon": daemon, "text": text}, text)
 
 
-def _router(text: str) -> Address:
+def _parse_router(text: str) -> Address:
     """Parse the address of `--router`. Raise FarmError if it is invalid, reserved or IPv6 link-local."""
     try:
         address = ip_address(text)

@@ -26,4 +26,4 @@ def certificate(
     from farmd.config.toml_text import read_text
 
     texts = [read_text(file, "Name another one.") for file in (chain, key)]
-    session.show(session.client().install_certificate(*texts))
+    session.print_answer(session.client().install_certificate(*texts))

@@ -82,19 +82,19 @@ def apply(
     elif dry_run:
         _show_difference(session, file)
     else:
-        session.follow(change.apply(session, farm_toml=_text(file), confirm_s=confirm, alone=alone))
+        session.follow(change.apply(session, farm_toml=_read_farm_toml(file), confirm_s=confirm, alone=alone))
 
 
 def _show_difference(session: Session, file: Path | None) -> None:
     """Print what applying `file`, or else the node's own files, would change in the cluster's configuration."""
-    answer = change.patient_client(session).compare_configuration(farm_toml=_text(file))
+    answer = change.patient_client(session).compare_configuration(farm_toml=_read_farm_toml(file))
     others = [
         f"{name} has loaded other files, which `farmctl apply` here replaces. "
         f"See `farmctl --node {name} apply --dry-run`"
         for name in answer.data.get("differing", ())
     ]
     parts = [answer.data["difference"], answer.data.get("node_edit"), *others]
-    session.show(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
+    session.print_answer(answer, "\n\n".join(filter(None, parts)) or "nothing would change")
 
 
 @verb()
@@ -124,7 +124,7 @@ def confirm(session: Session, alone: AloneOption = False) -> None:
     session.follow(change.apply(session, confirm=True, alone=alone))
 
 
-def _text(file: Path | None) -> str | None:
+def _read_farm_toml(file: Path | None) -> str | None:
     """Read and validate the farm.toml at `file`, and return its text; None if `file` is None.
 
     farmctl validates the text before farmd does, so that an error names `file`.

@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import YesOption, agree
+from farmd.cli.options import YesOption, require_consent
 from farmd.cli.session import Session, verb
 from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
@@ -49,7 +49,9 @@ def drain(
     """
     if timeout is None and 0 < wait < math.inf:  # --timeout is the released name for the limit.
         timeout = wait
-    steps = drain_node(session, _node(session, name), force=force, reason=reason, waits=bool(wait), timeout_s=timeout)
+    steps = drain_node(
+        session, _node_or_local(session, name), force=force, reason=reason, waits=bool(wait), timeout_s=timeout
+    )
     session.follow(steps, stream=bool(wait))
 
 
@@ -72,13 +74,13 @@ def undrain(
     NODE was away. So the command warns of each mirror module whose replica on NODE is not the primary now. At a
     terminal it then asks whether to go on. If NODE serves nobody when you run it, its open connections are reset.
     """
-    node = _node(session, name)
+    node = _node_or_local(session, name)
     if alone and session.follow(warn_of_old_replicas(session.client(), node)) and not yes and sys.stdin.isatty():
-        agree("Go on?")
+        require_consent("Go on?")
     session.follow(undrain_node(session, node, alone=alone))
 
 
-def _node(session: Session, name: str | None) -> str:
+def _node_or_local(session: Session, name: str | None) -> str:
     """Return `name`, or the name of the node that the session talks to if `name` is None.
 
     An empty name does not mean this node: it may be a script's unset variable.

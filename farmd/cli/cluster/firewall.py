@@ -15,7 +15,7 @@ import typer
 from farmd.base.errors import FarmError
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.options import ConfigOption
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.host import FIREWALL_FAILED
 from farmd.findings.catalogue.usage import BAD_NETWORK, NO_PORTS_TO_OPEN
@@ -55,7 +55,7 @@ def firewall(
     from farmd.host.firewall import control, needs
     from farmd.joining import founding
 
-    source_networks = [_network(text) for text in sources or ()]
+    source_networks = [_parse_network(text) for text in sources or ()]
     if reader.without_farm(config) is None:
         openings = needs.of_config(reader.load(config), source_networks)
     elif source_networks:
@@ -67,10 +67,10 @@ def firewall(
     else:
         raise NO_PORTS_TO_OPEN.error()
     data = control.examine(openings, opens=opens)
-    session.emit("Firewall", data, _report(data))
+    session.emit("Firewall", data, _format_report(data))
 
 
-def _network(text: str) -> Network:
+def _parse_network(text: str) -> Network:
     """Parse the address or network of `--from`. Raise FarmError if it is invalid."""
     try:
         return ip_network(text, strict=False)
@@ -78,7 +78,7 @@ def _network(text: str) -> Network:
         raise BAD_NETWORK.error(text=repr(text)) from error
 
 
-def _report(data: FirewallData) -> str:
+def _format_report(data: FirewallData) -> str:
     """Return the text that tells which needed ports the firewall closes, or which were just opened."""
     if not data["firewall"]:
         return (
@@ -88,11 +88,11 @@ def _report(data: FirewallData) -> str:
     if not data["closed"]:
         return f"{data['firewall']} has a rule for each port that this node needs."
     if data["opened"]:
-        return f"Opened in {data['firewall']}:{_lines(data['closed'])}\n{data['remark']}".rstrip()
-    return f"{data['firewall']} closes:{_lines(data['closed'])}\nWith --open, farmctl runs:{_lines(data['commands'])}"
+        return f"Opened in {data['firewall']}:{_indented(data['closed'])}\n{data['remark']}".rstrip()
+    return f"{data['firewall']} closes:{_indented(data['closed'])}\nWith --open, farmctl runs:{_indented(data['commands'])}"
 
 
-def _lines(lines: Sequence[str]) -> str:
+def _indented(lines: Sequence[str]) -> str:
     """Join `lines` into a text in which each stands indented on a new line."""
     return "".join(f"\n    {line}" for line in lines)
 
@@ -101,7 +101,9 @@ def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUEST
     """Offer to open the ports of `openings` in this node's firewall. Return whether the user agreed."""
     from farmd.host.firewall import control
 
-    return offer({"this node": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question)
+    return offer_to_open(
+        {"this node": lambda opens: control.examine(openings, opens=opens)}, yes=yes, question=question
+    )
 
 
 def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) -> None:
@@ -117,20 +119,22 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
             offer_for_mirror(session, module.pair.nodes, module.pair.port, yes=yes)
         nodes = module.pair.nodes if module.pair else [member.name for member in farm.nodes]
         if module.proxy:
-            offer({node: _examine_for_peers(session, node, module.proxy.port, nodes) for node in nodes}, yes=yes)
+            offer_to_open(
+                {node: _peer_port_examiner(session, node, module.proxy.port, nodes) for node in nodes}, yes=yes
+            )
         rules = () if module.floating else module.rules  # Those of a floating VIP would open every port.
         ports = [f"{rule.ports[0]}-{rule.ports[-1]}/{rule.protocol}{'6' * (rule.vip.version == 6)}" for rule in rules]
         vips = [str(rule.vip) for rule in rules]
-        offer({node: _examine_on(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
+        offer_to_open({node: _node_examiner(session, node, ports, "", vips) for node in nodes if ports}, yes=yes)
 
 
 def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: bool) -> None:
     """Offer to open a mirror's port on each of its two nodes, for the other one."""
     pairs = zip(nodes, reversed(nodes), strict=True)
-    offer({node: _examine_on(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
+    offer_to_open({node: _node_examiner(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
 
 
-def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
+def _node_examiner(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
     """Return a function that checks `ports` in the firewall of `node` through farmd's API, and can open them."""
 
     def examine(opens: bool) -> FirewallData:
@@ -144,12 +148,12 @@ def _examine_on(session: Session, node: str, ports: Sequence[str], peer: str, vi
     return examine
 
 
-def _examine_for_peers(session: Session, node: str, port: int, peers: Sequence[str]) -> Examine:
+def _peer_port_examiner(session: Session, node: str, port: int, peers: Sequence[str]) -> Examine:
     """Return a function that checks, and can open, the TCP `port` in the firewall of `node` for all `peers`."""
 
     def examine(opens: bool) -> FirewallData:
         """Check the port for each peer, open it if `opens` is true, and merge the reports into one."""
-        reports = [_examine_on(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
+        reports = [_node_examiner(session, node, [f"{port}/tcp"], peer)(opens) for peer in peers]
         data = max(reports, key=lambda report: len(report["closed"])).copy()
         data["closed"] = [opening for report in reports for opening in report["closed"]]
         return data
@@ -157,7 +161,7 @@ def _examine_for_peers(session: Session, node: str, port: int, peers: Sequence[s
     return examine
 
 
-def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
+def offer_to_open(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
     """Show the ports that the firewalls of `servers` close, and open them if the user agrees or `yes` is set.
 
     Returns whether opening was agreed to. Never fails, and never waits without a terminal: the ports may be open in a
@@ -174,19 +178,19 @@ def offer(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTIO
                     reports[name] = future.result()
                 except FarmError as error:
                     if FIREWALL_FAILED.matches(error):  # A node that is away is reported elsewhere.
-                        note(f"farmctl: the firewall of {name}: {error}")
+                        print_note(f"farmctl: the firewall of {name}: {error}")
         return {name: data for name, data in reports.items() if data["closed"]}
 
     if not yes:
         if not (closed := examine_all(list(servers), False)):
             return False
         for name, data in closed.items():
-            note(f"{data['firewall']} on {name} closes:{_lines(data['closed'])}")
+            print_note(f"{data['firewall']} on {name} closes:{_indented(data['closed'])}")
         if not (sys.stdin.isatty() and typer.confirm(question, default=True, err=True)):
-            note(
+            print_note(
                 "farmctl: they stay closed. To open them, add --yes, or run `farmctl node firewall --open` there later"
             )
             return False
     for name, data in examine_all(list(servers), True).items():
-        note(f"opened in {data['firewall']} on {name}:{_lines(data['closed'])}\n{data['remark']}".rstrip())
+        print_note(f"opened in {data['firewall']} on {name}:{_indented(data['closed'])}\n{data['remark']}".rstrip())
     return True

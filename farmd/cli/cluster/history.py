@@ -17,9 +17,9 @@ from farmd.base.phrases import listed
 from farmd.base.terminal import printable
 from farmd.cli import sync
 from farmd.cli.cluster.configuration import AloneOption
-from farmd.cli.options import YesOption, agree
-from farmd.cli.output import local_clock, note, table, warn
-from farmd.cli.session import Session, amended, verb
+from farmd.cli.options import YesOption, require_consent
+from farmd.cli.output import local_clock, print_note, table, warn
+from farmd.cli.session import Session, verb, with_json_data
 from farmd.client import Answer
 from farmd.findings.catalogue import revisions as revision_findings
 from farmd.model.sync import SyncHistory
@@ -47,14 +47,14 @@ def history(
     _refuse_bad_name(name)
     if name is not None and (number := name.removeprefix(f"{HistoryKind.CONFIG}-")).isdecimal():
         answer = session.client().revision(int(number))
-        session.show(answer, answer.data["difference"] or f"revision {number} changed no file")
+        session.print_answer(answer, answer.data["difference"] or f"revision {number} changed no file")
         return
-    answer, entries = _read(session, needs_releases=False)
+    answer, entries = _fetch_history(session, needs_releases=False)
     if name is not None:
-        entries = [_find(entries, name)]
+        entries = [_find_change(entries, name)]
     changes = [{"name": entry.name, **asdict(entry)} for entry in entries]
-    answer = amended(answer, changes=changes)
-    session.show(answer, _table(entries) if entries else "nobody has applied a change yet")
+    answer = with_json_data(answer, changes=changes)
+    session.print_answer(answer, _history_table(entries) if entries else "nobody has applied a change yet")
 
 
 @verb(any_node=True)
@@ -62,7 +62,9 @@ def releases(session: Session) -> None:
     """List the versions of shared paths that this node can go back to."""
     answer = session.client().sync_history()
     entries = entries_of([], answer.data)
-    session.show(answer, _table(entries) if entries else "Nothing is published yet. `farmctl sync` does that.")
+    session.print_answer(
+        answer, _history_table(entries) if entries else "Nothing is published yet. `farmctl sync` does that."
+    )
 
 
 @verb(any_node=True)
@@ -98,20 +100,22 @@ def rollback(
     entries: list[ChangeEntry] = []
     if is_whole_config:
         with suppress(FarmError):  # A rollback is needed most when other things fail.
-            entries = _read(session, needs_releases=False)[1]
+            entries = _fetch_history(session, needs_releases=False)[1]
     else:
-        entries = _read(session, needs_releases=str(name).startswith(HistoryKind.RELEASE))[1]
+        entries = _fetch_history(session, needs_releases=str(name).startswith(HistoryKind.RELEASE))[1]
     last = last_change(entries)
     if last is not None and last.kind is HistoryKind.RELEASE:
         if name is None and at_terminal:
             name = HistoryKind.RELEASE
         elif is_whole_config and not last.is_rejected and version_before(entries, last):
             only = "but this command takes back only the configuration"
-            note(f"farmctl: warning: the last change is {last.name}, {only}. `farmctl rollback {last.name}` undoes it")
+            print_note(
+                f"farmctl: warning: the last change is {last.name}, {only}. `farmctl rollback {last.name}` undoes it"
+            )
     if name is not None and name.startswith(HistoryKind.RELEASE):
         _undo_release(session, entries, name, message, accept or (), asks=asks)
     elif name is not None and not is_whole_config:
-        _undo_config(session, entries, _find(entries, name), alone=alone, asks=asks)
+        _undo_config(session, entries, _find_change(entries, name), alone=alone, asks=asks)
     else:
         target = int(name) if name and name.isdecimal() else change.before_last_change(session)
         if at_terminal:
@@ -119,7 +123,7 @@ def rollback(
             session.follow(change.preview_rollback(session, target))
             _show_undone(later)
         if asks:
-            agree(f"Take the configuration back to revision {target}?")
+            require_consent(f"Take the configuration back to revision {target}?")
         session.follow(change.apply(session, revision=target, alone=alone))
 
 
@@ -130,9 +134,9 @@ def _undo_release(
 
     Asks first if `asks` is set. Changes nothing if farmd has undone that release already.
     """
-    release = _find(entries, name)
+    release = _find_change(entries, name)
     if release.is_rejected:  # `farmctl deploy || farmctl rollback release` must not undo the good release before it.
-        note(_table([release]))
+        print_note(_history_table([release]))
         earlier = version_before(entries, release)
         further = f". To undo the one before it, run `farmctl rollback {earlier.name}`" if earlier else ""
         session.done(f"farmd has undone this release already, so nothing is changed{further}")
@@ -146,8 +150,8 @@ def _undo_release(
     if migrated := [entry.name for entry in undone if entry.has_migration]:
         warn([f"a rollback does not undo the migration of {listed(migrated)}: the old code meets the new database"])
     if asks:
-        agree(f"Take {printable(listed(paths))} back to {goal.name}, node by node?")
-    sync.go_back(session, goal.number, paths, message, accept)
+        require_consent(f"Take {printable(listed(paths))} back to {goal.name}, node by node?")
+    sync.roll_back_release(session, goal.number, paths, message, accept)
 
 
 def _undo_config(
@@ -165,7 +169,7 @@ def _undo_config(
     session.follow(change.preview_rollback(session, first.number - 1, **restriction))
     _show_undone(undone)
     if asks:
-        agree(f"Undo {listed([entry.name for entry in undone])}?")
+        require_consent(f"Undo {listed([entry.name for entry in undone])}?")
     session.follow(change.apply(session, revision=first.number - 1, alone=alone, **restriction))
 
 
@@ -181,7 +185,7 @@ def _refuse_bad_name(name: str | None) -> None:
         raise revision_findings.BAD_CHANGE_NAME.error(name=printable(name))
 
 
-def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, Any]], list[ChangeEntry]]:
+def _fetch_history(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, Any]], list[ChangeEntry]]:
     """Fetch farmd's list of revisions, and return it with the merged history of configuration and releases.
 
     If the releases cannot be read, raise FarmError if `needs_releases` is set, and otherwise warn.
@@ -202,7 +206,7 @@ def _read(session: Session, *, needs_releases: bool) -> tuple[Answer[dict[str, A
     return answer, entries_of(answer.data["revisions"], published, certbot_paths)
 
 
-def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
+def _find_change(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
     """Return the change called `name`, or the last of its kind for `config` or `release`. Raise FarmError if none."""
     if name in tuple(HistoryKind):
         entry = last_change(entries, HistoryKind(name))
@@ -216,10 +220,10 @@ def _find(entries: Sequence[ChangeEntry], name: str) -> ChangeEntry:
 def _show_undone(entries: Sequence[ChangeEntry]) -> None:
     """Print the changes that a rollback is about to undo to stderr, if there are any."""
     if entries:
-        note(f"This undoes:\n{_table(entries)}")
+        print_note(f"This undoes:\n{_history_table(entries)}")
 
 
-def _table(entries: Sequence[ChangeEntry]) -> str:
+def _history_table(entries: Sequence[ChangeEntry]) -> str:
     """Format `entries` as a table with each change's name, time, author and description."""
     rows = []
     for entry in entries:

@@ -19,8 +19,8 @@ from farmd.base import programs
 from farmd.base.errors import FarmError, Refused
 from farmd.cli.cluster.configuration import AloneOption
 from farmd.cli.cluster.firewall import FirewallYes, offer_here
-from farmd.cli.options import AffinityOption, agree, ask_affinity, parse_affinity
-from farmd.cli.output import note
+from farmd.cli.options import AffinityOption, ask_affinity, parse_affinity, require_consent
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.client import start_failure_file, why_not_started
 from farmd.config import spellings
@@ -140,14 +140,14 @@ def init(
         raise AFFINITY_NEEDS_PORT.error()
     if _is_member_already(session, address, ports, farm=name):
         return
-    wheel.ensure(note)
+    wheel.ensure(print_note)
     founding.check_new(founding.FOLDER)
     first_network = network.of_first(address, given_address, delivery)
     own, is_external = first_network.address, first_network.delivery is Delivery.EXTERNAL
     on_host |= first_network.has_vip
     me = farm_text.NewMember(os.uname().nodename, 0, str(own))
     if is_external:
-        text = _external_text(name, me, address, ports, first_network, chosen_affinity, on_host=on_host)
+        text = _external_farm_toml(name, me, address, ports, first_network, chosen_affinity, on_host=on_host)
     elif on_host:
         raise ON_HOST_NEEDS_EXTERNAL.error()
     else:
@@ -155,24 +155,24 @@ def init(
             founding.check_free(address, own)
         if chosen_affinity is None and may_be_site(ports):
             chosen_affinity = ask_affinity(session, yes=yes)
-        text = _first_text(name, me, address, ports, first_network.delivery, chosen_affinity)
+        text = _first_farm_toml(name, me, address, ports, first_network.delivery, chosen_affinity)
     files = ClusterFiles(farm_text.with_timing(text, timing), founding.new_keys(name))
-    with _farmd_held_back():
+    with _farmd_stopped():
         founding.write(founding.FOLDER, files, me.name, me.address)
-        note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
-        _examine()
+        print_note(f"this node is {me.name} at {me.address}; its files are in {founding.FOLDER}")
+        _check_new_node()
     _offer_ports(yes=yes)
-    _start(session, me.name)
+    _start_node(session, me.name)
     invited = session.client().invite().data
-    serves = _what_it_serves(me.name, address, ports, _missing_service(session), is_external=is_external)
+    serves = _describe_service(me.name, address, ports, _missing_service(session), is_external=is_external)
     if is_external:
-        serves += f".\n\n{_next_for_external(own, address, on_host=on_host)}"
+        serves += f".\n\n{_external_next_steps(own, address, on_host=on_host)}"
     text = (
         f"{serves}.\n\n"
         f"The console is at https://{at_port(own, PORT)}. "
         "Make an account for yourself first: farmctl user add NAME\n\n"
     )
-    session.emit("Invitation", invited, text + invitation(invited), node=me.name)
+    session.emit("Invitation", invited, text + invitation_text(invited), node=me.name)
 
 
 @verb(any_node=True)
@@ -184,7 +184,7 @@ def invite(session: Session, alone: AloneOption = False) -> None:
     if alone:
         session.follow(give_up_lost(session))
     answer = session.client().invite(alone=alone)
-    session.show(answer, invitation(answer.data))
+    session.print_answer(answer, invitation_text(answer.data))
 
 
 @verb()
@@ -229,11 +229,11 @@ def join(
     given_address = _parse_address(own_address, BAD_OWN_ADDRESS)
     if given_address is not None and given_address.version != member_address.version:
         raise BAD_IP_VERSION.error(version=member_address.version)
-    original = _clone_of(yes=yes)
+    original = _confirm_clone(yes=yes)
     if original is None:
         if _is_member_already(session, member_address):
             return
-        wheel.ensure(note)
+        wheel.ensure(print_note)
         founding.check_new(founding.FOLDER)
     own = str(network.address_for(member_address) if given_address is None else network.own_address(given_address))
     member = caller.RemoteServer(address, caller.authority_of(address, join_token))
@@ -259,20 +259,20 @@ def join(
     name, revision = admission["name"], Revision.unpack(admission["revision"])
     if original is not None:
         _systemctl("stop", "farm-*")
-        note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
-    with _farmd_held_back():
+        print_note(f"the files of {original.me.name} are set aside in {founding.set_aside(original)}")
+    with _farmd_stopped():
         founding.write(founding.FOLDER, revision.files, name, own)
-        RevisionArchive(_written().state_dir).add(revision)
-    note(f"this node is {name} at {own}, and belongs to the cluster {admission['farm']} now")
+        RevisionArchive(_load_local_config().state_dir).add(revision)
+    print_note(f"this node is {name} at {own}, and belongs to the cluster {admission['farm']} now")
     _offer_ports(yes=yes)
-    _start(session, name)
+    _start_node(session, name)
     session.follow(warn_of_missing_vote(session))
     missing = _missing_service(session)
     outcome = "votes" if witness else f"is in, but {missing}" if missing else "serves"
     session.done(f"{name} {outcome}. See `farmctl status`; let another node in with `farmctl invite`.", node=name)
 
 
-def _clone_of(*, yes: bool) -> FarmConfig | None:
+def _confirm_clone(*, yes: bool) -> FarmConfig | None:
     """Detect that this machine is a clone of a node, and ask whether it shall join as a new node.
 
     Returns the original node's configuration, or None if this machine is no clone. The machine may also be that node at
@@ -281,7 +281,7 @@ def _clone_of(*, yes: bool) -> FarmConfig | None:
     from farmd.joining import caller, founding
 
     try:
-        config = _written()
+        config = _load_local_config()
     except FarmError:
         return None
     if not set(founding.own_addresses()).isdisjoint(config.me.addresses):
@@ -294,12 +294,12 @@ def _clone_of(*, yes: bool) -> FarmConfig | None:
     if not (yes and is_alive):
         if not sys.stdin.isatty():
             raise error
-        note(f"{error.subject}: {error.cause}")
-        agree(f"Set the files of {name} aside, and join as a new node?", default=is_alive)
+        print_note(f"{error.subject}: {error.cause}")
+        require_consent(f"Set the files of {name} aside, and join as a new node?", default=is_alive)
     return config
 
 
-def _written() -> FarmConfig:
+def _load_local_config() -> FarmConfig:
     """Load the farm.toml that `init` and `join` write."""
     from farmd.config.farm import reader
     from farmd.joining import founding
@@ -339,7 +339,7 @@ def _is_member_already(
     """
 
     try:
-        config = _written()
+        config = _load_local_config()
     except FarmError:  # farm.toml is missing or invalid.
         return False
     peer_addresses = {
@@ -361,18 +361,18 @@ def _is_member_already(
                 raise SERVER_WAS_REMOVED.error(me=name, cause=problem["text"], remedy=problem["next_step"])
         session.done(f"{name} is in cluster {farm} already: nothing to do.", node=name)
         return True
-    _start(session, name)
+    _start_node(session, name)
     session.done(f"{name} was a member of cluster {farm} already, and had not started. It runs now.", node=name)
     return True
 
 
-def invitation(data: Mapping[str, str]) -> str:
+def invitation_text(data: Mapping[str, str]) -> str:
     """Return the text that shows the `farmctl join` command to run on a new node."""
     line = f"farmctl join {data['address']} {data['token']}"
     return f"To let another node join, run this line on it within ten minutes:\n\n    {line}\n"
 
 
-def _first_text(
+def _first_farm_toml(
     farm: str,
     me: NewMember,
     vip: Address | None,
@@ -392,7 +392,7 @@ def _first_text(
     router = founding.gateway() if is_ipv4 else None
     if router is None:
         why = "this node has no default route" if is_ipv4 else f"the {'VIP' if vip else 'address'} is an IPv6 address"
-        note(
+        print_note(
             f"{why}, so farm.toml has no `gateway`: if one of two nodes fails, the other node stops serving, too. "
             "Before the second node joins, set `gateway` there to your router's address, and run `farmctl apply`. "
             "Or let a third node join"
@@ -404,11 +404,11 @@ def _first_text(
         return text
     if delivery is Delivery.FLOOD:
         raise SWITCH_DOES_NOT_FLOOD.error(delivery=delivery, me=me.name, frames="unknown unicast")
-    note('this network does not bring every client to every node, so farm.toml has delivery = "directed"')
+    print_note('this network does not bring every client to every node, so farm.toml has delivery = "directed"')
     return farm_text.with_delivery(text, Delivery.DIRECTED)
 
 
-def _external_text(
+def _external_farm_toml(
     farm: str,
     me: NewMember,
     vip: Address | None,
@@ -425,13 +425,13 @@ def _external_text(
     from farmd.joining import farm_text
 
     if place.why_external:
-        note(f'{place.why_external}, so farm.toml has delivery = "external"')
+        print_note(f'{place.why_external}, so farm.toml has delivery = "external"')
     text = farm_text.first(farm, me, vip, ports, None, on_host=on_host, affinity=affinity)
     text = farm_text.with_delivery(text, Delivery.EXTERNAL)
     return farm_text.with_health_on_ipv6(text) if place.address.version == 6 else text
 
 
-def _what_it_serves(
+def _describe_service(
     name: str, vip: Address | None, ports: Sequence[ServicePorts], missing: str, *, is_external: bool
 ) -> str:
     """Return the sentence with which `init` tells what the new node serves, or what is still missing for that."""
@@ -445,7 +445,7 @@ def _what_it_serves(
     return f"{opening if is_external else f'{name} serves {vip}'}:{', '.join(map(str, ports))}"
 
 
-def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> str:
+def _external_next_steps(own: Address, vip: Address | None, *, on_host: bool) -> str:
     """Return the instructions for sending clients to this node, which farmd does not do in the mode `external`."""
     from farmd.config.farm.values import HEALTH_PORT
 
@@ -458,13 +458,13 @@ def _next_for_external(own: Address, vip: Address | None, *, on_host: bool) -> s
     return f"{text}. See `farmctl help rented-servers`"
 
 
-def _examine() -> None:
+def _check_new_node() -> None:
     """Run the doctor's checks. If this node cannot serve, remove the new files and raise Refused."""
     from farmd.doctor import examine
     from farmd.joining import founding
 
     try:
-        _refuse_failures(examine.examine(_written()))
+        _refuse_failures(examine.examine(_load_local_config()))
     except Refused:
         founding.remove(founding.FOLDER)
         raise
@@ -482,14 +482,14 @@ def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
                 check=finding.check, cause=finding.text, remedy=finding.fix or "Run `farmctl doctor`"
             )
         if finding.level is Level.WARN:
-            note(f"{finding.check}: {finding.text}")
+            print_note(f"{finding.check}: {finding.text}")
 
 
 def _offer_ports(*, yes: bool) -> None:
     """Offer to open all ports that this node's farm.toml needs."""
     from farmd.host.firewall import needs
 
-    offer_here(needs.of_config(_written()), yes=yes)
+    offer_here(needs.of_config(_load_local_config()), yes=yes)
 
 
 def _missing_service(session: Session) -> str:
@@ -505,7 +505,7 @@ def _systemctl(action: str, *units: str) -> None:
 
 
 @contextmanager
-def _farmd_held_back() -> Iterator[None]:
+def _farmd_stopped() -> Iterator[None]:
     """Stop farmd for the `with` block. farmd is started again only if the block fails; otherwise the caller does that.
 
     Right after its installation farmd may still be loading. It would then serve with files that are not checked yet.
@@ -525,13 +525,13 @@ def start_units() -> None:
     with suppress(TimeoutError):  # The node is busy; systemd goes on starting the units.
         if failure := programs.run(command, _UNITS_S).failure:
             raise UNITS_DO_NOT_START.error(said=failure)
-    note("farmd starts")
+    print_note("farmd starts")
 
 
-def _start(session: Session, name: str) -> None:
+def _start_node(session: Session, name: str) -> None:
     """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
 
-    config = _written()
+    config = _load_local_config()
     slack = config.timing.slack
     announce_changes(config)
     with suppress(OSError):
@@ -557,10 +557,14 @@ def announce_changes(config: FarmConfig) -> None:
         changes = [f"attaches its filter to {link.name} (XDP and tc)" for link in filtered]
         changes += ["adds the nftables table `inet farmd`"] * config.filters + setup.planned(config, links)
         if changes:
-            note(f"On this node farmd {'; '.join(changes)}. `farmctl node leave` or removing the package undoes that")
+            print_note(
+                f"On this node farmd {'; '.join(changes)}. `farmctl node leave` or removing the package undoes that"
+            )
         for link in filtered:
             if attach_interrupts(link, config.attach_mode):
-                note(f"{link.driver} may restart {link.name} for that: this node's network may stall for some seconds")
+                print_note(
+                    f"{link.driver} may restart {link.name} for that: this node's network may stall for some seconds"
+                )
 
 
 def _web_listens(address: str) -> bool:
@@ -579,11 +583,11 @@ def _wait_for_start(units: Sequence[str], is_up: Callable[[], bool]) -> None:
     from farmd.host import progress, systemd
 
     start = progress.StartProgress(time.monotonic())
-    api_socket = _written().api_socket
+    api_socket = _load_local_config().api_socket
     while not wait_until(lambda: bool(why_not_started(api_socket)) or is_up(), progress.QUIET_S):
         used_ns = sum(asyncio.run(systemd.show(unit)).used_ns for unit in units)
         if not start.goes_on(time.monotonic(), used_ns):
             raise UNITS_DO_NOT_ANSWER.error(process=units[0], why=start.verdict(), units=" -u ".join(units))
-        note(f"{units[0]} is still starting")
+        print_note(f"{units[0]} is still starting")
     if why_not_started(api_socket) and not wait_until(is_up, _AGAIN_S):
         raise FARMD_CANNOT_START.error(socket=api_socket, why=why_not_started(api_socket))

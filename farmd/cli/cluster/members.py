@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from farmd.cli.cluster.configuration import AloneOption
-from farmd.cli.cluster.init import invitation
+from farmd.cli.cluster.init import invitation_text
 from farmd.cli.options import NodeArgument
 from farmd.cli.session import Session, verb
 from farmd.operations import change
@@ -41,7 +41,7 @@ def replace(session: Session, node: NodeArgument, force: ForceKeysOption = False
     if it starts again. farmctl prints the command to run on the new node.
     """
     answer = session.follow(replace_member(session, node, force=force, alone=alone))
-    session.show(answer, invitation(answer.data))
+    session.print_answer(answer, invitation_text(answer.data))
 
 
 @verb()

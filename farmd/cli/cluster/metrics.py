@@ -11,7 +11,7 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import METRICS_OFF, METRICS_ON_LOOPBACK, METRICS_PORT_TAKEN
 from farmd.model.nodes import SILENT
@@ -67,7 +67,7 @@ def metrics(
         text = edit(text, Remove(("metrics",)))
     elif switch or port:
         is_new_port = "metrics" not in values or port_in_use != int(number)
-        if is_new_port and (taken := live_addresses.keys() - _unreachable(live_addresses, port_in_use, 0)):
+        if is_new_port and (taken := live_addresses.keys() - _unreachable_nodes(live_addresses, port_in_use, 0)):
             raise METRICS_PORT_TAKEN.error(port=port_in_use, nodes=sorted(taken))
         if not listen.is_unspecified:
             listen = ip_address("::" if any(address.version == 6 for address in addresses.values()) else "0.0.0.0")
@@ -75,19 +75,21 @@ def metrics(
     elif listen.is_loopback:
         raise (METRICS_ON_LOOPBACK if "metrics" in values else METRICS_OFF).error()
     if is_changed := text != current["farm_toml"]:
-        note("applying the change to all nodes")
+        print_note("applying the change to all nodes")
         session.follow(change.commit(session, farm_toml=text, based_on=current["revision"]["number"]))
     if switch is MetricsSwitch.OFF:
         session.done("metrics are off")
         return
-    unreachable = _unreachable(live_addresses, port_in_use, _LISTENS_S if is_changed else 0)
+    unreachable = _unreachable_nodes(live_addresses, port_in_use, _LISTENS_S if is_changed else 0)
     targets = {name: at_port(address, port_in_use) for name, address in addresses.items()}
     config = scrape_config(values["farm"]["name"], targets)
-    note(f"metrics are on, without a password. Add this to prometheus.yml; the rule files are in {_files()}")
+    print_note(
+        f"metrics are on, without a password. Add this to prometheus.yml; the rule files are in {_rule_files_folder()}"
+    )
     session.emit("ScrapeConfig", {"targets": targets, "unreachable": unreachable, "prometheus_yml": config}, config)
     for name in unreachable:
         step = "See `farmctl status`, and run `farmctl node firewall --open` on each node"
-        note(f"farmctl: warning: {name} does not answer at {targets[name]}. {step}")
+        print_note(f"farmctl: warning: {name} does not answer at {targets[name]}. {step}")
 
 
 def scrape_config(farm: str, targets: Mapping[str, str]) -> str:
@@ -96,13 +98,13 @@ def scrape_config(farm: str, targets: Mapping[str, str]) -> str:
     return _SCRAPE_CONFIG.format(job=f"farm-{farm}") + "\n".join(lines)
 
 
-def _files() -> Path:
+def _rule_files_folder() -> Path:
     """Return the folder of the Prometheus rule files: the package's, or else the one in the source tree."""
     packaged = Path("/usr/share/farmd/monitoring")
     return packaged if packaged.is_dir() else Path(__file__).parents[2] / "metrics/files"
 
 
-def _unreachable(addresses: Mapping[str, str], port: int, within_s: float) -> list[str]:
+def _unreachable_nodes(addresses: Mapping[str, str], port: int, within_s: float) -> list[str]:
     """Return the names of the nodes in `addresses` that accept no TCP connection on `port` within `within_s`."""
     import asyncio
 

@@ -9,8 +9,8 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import agree
-from farmd.cli.output import note
+from farmd.cli.options import require_consent
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.recovery import KEEP_MALFORMED, OPTIONS_CONTRADICT
 from farmd.operations.recover.consent import RecoveryConsent
@@ -51,16 +51,16 @@ def recover(
     Run it on any node that is up. It changes nothing in a cluster that is healthy or mends itself. If it is
     interrupted, run it again. Options that name a node or a module can be repeated.
     """
-    choices = RecoveryChoices(_kept(keep or ()), restore or (), restored or ())
+    choices = RecoveryChoices(_parse_keep_options(keep or ()), restore or (), restored or ())
     consent = RecoveryConsent(set(off or ()), accept_loss or (), yes)
     if sys.stdin.isatty() and not (yes or session.json):
-        consent.agree = agree
-        consent.choose = _choose
+        consent.agree = require_consent
+        consent.choose = _ask_for_node
     operation = Recovery(session, choices, consent)
     session.follow(operation.preview() if dry_run else operation.carry_out(wait))
 
 
-def _kept(words: Sequence[str]) -> dict[str, str]:
+def _parse_keep_options(words: Sequence[str]) -> dict[str, str]:
     """Parse the `--keep MODULE=NODE` values into the node of each module. Raise FarmError if they conflict."""
     kept: dict[str, str] = {}
     for word in words:
@@ -72,10 +72,10 @@ def _kept(words: Sequence[str]) -> dict[str, str]:
     return kept
 
 
-def _choose(question: str, nodes: Sequence[str]) -> str:
+def _ask_for_node(question: str, nodes: Sequence[str]) -> str:
     """Ask `question` until the user names one of `nodes`, and return that name; "" if the user presses only Enter."""
     while True:
         answer = str(typer.prompt(f"{question} ({', '.join(nodes)})", "", show_default=False, err=True)).strip()
         if answer in (*nodes, ""):
             return answer
-        note("Type the name of a node, or only Enter to decide later.")
+        print_note("Type the name of a node, or only Enter to decide later.")

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
-from farmd.cli.output import note, say, say_json, table
+from farmd.cli.output import print_note, say, say_json, table
 from farmd.cli.session import Session, verb
 from farmd.model.callers import AccessRole
 
@@ -31,9 +31,9 @@ def list_users(session: Session) -> None:
     """List people and programs with their roles."""
     answer = session.client().users()
     rows = [(user["name"], user["role"], "program" if user["program"] else "person") for user in answer.data["users"]]
-    session.show(answer, table(("NAME", "ROLE", "KIND"), rows))
+    session.print_answer(answer, table(("NAME", "ROLE", "KIND"), rows))
     if not rows:
-        note("farmctl: there is no account yet. Make one with `farmctl user add NAME`")
+        print_note("farmctl: there is no account yet. Make one with `farmctl user add NAME`")
 
 
 @verb(any_node=True)
@@ -42,14 +42,14 @@ def add(session: Session, name: UserArgument, role: RoleOption = None, from_stdi
 
     Without --role, a new account is an admin, and an existing one keeps its role.
     """
-    existing_role = _present_role(session, name)
-    _with_password(session, name, from_stdin, role=role or existing_role or AccessRole.ADMIN)
+    existing_role = _current_role(session, name)
+    _set_password(session, name, from_stdin, role=role or existing_role or AccessRole.ADMIN)
 
 
 @verb(any_node=True)
 def password(session: Session, name: UserArgument, from_stdin: StdinOption = False) -> None:
     """Give a person another password. All sessions of that person end."""
-    _with_password(session, name, from_stdin)
+    _set_password(session, name, from_stdin)
 
 
 @verb(any_node=True)
@@ -59,7 +59,7 @@ def role(
     role: Annotated[AccessRole, typer.Argument(metavar="ROLE", help="monitor, control or admin")],
 ) -> None:
     """Give a person or a program another role. The new role applies at once."""
-    session.show(session.client().set_user(name, role=role), f"{name} is {role} now")
+    session.print_answer(session.client().set_user(name, role=role), f"{name} is {role} now")
 
 
 @verb(any_node=True)
@@ -68,18 +68,18 @@ def token(session: Session, name: UserArgument, role: RoleOption = None) -> None
 
     Without --role, a new account is a monitor, and an existing one keeps its role.
     """
-    existing_role = _present_role(session, name)
+    existing_role = _current_role(session, name)
     answer = session.client().set_user(name, role=role or existing_role or AccessRole.MONITOR, token=True)
-    session.show(answer, f"Authorization: Bearer {answer.data['token']}")
+    session.print_answer(answer, f"Authorization: Bearer {answer.data['token']}")
 
 
 @verb(any_node=True)
 def remove(session: Session, name: UserArgument) -> None:
     """Take the access of a person or a program away, on all nodes. Their open sessions end."""
-    session.show(session.client().remove_user(name))
+    session.print_answer(session.client().remove_user(name))
 
 
-def _present_role(session: Session, name: str) -> str:
+def _current_role(session: Session, name: str) -> str:
     """Return the role of the account `name`, or "" if there is no such account."""
     return next((user["role"] for user in session.client().users().data["users"] if user["name"] == name), "")
 
@@ -96,7 +96,7 @@ def _piped_password() -> str:
     return text
 
 
-def _with_password(session: Session, name: str, from_stdin: bool, **settings: Any) -> None:
+def _set_password(session: Session, name: str, from_stdin: bool, **settings: Any) -> None:
     """Set the password of the account `name`, along with `settings`.
 
     The password comes from a prompt or from standard input. If none is given, a random one is made and printed.
@@ -109,7 +109,7 @@ def _with_password(session: Session, name: str, from_stdin: bool, **settings: An
     elif from_stdin:
         typed = _piped_password()
     elif not session.json:  # Without the option, standard input may be the rest of a script.
-        note("farmctl: farmd makes the password. To give one on standard input, add --password-stdin")
+        print_note("farmctl: farmd makes the password. To give one on standard input, add --password-stdin")
     chosen_password = typed or new_password()
     answer = session.client().set_user(name, password=chosen_password, **settings)
     if session.json:

@@ -35,15 +35,15 @@ def weight(
     The column NOW shows the active weight. It is 0, for example, while the node is away.
     """
     if value is None:
-        _show(session, node, group)
+        _show_weights(session, node, group)
         return
     answer = session.client().set_weight(node, value, group)
-    session.show(answer, answer.data["text"])
+    session.print_answer(answer, answer.data["text"])
     if not answer.data["accepted"]:
         raise NOT_AGREED.error(command=f"weight of {node}")
 
 
-def _show(session: Session, node: str, group: str | None) -> None:
+def _show_weights(session: Session, node: str, group: str | None) -> None:
     """Print the weight and share of `node` in each group, or only in `group`."""
     answer = session.client().status()
     members = {member["name"]: member for member in answer.data["members"]}
@@ -54,11 +54,11 @@ def _show(session: Session, node: str, group: str | None) -> None:
         raise GROUP_NOT_ON_NODE.error(name=group, node=node, names=answer.data["groups"])
     warn(answer.warnings)
     head = ("GROUP", "WEIGHT", "NOW", "BUCKETS", "SHARE")
-    shown = table(head, [_row(share) for share in shares], right=head[1:], style=session.style)
+    shown = table(head, [_weight_row(share) for share in shares], right=head[1:], style=session.style)
     session.emit("MemberWeights", {"member": node, "groups": shares}, shown, node=answer.node)
 
 
-def _row(share: GroupShare) -> tuple[str, ...]:
+def _weight_row(share: GroupShare) -> tuple[str, ...]:
     """Return the table cells for a node's share of one group: name, weight, active weight, buckets and percentage."""
     numbers = (share["weight"], share["effective_weight"], share["buckets"])
     return (share["group"], *map(str, numbers), f"{share['share']:.1%}")

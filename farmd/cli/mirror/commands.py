@@ -17,13 +17,21 @@ import typer
 from farmd.base.errors import FarmError, error_from
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_STATE_DIR
-from farmd.cli.mirror.directories import directories_of
-from farmd.cli.mirror.render import bar, findings, link_warnings, next_steps, step_after_verify, summary, warnings_of
-from farmd.cli.options import AcceptOption, EmptyOption, YesOption, ask_before_first, promotion
-from farmd.cli.output import note, say, say_json, warn
+from farmd.cli.mirror.directories import parse_directories
+from farmd.cli.mirror.render import (
+    comparison_text,
+    link_warnings,
+    mirror_summary,
+    next_steps,
+    progress_line,
+    step_after_verify,
+    warnings_of,
+)
+from farmd.cli.options import AcceptOption, EmptyOption, YesOption, confirm_accept_first, promotion_body
+from farmd.cli.output import print_note, say, say_json, warn
 from farmd.cli.session import Session, verb
 from farmd.compat.state_option import with_state
-from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, size
+from farmd.config.mirror.reader import MirrorConfig, as_text, check, load, mirror_names, parse_size
 from farmd.findings.catalogue.directories import GUARD_MOUNTS_FAILED
 from farmd.findings.catalogue.health import (
     MIRROR_DISKS_UNHEALTHY,
@@ -139,7 +147,7 @@ def create(
         name=name,
         mirror=identity or secrets.token_hex(16),
         node=node,
-        directories=directories_of(directory, exclude or [], size(image) if image else 0),
+        directories=parse_directories(directory, exclude or [], parse_size(image) if image else 0),
         listen=listen,
         peer=peer,
         arbiter=arbiter,
@@ -147,7 +155,7 @@ def create(
         keys=str(keys.resolve()) if keys else None,
     )
     answer = session.patient(_COMMAND_S).client().create_mirror(as_text(check(config)))
-    session.show(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
+    session.print_answer(answer, f"mirror {name} is created. {next_steps(config, is_first=identity is None)}")
 
 
 @with_state
@@ -160,7 +168,7 @@ def start(session: Session, name: MirrorArgument) -> None:
     are in sync.
     """
     # farmd waits as long as the start makes progress.
-    _command(session.patient(LONGEST_S + 2 * _COMMAND_S), name, "start", {})
+    _send_mirror_command(session.patient(LONGEST_S + 2 * _COMMAND_S), name, "start", {})
 
 
 @verb()
@@ -202,7 +210,7 @@ def remove(
     The other node keeps its part, and goes on without this one. Refused if this replica is half-synced: its files may
     be a mixture of old and new ones.
     """
-    _command(session, name, "remove", {"force": True} if force else {})
+    _send_mirror_command(session, name, "remove", {"force": True} if force else {})
 
 
 @with_state
@@ -214,7 +222,7 @@ def stop(session: Session, name: MirrorArgument, force: ForceStopOption = False)
     primary that waits for the arbiter, or is giving up its role already, stops as in a crash. A standby refuses to
     stop if the primary would be unable to go on without it; --force overrules that.
     """
-    _command(session, name, "stop", {"force": force})
+    _send_mirror_command(session, name, "stop", {"force": force})
 
 
 @with_state
@@ -233,10 +241,10 @@ def status(
         say_json(answer.raw | {"warnings": warnings})
     else:
         for mirror in statuses:
-            say(summary(mirror))
+            say(mirror_summary(mirror))
         warn(warnings)
         if not statuses:
-            note("farmctl: this node has no mirror")
+            print_note("farmctl: this node has no mirror")
     if check:
         require_ready(statuses)
 
@@ -260,8 +268,8 @@ def promote(
     force: EmptyOption = False,
 ) -> None:
     """Make this node primary, so that programs can use its directory."""
-    ask_before_first(session, accept, f"mirror {name}", yes=yes)
-    _command(session, name, "promote", promotion(accept, force=force))
+    confirm_accept_first(session, accept, f"mirror {name}", yes=yes)
+    _send_mirror_command(session, name, "promote", promotion_body(accept, force=force))
     warn(warnings_of(session.patient(_COMMAND_S).client().mirror(name).data))
     _warn_of_dead_mounts()
 
@@ -279,7 +287,7 @@ def _warn_of_dead_mounts() -> None:
 @verb()
 def demote(session: Session, name: MirrorArgument, force: ForceOption = False) -> None:
     """Stop being primary. Afterwards neither node is primary, and no program can use the directory."""
-    _command(session, name, "demote", {"force": force})
+    _send_mirror_command(session, name, "demote", {"force": force})
 
 
 @with_state
@@ -295,7 +303,7 @@ def swap(session: Session, name: MirrorArgument, force: ForceOption = False) -> 
             for text in link_warnings(mirror)
         ]
     )
-    _command(session, name, "swap", {"force": force})
+    _send_mirror_command(session, name, "swap", {"force": force})
     if not wait_until(lambda: bool(client.mirror(name).data.get("peer", {}).get("primary")), _START_S):
         raise MIRROR_SWITCHOVER_TIMED_OUT.error(mirror=name, cause=client.mirror(name).data.get("trouble", ""))
 
@@ -325,9 +333,9 @@ def resync(
     changes you give up. Those changes are lost.
     """
     if limit is not None:
-        _command(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
+        _send_mirror_command(session, name, "resync", {"rate_bytes_s": round(limit * 1e6)})
         return
-    _command(session, name, "resync", {"give_up": give_up})
+    _send_mirror_command(session, name, "resync", {"give_up": give_up})
     if give_up or not wait:
         return
     client = session.patient(_COMMAND_S).client()
@@ -342,12 +350,12 @@ def resync(
             return True
         _check_resync(name, data)
         if data["trouble"] != warned and (warned := data["trouble"]):
-            _progress(session, None)
+            _draw_progress(session, None)
             warn([warned])
         peer_lost_at_s = 0.0 if data["peer"]["connected"] else peer_lost_at_s or time.monotonic()
         if peer_lost_at_s and time.monotonic() - peer_lost_at_s > _START_S:
             raise RESYNC_WITHOUT_PEER.error(mirror=name, cause=data["trouble"] or data["why"])
-        _progress(session, data)
+        _draw_progress(session, data)
         return False
 
     if not _wait_with_progress(session, is_in_sync, wait):
@@ -373,7 +381,7 @@ def _wait_with_progress(session: Session, probe: Callable[[], bool], within_s: f
     try:
         return run(wait(probe, within_s, every_s=_POLL_S, ignores=()))
     finally:
-        _progress(session, None)
+        _draw_progress(session, None)
 
 
 @with_state
@@ -388,7 +396,7 @@ def verify(
     Programs may go on using the directory. With `--repair` the other node gets this node's version of those files.
     Programs that write must wait during the repair. Exit 3 if a file still differs, or could not be compared.
     """
-    result = _compare(session, name, "verify", {"repair": repair})
+    result = _run_comparison(session, name, "verify", {"repair": repair})
     errors = result["counters"]["errors"] + result["counters"]["files_changing"]
     if errors or (result["differences"] and not repair):
         words = ("file was repaired", "files were repaired") if repair else ("file differs", "files differ")
@@ -405,10 +413,10 @@ def verify(
 @verb()
 def diff(session: Session, name: MirrorArgument) -> None:
     """Name the files that differ; estimate the time of a resync."""
-    _compare(session, name, "diff")
+    _run_comparison(session, name, "diff")
 
 
-def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
+def _run_comparison(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
     """Run the comparison `what` (`verify` or `diff`) on the mirror `name`, then print and return its result.
 
     Raises FarmError if the comparison fails or another replaces it.
@@ -425,7 +433,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
             raise COMPARISON_WITHOUT_AGENT.error(command=what, mirror=name, why=data["why"])
         if job["number"] != number or job["state"] != "running":
             return True
-        _progress(session, data)
+        _draw_progress(session, data)
         return False
 
     _wait_with_progress(session, has_ended, math.inf)
@@ -435,7 +443,7 @@ def _compare(session: Session, name: str, what: str, body: dict[str, Any] | None
         if "failure" in result:
             cause = _without_subject(error_from(result["failure"]), what)
         raise COMPARISON_FAILED.error(command=what, mirror=name, cause=cause)
-    session.emit(f"Mirror{what.capitalize()}", result, findings(what, result))
+    session.emit(f"Mirror{what.capitalize()}", result, comparison_text(what, result))
     return result
 
 
@@ -446,13 +454,13 @@ def _without_subject(error: Exception, subject: str) -> str:
     return str(error)
 
 
-def _command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
+def _send_mirror_command(session: Session, name: str, what: str, body: dict[str, Any]) -> None:
     """Send the command `what` with `body` to the mirror `name`, and print farmd's answer."""
-    session.show(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
+    session.print_answer(session.patient(_COMMAND_S).client().order_mirror(name, what, body), stream=what == "resync")
 
 
-def _progress(session: Session, data: dict[str, Any] | None) -> None:
+def _draw_progress(session: Session, data: dict[str, Any] | None) -> None:
     """Draw the progress line for the mirror status `data` on a terminal's stderr, or clear it if `data` is None."""
     if not session.json and sys.stderr.isatty():
-        sys.stderr.write("\r\x1b[K" + (bar(data) if data else ""))
+        sys.stderr.write("\r\x1b[K" + (progress_line(data) if data else ""))
         sys.stderr.flush()

@@ -10,11 +10,11 @@ from farmd.base.errors import reason
 from farmd.base.files import btrfs
 from farmd.base.files.handles import scoped
 from farmd.base.files.links import open_folder, real_path
-from farmd.config.mirror.reader import Directory, named
+from farmd.config.mirror.reader import Directory, with_default_names
 from farmd.findings.catalogue.usage import DIRECTORY_NAMED_TWICE, DIRECTORY_NOT_REACHED, NO_DIRECTORY_TO_MIRROR
 
 
-def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
+def parse_directories(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
     """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
     from farmd.mirror.datapath.directory_identity import label
 
@@ -40,11 +40,11 @@ def directories_of(words: list[str], exclude: list[str], image_bytes: int) -> tu
                 created_with=identity,
             )
         )
-    directories = named(tuple(parsed))
+    directories = with_default_names(tuple(parsed))
     _refuse_duplicates(directories)
     names = [
         directory.name or Path(directory.path).name for directory in parsed
-    ]  # `named` drops the name of an only directory
+    ]  # `with_default_names` drops the name of an only directory
     return tuple(
         replace(directory, exclude=_patterns_of(name, exclude, names))
         for directory, name in zip(directories, names, strict=True)

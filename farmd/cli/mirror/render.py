@@ -15,12 +15,12 @@ _WIDTH = 24
 _ANY = ("", "*", "0.0.0.0", "::")
 
 
-def summary(data: dict[str, Any]) -> str:
+def mirror_summary(data: dict[str, Any]) -> str:
     """Format a mirror's status for `farmctl status NAME`: first the role and its reason, then the details."""
     if not data["node"]:  # The mirror's settings cannot be read.
         return f"{data['name']}  {state_word(data['role'])}  {data['why']}"
     lines = [f"{data['name']}  node {data['node']}  {state_word(data['role'])}  {data['why']}"]
-    lines += _directories(data) + _replicas(data)
+    lines += _directory_lines(data) + _replica_lines(data)
     if data["exclude"]:
         lines.append(f"  excluded    {', '.join(data['exclude'])}")
     if "cover_trouble" in data:
@@ -37,7 +37,7 @@ def summary(data: dict[str, Any]) -> str:
         + ("" if data["encrypted"] else ", not encrypted"),
         f"  ack         {data['ack']}{lag}; arbiter {arbiter}",
     ]
-    return "\n".join(lines + _work(data))
+    return "\n".join(lines + _resync_lines(data))
 
 
 def warnings_of(data: dict[str, Any]) -> list[str]:
@@ -54,7 +54,7 @@ def link_warnings(data: dict[str, Any]) -> list[str]:
     return [str(LINK_LEAVES_MIRROR(mirror=data["name"], folders=data["outside"]))]
 
 
-def _replicas(data: dict[str, Any]) -> list[str]:
+def _replica_lines(data: dict[str, Any]) -> list[str]:
     """Return the status lines that name where this node's replica can be read, and which files were set aside.
 
     The primary gets no line for its replica, which is the mirrored directory itself.
@@ -64,18 +64,18 @@ def _replicas(data: dict[str, Any]) -> list[str]:
     return [*replica, *(f"  set aside   {place}" for place in data.get("set_aside", ()))]
 
 
-def _directories(data: dict[str, Any]) -> list[str]:
+def _directory_lines(data: dict[str, Any]) -> list[str]:
     """Return the status lines that list the mirror's directories."""
     several = data.get("directories", ())[1:]
     if not several:
-        return [f"  directory   {data['directory']}{_mode(data)}"]
+        return [f"  directory   {data['directory']}{_image_suffix(data)}"]
     directories = data["directories"]
     width = max(len(directory["path"]) for directory in directories)
     shown = [f"{directory['path']:<{width}}  as {directory['name']}" for directory in directories]
     return [f"  directories {shown[0]}", *(f"{'':14}{line}" for line in shown[1:])]
 
 
-def _mode(data: dict[str, Any]) -> str:
+def _image_suffix(data: dict[str, Any]) -> str:
     """Return the remark on a mirror's image size for its status line, or "" if the mirror has no image."""
     return f" (an image of {in_bytes(data['image_bytes'])})" if data["image_bytes"] else ""
 
@@ -93,12 +93,12 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
         return f"\n{explanation}\nNext, on both nodes:\n  {start}\nIf the mirror is new, {where}"
     keys = ""
     if config.keys:
-        place = _others_keys(config, config.keys)
+        place = _peer_keys_path(config, config.keys)
         keys = f" (first copy the folder node-{config.other}, which `farmctl mirror keygen` made, to {place} there)"
-    return f"Next, on node {config.other}{keys}:\n  {_for_the_other(config)}\nOn both nodes:\n  {start}\nThen, {where}"
+    return f"Next, on node {config.other}{keys}:\n  {_create_command_for_peer(config)}\nOn both nodes:\n  {start}\nThen, {where}"
 
 
-def _others_keys(config: MirrorConfig, keys: str) -> str:
+def _peer_keys_path(config: MirrorConfig, keys: str) -> str:
     """Return the path of the other node's key folder.
 
     It equals this node's path `keys`, unless the folder still has the name `node-N` that `keygen` gave it.
@@ -107,14 +107,14 @@ def _others_keys(config: MirrorConfig, keys: str) -> str:
     return str(path.with_name(f"node-{config.other}")) if path.name == f"node-{config.node}" else keys
 
 
-def _for_the_other(config: MirrorConfig) -> str:
+def _create_command_for_peer(config: MirrorConfig) -> str:
     """Return the `farmctl mirror create` command to run on the other node, quoted for a shell."""
     words = ["farmctl", "mirror", "create", config.name, "--number", str(config.other)]
     for directory in config.directories:
         words += ["--directory", f"{directory.name}={directory.path}" if config.several else directory.path]
     host, _, port = config.listen.rpartition(":")
     words += ["--listen", config.peer, "--peer", f"HOST:{port}" if host.strip("[]") in _ANY else config.listen]
-    words += ["--keys", _others_keys(config, config.keys)] if config.keys else ["--no-tls"]
+    words += ["--keys", _peer_keys_path(config, config.keys)] if config.keys else ["--no-tls"]
     for option, value, usual in (("--arbiter", config.arbiter, "operator"), ("--ack", config.ack, "strict")):
         words += [option, value] if value != usual else []
     for pattern in config.identity["exclude"]:
@@ -123,7 +123,7 @@ def _for_the_other(config: MirrorConfig) -> str:
     return shlex.join([*words, "--id", config.mirror])
 
 
-def _work(data: dict[str, Any]) -> list[str]:
+def _resync_lines(data: dict[str, Any]) -> list[str]:
     """Return a mirror's status lines about unsent changes, the running or last resync, and failures."""
     lines = []
     if data["dirty"]:
@@ -138,7 +138,7 @@ def _work(data: dict[str, Any]) -> list[str]:
     if data["role"] == "target":
         lines.append(f"  resync      under way; `farmctl status {data['name']}` on the primary shows how far")
     elif data["resync"]:
-        lines.append(f"  resync      {bar(data)}")
+        lines.append(f"  resync      {progress_line(data)}")
         if data["pace"]:
             rate = f"{in_bytes(data['pace']['rate_bytes_s'])}/s at most" if data["pace"]["rate_bytes_s"] else "no limit"
             lines.append(f"  pace        {rate}: {data['pace']['why']}")
@@ -150,12 +150,12 @@ def _work(data: dict[str, Any]) -> list[str]:
     if data["trouble"]:
         lines.append(f"  trouble     {data['trouble']}")
     if data["split"]:
-        lines += ["  this node's history:", *_history(data["history"])]
-        lines += ["  the peer's history:", *_history(data["peer_history"])]
+        lines += ["  this node's history:", *_history_lines(data["history"])]
+        lines += ["  the peer's history:", *_history_lines(data["peer_history"])]
     return lines
 
 
-def bar(data: dict[str, Any]) -> str:
+def progress_line(data: dict[str, Any]) -> str:
     """Return one line about a mirror's running resync or comparison: share done, bytes sent, time to go."""
     work = data["resync"]
     if work is None:
@@ -171,7 +171,7 @@ def bar(data: dict[str, Any]) -> str:
     return f"{work['what']} [{filled:<{_WIDTH}}] {share:4.0%} {in_bytes(work['bytes_sent'])} sent, {to_go}"
 
 
-def findings(what: str, result: dict[str, Any]) -> str:
+def comparison_text(what: str, result: dict[str, Any]) -> str:
     """Format the `result` of the comparison `what` (`verify` or `diff`): the differing files, then a total."""
     counters = result["counters"]
     lines = [f"{difference['kind']}: {difference['path'] or '.'}" for difference in result["findings"]]
@@ -213,7 +213,7 @@ def _is_repaired(result: dict[str, Any]) -> bool:
     return bool(result["repaired"] and result["differences"])
 
 
-def _history(history: list[dict[str, Any]]) -> list[str]:
+def _history_lines(history: list[dict[str, Any]]) -> list[str]:
     """Format the last six generations of a replica's history, one on each line."""
     return [
         f"    {entry['generation']}  {entry['cause']} on node {entry['node']} at {entry['at']}"

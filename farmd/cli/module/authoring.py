@@ -17,9 +17,9 @@ from farmd.base.errors import ConfigError, writing
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.errors import print_error
-from farmd.cli.module.install import SetOption, SourceArgument, warn_of
+from farmd.cli.module.install import SetOption, SourceArgument, print_module_warning
 from farmd.cli.options import ConfigOption, ModuleArgument
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.revisions import MODULE_EDIT_OVERTAKEN, MODULE_ROLLBACK_REVIVES_MIRROR
 from farmd.findings.catalogue.tools import EDITOR_FAILED, EDITOR_MISSING
@@ -64,12 +64,12 @@ def edit(
     from farmd.config.safekit.package import USERCONFIG, is_package, load_package, parse_settings
     from farmd.config.text_file import decode_anyhow
 
-    folder = _folder(config, module)
+    folder = _installed_folder(config, module)
     refuse_other_edits(session, config, module)
     with tempfile.TemporaryDirectory(prefix="farmctl-") as temporary:
         draft = Path(temporary) / module
         copy_folder(folder, draft)
-        original_files, macros = _files(draft), parse_settings(settings or [])
+        original_files, macros = _read_files(draft), parse_settings(settings or [])
         if macros and is_package(folder):
             macros = load_package(folder).macros | macros
         while not macros:
@@ -82,14 +82,14 @@ def edit(
             except ConfigError as error:
                 print_error(error, decode_anyhow(edited.read_bytes()))
                 typer.confirm("Edit it again?", default=True, abort=True, err=True)
-        if not macros and _files(draft) == original_files:
+        if not macros and _read_files(draft) == original_files:
             session.done("nothing has changed")
             return
-        if _files(folder) != original_files:
+        if _read_files(folder) != original_files:
             kept = shutil.move(draft, tempfile.mkdtemp(prefix="farmctl-edit-"))
             raise MODULE_EDIT_OVERTAKEN.error(module=module, kept=kept)
         with store.undone_if_refused(config, module):
-            store.add(config, draft, macros, module, warn_of)
+            store.add(config, draft, macros, module, print_module_warning)
             session.follow(
                 put_in_force(session, config, f"the change of module {module} is in force", module, is_edit=True)
             )
@@ -115,15 +115,15 @@ def convert(session: Session, source: SourceArgument, settings: SetOption = None
     """Print a package of SafeKit as a module.toml. It also names what a module.toml cannot do."""
     from farmd.config.module import store
     from farmd.config.module.folder import load_any
-    from farmd.config.module.writer import as_plain, lost_in_toml, render_module
+    from farmd.config.module.writer import lost_in_toml, render_module, with_macro_services
     from farmd.config.safekit.package import parse_settings
 
-    with store.copied(source, parse_settings(settings or []), warn_of) as staged:
+    with store.copied(source, parse_settings(settings or []), print_module_warning) as staged:
         module = load_any(staged)
-    text, lost = render_module(as_plain(module)), list(lost_in_toml(module))
+    text, lost = render_module(with_macro_services(module)), list(lost_in_toml(module))
     session.emit("ModulePlan", {"text": text, "notes": lost}, text.rstrip())
     for remark in lost:
-        note(printable(f"farmctl: {remark}"))
+        print_note(printable(f"farmctl: {remark}"))
 
 
 @verb()
@@ -139,12 +139,12 @@ def package(
 
     path = output or Path(f"{module}{store.PACKAGE_SUFFIX}")
     with writing(path, "Remove it, or name another file with --output"):
-        pack(_folder(config, module), path)
+        pack(_installed_folder(config, module), path)
     text = f"{path} is written. On another node: farmctl module add {path.name}"
     session.emit("ModuleFiles", {"path": str(path)}, text)
 
 
-def _folder(config: Path, module: str) -> Path:
+def _installed_folder(config: Path, module: str) -> Path:
     """Return the folder of the installed `module`, beside the farm.toml `config`. Raise FarmError if it is missing."""
     from farmd.config.module.folder import MODULES, name_problem
 
@@ -164,6 +164,6 @@ def _open_editor(path: Path) -> None:
         raise EDITOR_FAILED.error(program=command, status=status)
 
 
-def _files(folder: Path) -> dict[Path, bytes]:
+def _read_files(folder: Path) -> dict[Path, bytes]:
     """Return the content of every file below `folder`, by its relative path."""
     return {path.relative_to(folder): path.read_bytes() for path in folder.rglob("*") if path.is_file()}

@@ -18,10 +18,10 @@ from farmd.cli.options import (
     ModuleArgument,
     WithinOption,
     YesOption,
-    ask_before_first,
-    promotion,
+    confirm_accept_first,
+    promotion_body,
 )
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import ALL, Session, verb
 from farmd.client import Client
 from farmd.config.module.values import BootPolicy
@@ -49,7 +49,7 @@ def start(session: Session, module: ModuleArgument, wait: float = 60) -> None:
 
     Exit 7 if the module still waits for something when the time of --wait is over.
     """
-    _command(session, module, "start", "Ready", wait)
+    _send_module_command(session, module, "start", "Ready", wait)
 
 
 @verb(any_node=True)
@@ -67,9 +67,9 @@ def stop(
     In mode mirror the other node takes it over. To stop it everywhere, stop it on the standby first.
     """
     before = session.client().module(module).data
-    _command(session, module, "forcestop" if force else "stop", "STOP", wait)
+    _send_module_command(session, module, "forcestop" if force else "stop", "STOP", wait)
     if before["state"] == "PRIM" and (peer := before.get("peer")):
-        note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
+        print_note(f"farmctl: {module} moves to {peer}, unless it is stopped there or its takeover is manual")
 
 
 @verb(any_node=True, in_turn=True)
@@ -87,11 +87,11 @@ def restart(
     """
     order, pace = "stopstart" if full else "restart", RollPace(wait, within, force)
     if session.node != ALL:
-        _command(session, module, order, "Ready", wait)
+        _send_module_command(session, module, order, "Ready", wait)
     elif wait:
         session.follow(restart_in_turn(session, module, pace, order))
     else:
-        session.show(
+        session.print_answer(
             session.on(None).client().restart_in_turn(module, stopstart=full, force=force, within_seconds=within)
         )
 
@@ -124,10 +124,12 @@ def pause(session: Session, module: ModuleArgument) -> None:
     the application is healthy. If this node fails, another node takes over. Only `farmctl module resume` ends the
     pause.
     """
-    _command(session, module, "pause")
+    _send_module_command(session, module, "pause")
     if (data := session.client().module(module).data)["state"] in ("PRIM", "ALONE") and (peer := data.get("peer")):
-        note(f"farmctl: unless {module} is stopped on {peer}, it moves there if this node fails, leaves or reboots")
-        note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
+        print_note(
+            f"farmctl: unless {module} is stopped on {peer}, it moves there if this node fails, leaves or reboots"
+        )
+        print_note(f"farmctl: a restore of its files needs `farmctl --node {peer} module stop {module}` first")
 
 
 @verb(any_node=True)
@@ -136,7 +138,7 @@ def resume(session: Session, module: ModuleArgument) -> None:
 
     farmd again restarts or moves the module when a check fails.
     """
-    _command(session, module, "resume")
+    _send_module_command(session, module, "resume")
 
 
 @verb(any_node=True)
@@ -149,7 +151,7 @@ def boot(
 
     This choice overrides `boot` in the module's module.toml.
     """
-    _command(session, module, f"boot-{policy}")
+    _send_module_command(session, module, f"boot-{policy}")
 
 
 @verb(any_node=True)
@@ -162,9 +164,9 @@ def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
         if primary := primary_of(session, module):
             raise reworded(error, next_step=f"Run `farmctl --node {primary} switchover {module}`") from None
         raise
-    peer_client = _other_node(session, local_module) if wait else None
+    peer_client = _peer_client(session, local_module) if wait else None
     if peer_client is None:
-        _command(session, module, "swap", "SECOND", wait)
+        _send_module_command(session, module, "swap", "SECOND", wait)
         return
     answer = session.patient(_PROMOTION_S).client().order_module(module, "swap")
     moved = {
@@ -175,10 +177,10 @@ def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
     for name in local_module.get("single_followers", ()):
         await_follower(client, peer_client, name, local_module["peer"], wait)
         lines.append(f"{name} has followed it")
-    session.show(answer, "\n".join(lines))
+    session.print_answer(answer, "\n".join(lines))
 
 
-def _other_node(session: Session, data: ModuleData) -> Client | None:
+def _peer_client(session: Session, data: ModuleData) -> Client | None:
     """Return a client for the other node of a mirror module.
 
     Returns None if the module has no peer or the peer cannot be asked, as in a cluster without farm-web.
@@ -189,7 +191,7 @@ def _other_node(session: Session, data: ModuleData) -> Client | None:
     try:
         peer_client.module(data["name"])
     except FarmError as error:
-        note(f"farmctl: {data['peer']} cannot be asked whether {data['name']} starts there: {error.cause}")
+        print_note(f"farmctl: {data['peer']} cannot be asked whether {data['name']} starts there: {error.cause}")
         return None
     return peer_client
 
@@ -204,8 +206,10 @@ def prim(
     force: EmptyOption = False,
 ) -> None:
     """Make this node the primary of a module."""
-    ask_before_first(session, accept, f"module {module}", yes=yes)
-    _command(session, module, "prim", "Ready", wait, promotion(accept, force=force) if accept else None)
+    confirm_accept_first(session, accept, f"module {module}", yes=yes)
+    _send_module_command(
+        session, module, "prim", "Ready", wait, promotion_body(accept, force=force) if accept else None
+    )
 
 
 @verb(any_node=True)
@@ -220,11 +224,11 @@ def waitstate(
     target = next((state for state in states if wanted.upper() in (state.upper(), state_word(state))), "")
     if not target:
         raise BAD_STATE.error(text=repr(wanted), known=list(map(state_word, states)))
-    data = _wait(session, module, target, wait, ends_early=False)
+    data = _wait_for_state(session, module, target, wait, ends_early=False)
     session.emit("Module", data, condition(data))
 
 
-def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
+def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
     """Wait until `module` is in the state `target` or, with `ends_early`, until its start fails.
 
     Returns the module's last status. Raises TimedOut after `wait_s`.
@@ -244,7 +248,7 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
             return True
         if ends_early and data["waits_for"] not in ("", reported) and time.monotonic() >= report_at_s:
             reported = data["waits_for"]
-            note(condition(data))
+            print_note(condition(data))
         return False
 
     if not wait_until(is_settled, wait_s):
@@ -259,7 +263,7 @@ def _wait(session: Session, module: str, target: str, wait_s: float, *, ends_ear
     return data
 
 
-def _command(
+def _send_module_command(
     session: Session, module: str, verb_: str, target: str = "", wait_s: float = 0, body: dict[str, Any] | None = None
 ) -> None:
     """Send the command `verb_` to `module`, wait up to `wait_s` for the state `target`, and print the outcome.
@@ -268,14 +272,14 @@ def _command(
     """
     patient = session.patient(_PROMOTION_S) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, body)
-    data = _wait(session, module, target, wait_s, ends_early=True) if wait_s else None
+    data = _wait_for_state(session, module, target, wait_s, ends_early=True) if wait_s else None
     if data is not None and target != "STOP":
         require_started(data)
-    session.show(answer, answer.data["text"] if data is None else condition(data))
+    session.print_answer(answer, answer.data["text"] if data is None else condition(data))
 
 
 @verb(any_node=True)
 def state(session: Session, module: ModuleArgument) -> None:
     """Print a module's state on this node, such as `UP (Ready)`."""
     answer = session.client().module(module)
-    session.show(answer, f"{answer.data['state']} ({answer.data['readiness']})")
+    session.print_answer(answer, f"{answer.data['state']} ({answer.data['readiness']})")

@@ -10,8 +10,8 @@ from typing import Annotated
 
 import typer
 
-from farmd.cli.options import YesOption, agree
-from farmd.cli.output import note
+from farmd.cli.options import YesOption, require_consent
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
 from farmd.model.events import ModuleEventType
@@ -44,16 +44,16 @@ def drill(
     """
     client = session.client()
     if not yes and not standby:
-        agree(f"{module} goes to its other node and back. Now?")
+        require_consent(f"{module} goes to its other node and back. Now?")
     latest_events = client.events(-1, 1).data["events"]
     last = latest_events[-1]["id"] if latest_events else 0
     client.drill(module, standby=standby)
     if standby:
-        note("farmctl: the standby clones its replica and reads the data, so this takes longer with more data")
+        print_note("farmctl: the standby clones its replica and reads the data, so this takes longer with more data")
     try:
         _print_result(session, module, last)
     except KeyboardInterrupt:
-        note(f"farmctl: the drill goes on; `farmctl events {module}` will show its result")
+        print_note(f"farmctl: the drill goes on; `farmctl events {module}` will show its result")
         raise
 
 

@@ -19,7 +19,7 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.module.install import terminal_operator
-from farmd.cli.options import ConfigOption, YesOption, agree
+from farmd.cli.options import ConfigOption, YesOption, require_consent
 from farmd.cli.output import table
 from farmd.cli.session import Session, verb
 from farmd.config.farm import reader
@@ -75,15 +75,15 @@ def keepalived(
     """
     cluster = reader.load(config) if os.path.exists(config) else None
     nodes = [node.name for node in cluster.nodes] if cluster else []
-    node_files = _node_files(files, nodes)
+    node_files = _parse_node_files(files, nodes)
     outside = [node_file for node_file in node_files if nodes and node_file.node not in nodes]
     for director in outside:
         if not any(
             line.code.startswith("virtual_server") for line in ConfLines(director.path, director.config_id, home).read()
         ):
             raise FILE_OF_NO_NODE.error(file=f"{director.node}={director.path}", nodes=listed(nodes))
-    servers = dict(_real_server(option, nodes) for option in real_servers or ())
-    imported = import_files(node_files, nodes, home, _default_user(), cluster=cluster, real_servers=servers)
+    servers = dict(_parse_real_server(option, nodes) for option in real_servers or ())
+    imported = import_files(node_files, nodes, home, _default_script_user(), cluster=cluster, real_servers=servers)
     write_import(
         output, imported, [node_file.node for node_file in node_files if node_file not in outside], overwrite=force
     )
@@ -93,7 +93,7 @@ def keepalived(
         "lines": [asdict(line_note) for line_note in imported.notes],
         "advice": list(imported.advice),
     }
-    session.emit("KeepalivedImport", report, _explained(imported, output))
+    session.emit("KeepalivedImport", report, _import_report(imported, output))
 
 
 @verb()
@@ -114,7 +114,7 @@ def take_over(
     Each floating VIP stays on its node, with its connections. If a step fails, or if a port that answered under
     keepalived does not under farmd, keepalived gets the VIPs back.
     """
-    wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _ports(added), _ports(ignored))
+    wanted = from_keepalived.TakeOverOptions(folder, stop, start, force, _parse_ports(added), _parse_ports(ignored))
     operator = terminal_operator(session, yes)
     if not force:
         _refuse_foreign_networks(folder)
@@ -125,7 +125,7 @@ def take_over(
         survey = from_keepalived.floating_survey(session, config, wanted)
         if survey.modules and (rehearses or (operator.is_present and not yes)):
             yield Progress("taken-over", "farmd has taken the VIPs over")
-            if rehearses or _wants(rehearsal.QUESTION):
+            if rehearses or _user_agrees(rehearsal.QUESTION):
                 result += ". " + (yield from rehearsal.rehearse(survey))
         elif survey.modules:
             yield Progress("next", f"to try a failover, run `farmctl import rehearse {folder}`", kind="remark")
@@ -147,23 +147,23 @@ def rehearse(
 
     Each move ends the VIP's connections, and runs its hooks.
     """
-    wanted = from_keepalived.TakeOverOptions(folder, added=_ports(added), ignored=_ports(ignored))
+    wanted = from_keepalived.TakeOverOptions(folder, added=_parse_ports(added), ignored=_parse_ports(ignored))
     survey = from_keepalived.floating_survey(session, config, wanted)
     if survey.modules and not yes:
-        agree(rehearsal.QUESTION)
+        require_consent(rehearsal.QUESTION)
     session.done(session.follow(rehearsal.rehearse(survey)))
 
 
-def _wants(question: str) -> bool:
+def _user_agrees(question: str) -> bool:
     """Ask the yes/no `question`, and return whether the user agreed."""
     try:
-        agree(question)
+        require_consent(question)
     except typer.Abort:
         return False
     return True
 
 
-def _ports(texts: Sequence[str] | None) -> Ports:
+def _parse_ports(texts: Sequence[str] | None) -> Ports:
     """Parse options such as `80` or `123/udp` into ports with their protocols. Raise FarmError if one is invalid."""
     ports = set()
     for text in texts or ():
@@ -174,7 +174,7 @@ def _ports(texts: Sequence[str] | None) -> Ports:
     return frozenset(ports)
 
 
-def _real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
+def _parse_real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
     """Parse `NODE=ADDRESS` into the address and the node. Raise FarmError if it is malformed or the node is unknown."""
     node, _, address = text.partition("=")
     with suppress(ValueError):
@@ -197,7 +197,7 @@ def _refuse_foreign_networks(folder: Path) -> None:
             raise CANNOT_TAKE_OVER.error(cause=cause, remedy="Give each node an address there, or add --force")
 
 
-def _default_user() -> str:
+def _default_script_user() -> str:
     """Return the user as which keepalived runs scripts by default, or "" if that user does not exist."""
     try:
         return pwd.getpwnam(_SCRIPT_USER).pw_name
@@ -205,7 +205,7 @@ def _default_user() -> str:
         return ""
 
 
-def _node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile]:
+def _parse_node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile]:
     """Parse the `[NODE[@ID]=]FILE` arguments into one keepalived.conf for each node.
 
     `nodes` names the cluster's nodes, and is empty outside a cluster. Without NODE, a sole file is for all nodes;
@@ -231,14 +231,14 @@ def _node_files(arguments: Sequence[str], nodes: Sequence[str]) -> list[NodeFile
     return node_files
 
 
-def _explained(imported: Imported, output: Path) -> str:
+def _import_report(imported: Imported, output: Path) -> str:
     """Return the report of an import: what became of each line of keepalived's files, advice, and the next step."""
     parts = []
     files = list(dict.fromkeys(line_note.file for line_note in imported.notes))
     notes = sorted(imported.notes, key=lambda line_note: (files.index(line_note.file), line_note.line))
     for file, file_notes in groupby(notes, key=lambda line_note: line_note.file):
         rows = [
-            (str(line_note.line), printable(_short(line_note.text)), str(line_note.fate), printable(line_note.says))
+            (str(line_note.line), printable(_truncate(line_note.text)), str(line_note.fate), printable(line_note.says))
             for line_note in file_notes
         ]
         parts.append(f"{printable(file)}\n{table(('LINE', 'TEXT', 'FATE', 'IN FARMD'), rows, right=('LINE',))}")
@@ -250,6 +250,6 @@ def _explained(imported: Imported, output: Path) -> str:
     return "\n\n".join([*parts, f"{result}. Next: farmctl import take-over {output}{force}"])
 
 
-def _short(text: str) -> str:
+def _truncate(text: str) -> str:
     """Cut `text` to `_SHOWN` characters for a table cell, ending it with "..." if it was longer."""
     return text if len(text) <= _SHOWN else f"{text[: _SHOWN - 3]}..."

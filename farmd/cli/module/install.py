@@ -16,9 +16,9 @@ from farmd.base.phrases import counted, listed
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.base.terminal import printable
 from farmd.cli.cluster.firewall import offer_for_mirror, offer_for_module
-from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, agree, ask_affinity, parse_affinity
+from farmd.cli.options import AffinityOption, ModuleArgument, YesOption, ask_affinity, parse_affinity, require_consent
 from farmd.cli.options import ConfigOption as ConfigOption
-from farmd.cli.output import note, table
+from farmd.cli.output import print_note, table
 from farmd.cli.session import Session, verb
 from farmd.config import spellings
 from farmd.model.module_options import ReadyOptions
@@ -84,7 +84,7 @@ def terminal_operator(session: Session, yes: bool) -> Operator:
     return Operator(
         yes=yes,
         is_present=sys.stdin is not None and sys.stdin.isatty(),
-        agree=agree,
+        agree=require_consent,
         choose_affinity=partial(ask_affinity, session, yes=yes),
         offer_mirror_port=partial(offer_for_mirror, session, yes=yes),
         offer_module_ports=partial(offer_for_module, session, yes=yes),
@@ -124,13 +124,13 @@ def check(
     def warn(finding: Finding) -> None:
         """Print `finding` as a warning, and collect it for the report."""
         warnings.append(finding)
-        warn_of(finding)
+        print_module_warning(finding)
 
     with store.copied(source, macros, warn) as staged:
         lines = explain(staged)[0] if is_package(staged) else []
         if lines and not session.json:
             rows = [(str(line.line), printable(line.word), str(line.effect), line.says) for line in lines]
-            note(table(("LINE", "WORD", "HERE", "WHAT IT DOES"), rows, right=("LINE",)) + "\n")
+            print_note(table(("LINE", "WORD", "HERE", "WHAT IT DOES"), rows, right=("LINE",)) + "\n")
         module = review(staged, warn)
         scripts = [path.name for path in called_scripts(module)]
         if name_error := name_problem(module.name):
@@ -138,7 +138,7 @@ def check(
         elif os.access(config, os.R_OK):
             try:
                 with store.named_as(source, staged):
-                    store.fit(config, staged, macros)
+                    store.fit_into_cluster(config, staged, macros)
             except FarmError as error:
                 warn(DOES_NOT_FIT(cause=f"{error.subject}: {error.cause}", step=error.next_step.rstrip(".")))
     explained = [
@@ -154,9 +154,9 @@ def check(
     session.emit("ModuleReport", report, text)
 
 
-def warn_of(finding: Finding) -> None:
+def print_module_warning(finding: Finding) -> None:
     """Print `finding`, a warning about a module's files, with its remedy to stderr."""
-    note(printable(f"farmctl: warning: {finding.text}. {finding.remedy}."))
+    print_note(printable(f"farmctl: warning: {finding.text}. {finding.remedy}."))
 
 
 @verb()
@@ -193,7 +193,7 @@ def add(
     from farmd.operations.module_add import NewModule, add_module
 
     if source is None:
-        show_ready(session)
+        show_templates(session)
         return
     wanted = ReadyOptions(
         spellings.address(vip) or vip, service, tuple(port or ()), other, tuple(directory or ()), image, to
@@ -218,11 +218,11 @@ def remove(
     session.follow(remove_module(session, config, module, terminal_operator(session, yes)))
 
 
-def show_ready(session: Session) -> None:
+def show_templates(session: Session) -> None:
     """Print the table of the module templates that come with farmd."""
     answer = session.client().catalogue()
     modes = answer.data.get("modes", {})
     rows = [(name, modes.get(name, ""), title) for name, title in answer.data["modules"].items()]
     text = "To add one of them: farmctl module add NAME --vip ADDRESS, for mode mirror also --with NODE"
     text += ".\nIf farmd does not find service or data, add --service UNIT or --directory PATH."
-    session.show(answer, f"{table(('READY', 'MODE', 'WHAT IT IS'), rows)}\n\n{text}")
+    session.print_answer(answer, f"{table(('READY', 'MODE', 'WHAT IT IS'), rows)}\n\n{text}")

@@ -42,7 +42,7 @@ def counters(session: Session) -> None:
         shown += table(("SERVICE", *_TRAFFIC), services, right=_TRAFFIC)
     for limit in answer.data.get("limits", ()):
         shown += f"\n\n{_limit_text(limit)}"
-    session.show(answer, shown)
+    session.print_answer(answer, shown)
 
 
 def _limit_text(limit: LimitData) -> str:

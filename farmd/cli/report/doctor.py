@@ -12,7 +12,7 @@ import typer
 from farmd.base.phrases import counted
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.options import ConfigOption
-from farmd.cli.output import Style, note
+from farmd.cli.output import Style, print_note
 from farmd.cli.session import Session, verb, wait_for_start
 from farmd.findings.catalogue.health import DOCTOR_FAILED
 
@@ -46,7 +46,7 @@ def doctor(
     alone = reader.without_farm(config)
     server = alone or reader.load(config).server
     if flood_test:
-        note(f"testing for {seconds:g} s; run the same on another node now")
+        print_note(f"testing for {seconds:g} s; run the same on another node now")
         findings = list(examine.flooding(reader.load(config), seconds))
     else:
         wait_for_start(server.api_socket)
@@ -56,13 +56,13 @@ def doctor(
             findings += examine.of_cluster(server, has_failed=worst(findings) is Level.FAIL)
     level = worst(findings)
     report = {"level": level, "findings": [asdict(finding) for finding in findings]}
-    session.emit("DoctorReport", report, render(findings, session.style), node=server.name)
+    session.emit("DoctorReport", report, render_diagnoses(findings, session.style), node=server.name)
     if level is Level.FAIL:
         failed = sum(finding.level is Level.FAIL for finding in findings)
         raise DOCTOR_FAILED.error(me=server.name, checks=counted(failed, "check"))
 
 
-def render(findings: list[Diagnosis], style: Style) -> str:
+def render_diagnoses(findings: list[Diagnosis], style: Style) -> str:
     """Format the doctor's `findings` in the given order, each fix on its own line, and a count by level at the end."""
     width = max((len(finding.check) for finding in findings), default=0)
     lines = []

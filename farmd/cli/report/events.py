@@ -10,8 +10,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
-from farmd.cli.output import age, local_clock, note, say, say_json, table
-from farmd.cli.session import Session, amended, verb
+from farmd.cli.output import age, local_clock, print_note, say, say_json, table
+from farmd.cli.session import Session, verb, with_json_data
 from farmd.operations.progress import is_restarting, retry
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ def events(
     fetched = _PAGE if name or (follow and after is not None) else count
     answer = client.events(-fetched if after is None else after, fetched)
     page: Sequence[EventData] = answer.data["events"]
-    shown = _about(name, page)
+    shown = _events_about(name, page)
     if since is not None:
         start = datetime.fromisoformat(answer.generated_at).timestamp() - since
         shown = [event for event in shown if datetime.fromisoformat(event["at"]).timestamp() >= start]
@@ -70,40 +70,42 @@ def events(
         shown = shown[-count:]
     if follow:
         while True:
-            _print(session, shown)
+            _print_events(session, shown)
             after = page[-1]["id"] if page else after or 0
-            page = _next(client, after)
-            shown = _about(name, page)
+            page = _wait_for_events(client, after)
+            shown = _events_about(name, page)
     shown, now = shown[:count], answer.generated_at
-    rows = [(str(event["id"]), f"{age(event['at'], now)} ago", event["type"], _text(event)) for event in shown]
-    session.show(amended(answer, events=shown), table(("ID", "WHEN", "TYPE", "TEXT"), rows, right=("ID",)))
+    rows = [(str(event["id"]), f"{age(event['at'], now)} ago", event["type"], _event_text(event)) for event in shown]
+    session.print_answer(
+        with_json_data(answer, events=shown), table(("ID", "WHEN", "TYPE", "TEXT"), rows, right=("ID",))
+    )
 
 
-def _about(name: str | None, page: Sequence[EventData]) -> list[EventData]:
+def _events_about(name: str | None, page: Sequence[EventData]) -> list[EventData]:
     """Return the events in `page` that concern the module, mirror, group or node `name`; all if `name` is None."""
     return [event for event in page if name is None or name in map(event["data"].get, _SUBJECT_KEYS)]
 
 
-def _next(client: Client, after: int) -> Sequence[EventData]:
+def _wait_for_events(client: Client, after: int) -> Sequence[EventData]:
     """Long-poll for the events after the id `after`; empty if none comes. If farmd restarts, say so and retry."""
     ask = partial(client.events, after, _PAGE, _LONG_POLL_S)
     try:
         return ask().data["events"]
     except (DaemonUnreachable, TimedOut) as error:
-        note(f"farmctl: {error.cause}; waiting for it")
+        print_note(f"farmctl: {error.cause}; waiting for it")
     return retry(ask, math.inf, is_restarting, _RETRY_S).data["events"]
 
 
-def _print(session: Session, page: Sequence[EventData]) -> None:
+def _print_events(session: Session, page: Sequence[EventData]) -> None:
     """Print each event in `page` on one line, as text or as JSON."""
     for event in page:
         if session.json:
             say_json(event, stream=True)
         else:
-            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_text(event)}")
+            say(f"{event['id']:>6}  {local_clock(event['at'])}  {event['type']:<20}  {_event_text(event)}")
 
 
-def _text(event: EventData) -> str:
+def _event_text(event: EventData) -> str:
     """Return the text of `event`, with the name of whoever caused it, if known."""
     by = event["data"].get("by")
     return f"{event['text']} (by {by})" if by else event["text"]

@@ -92,7 +92,7 @@ def explain(
         identification,
     )
     data = answer.data
-    session.show(answer, render(data, answer.node, session.style))
+    session.print_answer(answer, render_explanation(data, answer.node, session.style))
     if data["proof"] is not None and not data["proof"]["agrees"]:
         raise FILTER_DISAGREES.error(node=data["proof"]["node"])
 
@@ -130,44 +130,52 @@ def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str |
     return endpoint, name or None
 
 
-def render(data: Explanation, node: str, style: Style) -> str:
+def render_explanation(data: Explanation, node: str, style: Style) -> str:
     """Format farmd's explanation of which node serves a client as text. `node` is the node that answered."""
     client = Endpoint(data["client"], data["port"])
     owner = style(data["owner"], "bold") if data["owner"] else "no node"
     ignored = "  (the port does not count)" if data["affinity"] == Affinity.CLIENT_IP else ""
     lines = [f"client {client} -> {owner}"]
-    lines += _refusals(data, node, style)
+    lines += _refusal_lines(data, node, style)
     packet = data.get("packet", PacketKind.OPENING)
     if packet != PacketKind.OPENING:
-        lines.append(_line("packet", packet))
+        lines.append(_labelled_line("packet", packet))
     if data["rule"] is not None and packet == PacketKind.ECHO:
-        lines.append(_line("rule", f"{data['rule']}  {data['vip']} is floating, so it takes all protocols"))
+        lines.append(_labelled_line("rule", f"{data['rule']}  {data['vip']} is floating, so it takes all protocols"))
     elif data["rule"] is not None:
         service = at_port(data["vip"] or "any VIP", data.get("ports") or data["vport"])
-        lines.append(_line("rule", f"{data['rule']}  {service}/{data['protocol']}, affinity {data['affinity']}"))
+        lines.append(
+            _labelled_line("rule", f"{data['rule']}  {service}/{data['protocol']}, affinity {data['affinity']}")
+        )
     elif packet != PacketKind.LOST_FRAGMENT:
-        lines.append(_line("rule", f"none: this packet goes by the affinity of {data['vip']}, {data['affinity']}"))
+        lines.append(
+            _labelled_line("rule", f"none: this packet goes by the affinity of {data['vip']}, {data['affinity']}")
+        )
     lines += [
-        _line("key", f"{data['key']}{ignored}"),
-        _line("hash", f"siphash-1-3 = {data['hash']} -> bucket {data['bucket']} of {BUCKETS}, group {data['group']}"),
-        _line("owner", data["owner"] or "none"),
-        _line("why", data["why"]),
-        _line(node, _bitmaps(data["planes"])),
+        _labelled_line("key", f"{data['key']}{ignored}"),
+        _labelled_line(
+            "hash", f"siphash-1-3 = {data['hash']} -> bucket {data['bucket']} of {BUCKETS}, group {data['group']}"
+        ),
+        _labelled_line("owner", data["owner"] or "none"),
+        _labelled_line("why", data["why"]),
+        _labelled_line(node, _describe_bucket(data["planes"])),
     ]
     proof = data["proof"]
     if proof is None:
-        lines.append(_line("proof", "none: no filter is loaded on this node"))
+        lines.append(_labelled_line("proof", "none: no filter is loaded on this node"))
     else:
         agreed = (
             style("as the nodes agreed", "green") if proof["agrees"] else style("NOT what the nodes agreed on", "red")
         )
         reason = f" ({proof['reason']})" if proof["reason"] else ""
         reason += f", on to {proof['sent_to']}" if proof["sent_to"] else ""
-        lines.append(_line("proof", f"the filter on {proof['node']} says {proof['verdict']}{reason}: {agreed}"))
+        lines.append(
+            _labelled_line("proof", f"the filter on {proof['node']} says {proof['verdict']}{reason}: {agreed}")
+        )
     return "\n".join(lines)
 
 
-def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
+def _refusal_lines(data: Explanation, node: str, style: Style) -> Iterator[str]:
     """Yield the lines of an explanation that tell which blocks, allowances and connection limits
     apply to the client.
     """
@@ -175,12 +183,16 @@ def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
     for hold in data.get("holds", [block] if block else []):
         entry = hold["networks"][0]
         if hold.get("source") == SourceKind.ALLOWED:
-            yield _line("allowed", f"{block_text(hold)}; `farmctl block --allow --remove {entry}` ends that")
+            yield _labelled_line("allowed", f"{block_text(hold)}; `farmctl block --allow --remove {entry}` ends that")
         elif block:
             ends = "ends that until the list is loaded again" if hold.get("source") == SourceKind.LIST else "ends that"
-            yield _line("refused", style(f"blocked {block_text(hold)}; `farmctl block --remove {entry}` {ends}", "red"))
+            yield _labelled_line(
+                "refused", style(f"blocked {block_text(hold)}; `farmctl block --remove {entry}` {ends}", "red")
+            )
     if block:
-        yield _line("", f"`farmctl block --allow {data['client']}` lets only this client in, whatever blocks it")
+        yield _labelled_line(
+            "", f"`farmctl block --allow {data['client']}` lets only this client in, whatever blocks it"
+        )
     if not (limits := data.get("limits")):
         return
     allowed = [f"{limits['connections']} open"] if limits["connections"] else []
@@ -189,18 +201,18 @@ def _refusals(data: Explanation, node: str, style: Style) -> Iterator[str]:
     if limits["is_exempt"] or limits["dry_run"]:
         text += "; this client is exempt" if limits["is_exempt"] else "; a dry run, which refuses none"
     elif data["proof"] and data["proof"]["reason"] == "drop-over-limit":
-        yield _line("refused", style(f"it has reached a limit on {node}, so its new connections wait", "red"))
+        yield _labelled_line("refused", style(f"it has reached a limit on {node}, so its new connections wait", "red"))
     elif data["owner"] not in (None, node):
         text += f"; add `--node {data['owner']}` to see whether it has reached them"
-    yield _line("limits", text)
+    yield _labelled_line("limits", text)
 
 
-def _line(name: str, text: str) -> str:
+def _labelled_line(name: str, text: str) -> str:
     """Return an indented line with the label `name` in a fixed-width column, followed by `text`."""
     return f"  {name:<8}  {text}"
 
 
-def _bitmaps(bitmaps: PlanesData) -> str:
+def _describe_bucket(bitmaps: PlanesData) -> str:
     """Describe whether the node's filter has the client's bucket marked as own, held or fresh."""
     marks = [text for name, text in _BITMAPS if bitmaps[name]]  # type: ignore[literal-required]
     return f"bucket is {' and '.join(marks)}" if marks else "bucket is neither owned nor held"

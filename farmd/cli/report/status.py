@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 from farmd.base.errors import DaemonUnreachable, FarmError, NotFound, Refused, TimedOut
 from farmd.base.phrases import duration
 from farmd.cli.module_text import checks_table, modules_table
-from farmd.cli.output import age, note, say, table, warn
+from farmd.cli.output import age, print_note, say, table, warn
 from farmd.cli.report.status_text import StatusText
-from farmd.cli.session import Session, amended, names_in, verb
+from farmd.cli.session import Session, names_in, verb, with_json_data
 from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY
 from farmd.operations.module_condition import fault_of
@@ -65,22 +65,22 @@ def status(
         name = name.rstrip("/")
     while watch is not None:
         try:
-            text = _ask(session)
+            text = _fetch_status(session)
             if not session.json:
                 say(_CLEAR_SCREEN if session.style.colour else "")
-            _print(session, replace(text, verbose=verbose, name=name), stream=True)
+            _print_status(session, replace(text, verbose=verbose, name=name), stream=True)
         except (DaemonUnreachable, TimedOut) as error:
             # A daemon that restarts is a thing to watch, not a reason to stop watching.
             if isinstance(error, DaemonUnreachable):
                 _print_what_runs(session)
-            note(f"farmctl: {error}")
+            print_note(f"farmctl: {error}")
         time.sleep(watch)
     try:
-        text = session.follow(_wait_until_healthy(session, wait_duration)) if wait else _ask(session)
+        text = session.follow(_wait_until_healthy(session, wait_duration)) if wait else _fetch_status(session)
     except DaemonUnreachable:
         _print_what_runs(session)
         raise
-    details = _print(session, replace(text, verbose=verbose, name=name))
+    details = _print_status(session, replace(text, verbose=verbose, name=name))
     if check and "mirror" in details:
         from farmd.cli.mirror.commands import require_ready
 
@@ -106,17 +106,17 @@ def modules(session: Session, module: Annotated[str | None, typer.Argument(metav
     text = table(("MODULE", "MODE", "STATE", "", "SINCE", "CLIENTS", "TROUBLE"), rows) if rows else ""
     if module:
         text += f"\n{checks_table(answer.data, session.style)}"
-    session.show(answer, text.rstrip() or "This node has no modules. `farmctl module add` shows ready ones.")
+    session.print_answer(answer, text.rstrip() or "This node has no modules. `farmctl module add` shows ready ones.")
 
 
-def _ask(session: Session) -> StatusText:
+def _fetch_status(session: Session) -> StatusText:
     """Fetch the status of all nodes, diagnose the cluster, and return both ready for printing."""
     answer = session.client().status()
     peer_statuses = session.client().other_statuses(answer.data)
     return StatusText(answer, peer_statuses, diagnose(answer.data, peer_statuses), session.style)
 
 
-def _print(session: Session, text: StatusText, *, stream: bool = False) -> dict[str, Any]:
+def _print_status(session: Session, text: StatusText, *, stream: bool = False) -> dict[str, Any]:
     """Print the status `text`, with the details of the module or mirror that it names, if any.
 
     Returns this node's data for that name under the keys `module` and `mirror`, as far as they exist.
@@ -138,18 +138,18 @@ def _print(session: Session, text: StatusText, *, stream: bool = False) -> dict[
     elif "mirror" in details:
         blocks += _mirror_texts(session, [details["mirror"]])
     if session.json:
-        answer = amended(answer, **text.diagnosis.as_data(), **details)
-    session.show(answer, "\n\n".join(blocks), stream=stream)
+        answer = with_json_data(answer, **text.diagnosis.as_data(), **details)
+    session.print_answer(answer, "\n\n".join(blocks), stream=stream)
     return details
 
 
 def _mirror_texts(session: Session, mirrors: Sequence[Any]) -> list[str]:
     """Return the detailed status text of each of `mirrors`, and print their warnings to stderr unless --json is set."""
-    from farmd.cli.mirror.render import summary, warnings_of
+    from farmd.cli.mirror.render import mirror_summary, warnings_of
 
     if not session.json:
         warn([warning for mirror in mirrors for warning in warnings_of(mirror)])
-    return [summary(mirror) for mirror in mirrors]
+    return [mirror_summary(mirror) for mirror in mirrors]
 
 
 def _print_what_runs(session: Session) -> None:
@@ -177,7 +177,7 @@ def _wait_until_healthy(session: Session, wait_s: float) -> Steps[StatusText]:
         """Fetch the status, yield progress if its summary has changed, and return whether the cluster is healthy."""
         nonlocal last, shown
         try:
-            last = _ask(session)
+            last = _fetch_status(session)
             text = last.diagnosis.summary
         except (DaemonUnreachable, TimedOut) as error:
             last, text = error, f"farmd does not answer yet ({error.cause})"

@@ -45,16 +45,16 @@ class StatusText:
     def __str__(self) -> str:
         status = self.answer.data
         unasked = sorted(f"?  {why}" for why in self.said.values() if isinstance(why, str))
-        blocks = [self._headline(), "\n".join(self._problems()), "\n".join(unasked)]
+        blocks = [self._headline(), "\n".join(self._problem_lines()), "\n".join(unasked)]
         # A node that was removed hears nobody, but the others have not failed.
         is_member = status["farm"] and not any(problem.get("explains_all") for problem in status["problems"])
         if is_member:
-            blocks += [self._services(), self._nodes()]
-        blocks += [self._modules(is_detailed=self._is_detailed or not is_member), self._mirrors()]
+            blocks += [self._services_table(), self._nodes_table()]
+        blocks += [self._modules_table(is_detailed=self._is_detailed or not is_member), self._mirrors_table()]
         if is_member and self._is_detailed:
-            blocks += [self._shared_paths(), self._shares(), self._rules(), self._facts()]
+            blocks += [self._paths_table(), self._shares_table(), self._rules_table(), self._node_details()]
         if is_member:
-            blocks.append("\n".join([*self._share_notes(), *self._drills(), *self._last_story()]))
+            blocks.append("\n".join([*self._share_notes(), *self._drill_lines(), *self._last_story_line()]))
         return "\n\n".join(filter(None, blocks))
 
     @property
@@ -94,7 +94,7 @@ class StatusText:
             return f"{node}, with mirrors but in no cluster: {health}"
         return f"{node} is in no cluster"
 
-    def _problems(self) -> Iterator[str]:
+    def _problem_lines(self) -> Iterator[str]:
         """Yield the lines of each cause with its consequences beneath it, errors first.
 
         Causes with the same remedy stand together, above that remedy.
@@ -116,7 +116,7 @@ class StatusText:
         if code := next((cause["code"] for cause, _ in causes if cause.get("runbook")), ""):
             yield f"   More: farmctl help {code}"
 
-    def _services(self) -> str:
+    def _services_table(self) -> str:
         """Return the table of services with their verdicts, and with traffic columns if any service has traffic."""
         services = [row for row in self.diagnosis.rows if self._is_wanted(row.name)]
         has_traffic = any(row.traffic and row.traffic.bytes_per_second for row in services)
@@ -130,7 +130,7 @@ class StatusText:
             rows.append((service.name, service.state, some_of(list(vips), 2), *figures, service.code))
         return self._table(("SERVICE", "VERDICT", "VIP", *(_FIGURES[:4] if has_traffic else ()), "CAUSE"), rows)
 
-    def _nodes(self) -> str:
+    def _nodes_table(self) -> str:
         """Return the table of nodes, with each node's state and its part in each service."""
         parts: dict[str, list[str]] = {}
         for service in self.diagnosis.rows:
@@ -166,7 +166,7 @@ class StatusText:
                 by_module_and_node.setdefault((name, node), _why_unknown(others[node], self.said.get(node)))
         return [(*place, by_module_and_node[place]) for place in sorted(by_module_and_node) if self._is_wanted(*place)]
 
-    def _modules(self, *, is_detailed: bool) -> str:
+    def _modules_table(self, *, is_detailed: bool) -> str:
         """Return the table of modules. Unless `is_detailed`, it has only those that are not ready or faulty on some
         node.
         """
@@ -177,7 +177,7 @@ class StatusText:
         shown = [module for module in placed if is_detailed or module[0] in troubled]
         return modules_table(shown, self.answer.generated_at, self.style, with_steps=False)
 
-    def _mirrors(self) -> str:
+    def _mirrors_table(self) -> str:
         """Return the table of this node's mirrors that belong to no module; "" in the detailed view, which has more."""
         status = self.answer.data
         standalone = [mirror for mirror in status.get("mirrors", ()) if mirror["name"] not in status.get("pairs", ())]
@@ -186,14 +186,14 @@ class StatusText:
         ]
         return "" if self._is_detailed else self._table(("MIRROR", "ROLE", "DIRECTORY", "WHY"), rows)
 
-    def _shared_paths(self) -> str:
+    def _paths_table(self) -> str:
         """Return the table of each node's version and state of the shared paths."""
         statuses = self.diagnosis.statuses
         paths = [(node, path) for node in statuses for sync in statuses[node].get("sync", ()) for path in sync["paths"]]
         websites = [name for name, _, _ in self._placed_modules() if name not in self.answer.data.get("pairs", ())]
         return shared_paths_table(paths, self.style, lambda node, path: self._is_wanted(node, path, *websites))
 
-    def _shares(self) -> str:
+    def _shares_table(self) -> str:
         """Return the table of each node's weight and share in the groups that have a rule.
 
         The share stays empty for a silent node, and for all if the view has no valid lease.
@@ -209,7 +209,7 @@ class StatusText:
                     rows.append((part["group"], member["name"], str(part["weight"]), share))
         return self._table(("GROUP", "NODE", "WEIGHT", "SHARE"), sorted(rows))
 
-    def _rules(self) -> str:
+    def _rules_table(self) -> str:
         """Return the table of rules with their VIPs, ports, affinities and groups."""
         rows = [
             (rule["name"], rule["vip"], f"{rule['ports']}/{rule['protocol']}", rule["affinity"], rule["group"])
@@ -218,7 +218,7 @@ class StatusText:
         ]
         return self._table(("RULE", "VIP", "PORT", "AFFINITY", "GROUP"), rows)
 
-    def _facts(self) -> str:
+    def _node_details(self) -> str:
         """Return the lines about view, lease and filter of the named node, or else of the answering node.
 
         Returns "" if the name is no node, or that node gave no status.
@@ -226,7 +226,7 @@ class StatusText:
         status = self.answer.data if self._is_wanted(self.answer.node) else self.said.get(self.name or "", "")
         if isinstance(status, str):
             return ""
-        return "\n".join(f"  {name:<9} {text}" for name, text in facts(status, self.answer.generated_at) if text)
+        return "\n".join(f"  {name:<9} {text}" for name, text in node_facts(status, self.answer.generated_at) if text)
 
     def _share_notes(self) -> Iterator[str]:
         """Yield a line for each node that still serves moved clients, and for each weight that farmd has lowered."""
@@ -241,7 +241,7 @@ class StatusText:
                 percent = round(100 * limit["weight"] / max(limit["ceiling"], 1)) if serves else 0
                 yield f"{node} takes {percent} % of its weight in {limit['group']}: {printable(limit['reason'])}"
 
-    def _drills(self) -> Iterator[str]:
+    def _drill_lines(self) -> Iterator[str]:
         """Yield lines with the age of each module's last good drill and backup.
 
         The detailed view adds the results that are not among the problems.
@@ -261,7 +261,7 @@ class StatusText:
         modules = [module for _, _, module in placed if not isinstance(module, str)]
         yield from filter(None, dict.fromkeys(backup_summary(module, self._ago) for module in modules))
 
-    def _last_story(self) -> Iterator[str]:
+    def _last_story_line(self) -> Iterator[str]:
         """Yield one line about the latest failover that concerns the shown names, if there was any."""
         stories = [
             story for story in self.answer.data.get("stories", ()) if self._is_wanted(story["about"], *story["nodes"])
@@ -285,7 +285,7 @@ def _with_code(problem: ProblemData) -> str:
     return f"{problem['text']} [{problem['code']}]" if problem.get("code") else problem["text"]
 
 
-def facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
+def node_facts(status: FarmStatus, now: str) -> Iterator[tuple[str, str]]:
     """Yield (label, text) pairs about one node's internals: its view, lease, voters, filter and open conditions."""
     view, lease, members = status["view"], status["lease"], status["members"]
     if view is None:

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from farmd.cli.files import write_new
-from farmd.cli.output import note
+from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 
 _ANSWER_S = 90.0
@@ -30,10 +30,10 @@ def support(
     The file has status, events, logs and network settings of all nodes. It has no keys and no passwords, but it
     names nodes and clients. farmctl sends it nowhere.
     """
-    note("asking all nodes; this takes some seconds")
+    print_note("asking all nodes; this takes some seconds")
     archive = replace(session, timeout_s=_ANSWER_S).client().support().data
     for silent in archive["silent"]:
-        note(f"farmctl: {silent}")
+        print_note(f"farmctl: {silent}")
     path = file or Path(archive["name"])
     write_new(path, b64decode(archive["file"]))
     text = f"{path} is written. Read it before you give it away: it names nodes and clients."

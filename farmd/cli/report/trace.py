@@ -18,7 +18,7 @@ import typer
 from farmd.base.errors import error_from
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.cli.options import ConfigOption
-from farmd.cli.output import Style, local_clock, note, say, say_json
+from farmd.cli.output import Style, local_clock, print_note, say, say_json
 from farmd.cli.report.explain import Endpoint
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import TRACER_FAILED
@@ -65,7 +65,7 @@ def trace(
     from farmd.config.farm import reader
 
     arguments = ["--config", str(config), "--rate", str(rate), "--seconds", str(seconds)]
-    arguments += _checked(client, vip, verdict or [])
+    arguments += _filter_arguments(client, vip, verdict or [])
     reader.load(config)  # Report errors in the file as `check-config` does.
     arguments += [] if limit is None else ["--limit", str(limit)]
     arguments += [] if pcap is None else ["--pcap", str(pcap.absolute())]
@@ -77,10 +77,10 @@ def trace(
             if session.json:
                 say_json(event, stream=True)
             else:
-                _show(event, session.style)
+                _print_trace_event(event, session.style)
 
 
-def _checked(client: str | None, vip: str | None, verdicts: list[str]) -> list[str]:
+def _filter_arguments(client: str | None, vip: str | None, verdicts: list[str]) -> list[str]:
     """Validate --client, --vip and --verdict, and return them as arguments for the tracer. Raises BadRequest."""
     checked = []
     try:
@@ -129,21 +129,21 @@ def _print_stderr(complaints: IO[str]) -> None:
     """Print the last lines of `complaints`, the file that holds the tracer's stderr."""
     complaints.seek(0)
     for line in complaints.read().splitlines()[-_LAST_LINES:]:
-        note(line)
+        print_note(line)
 
 
-def _show(event: dict[str, Any], style: Style) -> None:
+def _print_trace_event(event: dict[str, Any], style: Style) -> None:
     """Print one event of the tracer: packets to stdout, the start and the summary to stderr."""
     if event["type"] == "start":
         for attachment in event["interfaces"]:
-            note(f"tracing {event['node']}: {attachment['interface']}, {attachment['mode']} mode")
+            print_note(f"tracing {event['node']}: {attachment['interface']}, {attachment['mode']} mode")
     elif event["type"] == "summary":
-        note(_summary(event))
+        print_note(_trace_summary(event))
     else:
-        say(_line(event, style))
+        say(_packet_line(event, style))
 
 
-def _line(event: dict[str, Any], style: Style) -> str:
+def _packet_line(event: dict[str, Any], style: Style) -> str:
     """Format a traced packet or connection event as one line: time, endpoints, verdict, reason, rule and bucket."""
     place = f"bucket {event['bucket']} of {event['owner'] or 'no node'}" if event["bucket"] is not None else ""
     label = event["type"] if event["type"] != "verdict" else event["verdict"]
@@ -151,7 +151,7 @@ def _line(event: dict[str, Any], style: Style) -> str:
         event["detail"] if event["type"] != "verdict" else event["reason"] or "reason unknown: buckets moved meanwhile"
     )
     words = (
-        _clock(event["at"]),
+        _time_with_ms(event["at"]),
         f"{Endpoint(event['client'], event['port'])} > {Endpoint(event['vip'], event['vport'])}",
         f"{event['protocol']} {event['flags']}".strip(),
         style(label, _COLOURS.get(label, "red")),
@@ -162,12 +162,12 @@ def _line(event: dict[str, Any], style: Style) -> str:
     return "  ".join(word for word in words if word)
 
 
-def _clock(at: str) -> str:
+def _time_with_ms(at: str) -> str:
     """Format `at` (RFC 3339) as the local time of day with milliseconds."""
     return f"{local_clock(at)}.{at.partition('.')[2][:3]}"
 
 
-def _summary(event: dict[str, Any]) -> str:
+def _trace_summary(event: dict[str, Any]) -> str:
     """Format the tracer's last event: the numbers of shown and suppressed events, and the filter's packet counts."""
     suppressed = sum(event["suppressed"].values())
     lines = [f"{event['events']} events" + (f"; {suppressed} more were not shown: raise --rate" if suppressed else "")]

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 from farmd.base.errors import NotFound, Refused
 from farmd.base.phrases import listed
 from farmd.cli.output import age, local_clock, table
-from farmd.cli.session import Session, amended, names_in, verb
+from farmd.cli.session import Session, names_in, verb, with_json_data
 
 if TYPE_CHECKING:
     import typer
@@ -45,12 +45,12 @@ def why(
     if name not in (None, "last"):
         with suppress(NotFound, Refused):  # It is no module of this node.
             module = client.module(name)
-            session.show(module, "\n\n".join(filter(None, (listing, _decided(module.data)))) or _NOTHING)
+            session.print_answer(module, "\n\n".join(filter(None, (listing, _decisions_text(module.data)))) or _NOTHING)
             return
     if name == "last" and stories:
         _print_story(session, stories[-1]["id"])
     elif name in (None, "last") or stories or name in names_in(client.status().data):
-        session.show(amended(answer, stories=stories), listing or _NOTHING)
+        session.print_answer(with_json_data(answer, stories=stories), listing or _NOTHING)
     else:
         _print_story(session, name)
 
@@ -70,16 +70,16 @@ def story(session: Session, which: Annotated[str | None, typer.Argument(metavar=
 def decisions(session: Session, module: str) -> None:
     """Show why farmd stopped, restarted or moved a module on this node."""
     answer = session.client().module(module)
-    session.show(answer, _decided(answer.data) or _NOTHING)
+    session.print_answer(answer, _decisions_text(answer.data) or _NOTHING)
 
 
 @verb(any_node=True)
 def notify(session: Session) -> None:
     """Send a test message to the recipients of [notify] in farm.toml."""
-    session.show(session.client().test_story())
+    session.print_answer(session.client().test_story())
 
 
-def _decided(module: ModuleData) -> str:
+def _decisions_text(module: ModuleData) -> str:
     """Format farmd's decisions about a module on one node, newest last, and what the module waits for now."""
     lines = []
     for decision in module["decisions"]:
@@ -97,10 +97,10 @@ def _decided(module: ModuleData) -> str:
 def _print_story(session: Session, story_id: str) -> None:
     """Fetch the failover story `story_id`, and print it with its timeline."""
     answer = session.client().story(story_id)
-    session.show(answer, render(answer.data))
+    session.print_answer(answer, render_story(answer.data))
 
 
-def render(told: StoryData) -> str:
+def render_story(told: StoryData) -> str:
     """Format the story of a failover as text: its summary sentence, then the timeline and where the time went."""
     lines = [told["text"], "", f"{told['at']}, times in milliseconds from there"]
     rows = [(str(row["at_ms"]), row["who"], row["what"]) for row in told["rows"]]

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 
 from farmd.base.errors import FarmError
-from farmd.cli.output import envelope, note, say, say_json
+from farmd.cli.output import envelope, print_note, say, say_json
 from farmd.cli.session import Session, verb
 
 
@@ -44,7 +44,7 @@ def top(
 
     from farmd.cli.top.live import LiveTop
     from farmd.cli.top.polling import TopPoller, TopReading
-    from farmd.cli.top.screen import as_text, report
+    from farmd.cli.top.screen import as_text, report_lines
 
     poller = TopPoller(session.client())
     first = poller.poll(with_clients=clients)
@@ -60,7 +60,7 @@ def top(
             say_json(envelope("Top", reading.as_data(), node=reading.seen.asked), stream=bool(pause_s))
             return
         with console.capture() as captured:
-            console.print(as_text(report(reading, console.width), is_ascii=console.options.ascii_only))
+            console.print(as_text(report_lines(reading, console.width), is_ascii=console.options.ascii_only))
         say("\n".join(line.rstrip() for line in captured.get().splitlines()) + "\n" * bool(pause_s))
 
     print_reading(first)
@@ -69,4 +69,4 @@ def top(
         try:
             print_reading(poller.poll(with_clients=clients))
         except FarmError as error:
-            note(f"farmctl: {error}")
+            print_note(f"farmctl: {error}")

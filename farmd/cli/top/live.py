@@ -19,7 +19,7 @@ from rich.control import Control
 
 from farmd.base.errors import FarmError
 from farmd.cli.top.polling import TopPoller, TopReading
-from farmd.cli.top.screen import TopChoices, as_text, screen
+from farmd.cli.top.screen import TopChoices, as_text, screen_lines
 
 _KEY = re.compile(r"\x1b[\[O][0-9;]*.|.", re.DOTALL)
 _SCROLLS = {"k": -1, "\x1b[A": -1, "\x1bOA": -1, "j": 1, "\x1b[B": 1, "\x1bOB": 1, "\x1b[5~": -10, "\x1b[6~": 10}
@@ -42,14 +42,16 @@ class LiveTop:
     def run(self) -> None:
         """Draw the screen and handle keys until the user presses `q`, then restore the terminal."""
         signal.signal(signal.SIGTERM, signal.default_int_handler)
-        Thread(target=self._poll, daemon=True).start()
+        Thread(target=self._poll_forever, daemon=True).start()
         size = None
-        with _single_keys() as keyboard, self._console.screen() as terminal:
+        with _cbreak_stdin() as keyboard, self._console.screen() as terminal:
             while True:
                 if self._is_outdated or size != self._console.size:
                     self._is_outdated = False
                     size = self._console.size
-                    lines = screen(self._reading, self._choices, size.width, size.height, self._why_old())
+                    lines = screen_lines(
+                        self._reading, self._choices, size.width, size.height, self._staleness_warning()
+                    )
                     self._console.control(Control.home())
                     terminal.update(as_text(lines, is_ascii=self._console.options.ascii_only))
                 if select.select([keyboard], [], [], _LOOK_S)[0]:
@@ -57,15 +59,15 @@ class LiveTop:
                     if {"q", "Q"}.intersection(keys):
                         return
                     for key in keys:
-                        self._press(key)
+                        self._handle_key(key)
 
-    def _why_old(self) -> str:
+    def _staleness_warning(self) -> str:
         """Return a warning if the last poll has failed, else "". Re-raise a failure that is no FarmError."""
         if (failure := self._failure) is not None and not isinstance(failure, FarmError):
             raise failure
         return f"The figures are old. {failure}" if failure else ""
 
-    def _press(self, key: str) -> None:
+    def _handle_key(self, key: str) -> None:
         """Apply a pressed `key` to the user's display choices, and mark the screen for redrawing."""
         choices = self._choices
         choices.scroll += _SCROLLS.get(key, 0)
@@ -82,7 +84,7 @@ class LiveTop:
                 choices.scroll = 0
         self._is_outdated = True
 
-    def _poll(self) -> None:
+    def _poll_forever(self) -> None:
         """Fetch a new reading at each interval, or sooner on request. Runs in a background thread."""
         while True:
             self._poll_now.wait(self._every_s)
@@ -96,7 +98,7 @@ class LiveTop:
 
 
 @contextmanager
-def _single_keys() -> Iterator[int]:
+def _cbreak_stdin() -> Iterator[int]:
     """Put stdin into cbreak mode, so that each key arrives at once and without echo. Yields its file descriptor."""
     keyboard = sys.stdin.fileno()
     before = termios.tcgetattr(keyboard)

@@ -110,7 +110,7 @@ class TopPoller:
                 ]
                 self._events[node] = [*known_events, *news][-_KEPT_EVENTS:]
                 if is_due and measures:
-                    self._history.note(node, client.traffic_history(GRAPH_POINTS * STEPS_S[0]).data, now_s)
+                    self._history.update(node, client.traffic_history(GRAPH_POINTS * STEPS_S[0]).data, now_s)
             if with_clients and measures:
                 try:
                     samples[node] = client.busiest_clients().data["clients"]
@@ -121,10 +121,10 @@ class TopPoller:
         for _, outcome in [in_thread(partial(poll_node, node)) for node in statuses]:
             outcome.result()
         seen = Seen(local_status.node, local_status.generated_at, local_status.data, others, dict(self._events))
-        return TopReading(seen, self._history, sorted(gaps), _busiest(samples) if with_clients else None)
+        return TopReading(seen, self._history, sorted(gaps), _merge_busy_clients(samples) if with_clients else None)
 
 
-def _busiest(samples: Mapping[str, Iterable[BusyClientData]]) -> list[BusyClient]:
+def _merge_busy_clients(samples: Mapping[str, Iterable[BusyClientData]]) -> list[BusyClient]:
     """Sum the nodes' `samples` by client and service, and sort them: most waiting requests first, then most packets."""
     by_client: dict[tuple[str, str], dict[str, BusyClientData]] = {}
     for node, clients in samples.items():

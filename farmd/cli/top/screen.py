@@ -43,17 +43,17 @@ class TopChoices:
     """Whether the last drawn screen left nodes out."""
 
 
-def report(reading: TopReading, width: int) -> list[Text]:
+def report_lines(reading: TopReading, width: int) -> list[Text]:
     """Return the lines of the whole `reading` without a height limit, for output that is not the live screen."""
-    services = _ordered(reading)
+    services = _services_by_urgency(reading)
     table = TopTable(services, reading.history, width, 0)
     rows = [line for service in services for line in table.lines(service, service.nodes)]
-    top = [_headline(reading, width), *_problems(reading, width), Text(), _bar(table.head(), width)]
-    below = _events(reading, width) if reading.clients is None else _clients(reading, width)
-    return [*top, *rows, *_remarks(reading), Text(), *below]
+    top = [_headline(reading, width), *_problem_lines(reading, width), Text(), _header_bar(table.head(), width)]
+    below = _event_lines(reading, width) if reading.clients is None else _client_lines(reading, width)
+    return [*top, *rows, *_no_traffic_remarks(reading), Text(), *below]
 
 
-def screen(reading: TopReading, choices: TopChoices, width: int, height: int, failure: str = "") -> list[Text]:
+def screen_lines(reading: TopReading, choices: TopChoices, width: int, height: int, failure: str = "") -> list[Text]:
     """Lay `reading` out as the `height` lines of the live screen. `failure` says why `reading` is out of date.
 
     Also updates `choices`: it keeps `scroll` within the rows, and sets `is_folded`.
@@ -62,20 +62,20 @@ def screen(reading: TopReading, choices: TopChoices, width: int, height: int, fa
     header_height = len(top)
     below = []
     if choices.shows_problems:
-        rows = _problems(reading, width) or [Text("Nothing is wrong.")]
+        rows = _problem_lines(reading, width) or [Text("Nothing is wrong.")]
         room = height - len(top) - 1
     else:
-        services = _ordered(reading)
+        services = _services_by_urgency(reading)
         table = TopTable(services, reading.history, width, choices.graph)
         most = max(3, height // 4)
-        top += [*[*_brief_problems(reading, width, most), Text()][:most], _bar(table.head(), width)]
-        below = _clients(reading, width) if choices.shows_clients else _events(reading, width)
+        top += [*[*_brief_problems(reading, width, most), Text()][:most], _header_bar(table.head(), width)]
+        below = _client_lines(reading, width) if choices.shows_clients else _event_lines(reading, width)
         room = max(1, height - len(top) - 1 - min(len(below), height // (3 if choices.shows_clients else 8)))
-        nodes = _unfolded(services, choices, room)
+        nodes = _visible_nodes(services, choices, room)
         choices.is_folded = any(len(nodes[service.name]) < len(service.nodes) for service in services)
         rows = [
             *(line for service in services for line in table.lines(service, nodes[service.name])),
-            *_remarks(reading),
+            *_no_traffic_remarks(reading),
         ]
     choices.scroll = max(0, min(choices.scroll, len(rows) - room))
     place = f"{choices.scroll + 1}-{choices.scroll + room} of {len(rows)}" if len(rows) > room else ""
@@ -83,7 +83,7 @@ def screen(reading: TopReading, choices: TopChoices, width: int, height: int, fa
     if failure:
         lines[header_height:] = (Text(line.plain, "dim") for line in lines[header_height:])
     keys = Text("  ").join(Text.assemble((key, "bold cyan"), (f" {action}", "dim")) for key, action in _KEYS.items())
-    return [*lines, _spread(keys, Text(place, "yellow"), width)]
+    return [*lines, _justify(keys, Text(place, "yellow"), width)]
 
 
 def as_text(lines: Sequence[Text], *, is_ascii: bool = False) -> Text:
@@ -101,11 +101,11 @@ def _headline(reading: TopReading, width: int, *, is_old: bool = False) -> Text:
     word, colour = ("NO ANSWER", "red") if is_old else badge
     states = [f"{len(names)} {state}" for state in ServiceState if (names := seen.health.named(state))]
     facts = "" if is_old else f"  {len(seen.living)}/{len(seen.nodes)} nodes  {', '.join(states)}"
-    left = Text.assemble((f" {word} ", f"black on {colour}"), " ", (_plain(seen.farm), "bold"), facts)
-    return _spread(left, Text(f"{seen.asked} {local_clock(seen.at)}", "dim"), width)
+    left = Text.assemble((f" {word} ", f"black on {colour}"), " ", (_sanitize(seen.farm), "bold"), facts)
+    return _justify(left, Text(f"{seen.asked} {local_clock(seen.at)}", "dim"), width)
 
 
-def _ordered(reading: TopReading) -> list[ServiceRow]:
+def _services_by_urgency(reading: TopReading) -> list[ServiceRow]:
     """Return the services, those in trouble first. Traffic does not count, or rows would jump."""
 
     def urgency(service: ServiceRow) -> tuple[bool, bool, bool]:
@@ -116,7 +116,7 @@ def _ordered(reading: TopReading) -> list[ServiceRow]:
     return sorted(reading.seen.rows.values(), key=urgency, reverse=True)
 
 
-def _unfolded(services: Sequence[ServiceRow], choices: TopChoices, room: int) -> dict[str, Sequence[NodeRow]]:
+def _visible_nodes(services: Sequence[ServiceRow], choices: TopChoices, room: int) -> dict[str, Sequence[NodeRow]]:
     """Return the nodes to show for each service: those in trouble, then all nodes of as many services as fit `room`.
 
     The user's choice in `choices.shows_nodes` overrides that.
@@ -134,11 +134,11 @@ def _unfolded(services: Sequence[ServiceRow], choices: TopChoices, room: int) ->
     return shown
 
 
-def _problems(reading: TopReading, width: int) -> list[Text]:
+def _problem_lines(reading: TopReading, width: int) -> list[Text]:
     """Return the lines of all causes with their whole remedies, and of what could not be asked."""
     lines = []
     for cause in reading.seen.causes:
-        lines += [*_cause(cause, width), *_remedy(cause, width)]
+        lines += [*_cause_lines(cause, width), *_remedy_lines(cause, width)]
         if cause.problem.get("runbook"):
             lines.append(Text(f"   More: farmctl help {cause.code}", "dim"))
     return lines + [line for gap in reading.gaps for line in _wrapped(gap, "?", "bold yellow", width)]
@@ -148,12 +148,12 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
     """Return at most `room` lines: the gravest cause with its remedy, and as much of the other causes as fits."""
     causes = reading.seen.causes
     gaps = [line for gap in reading.gaps for line in _wrapped(gap, "?", "bold yellow", width, 1)]
-    lines = _cause(causes[0], width, 3) if causes else []
+    lines = _cause_lines(causes[0], width, 3) if causes else []
     for most in (3, 2, 1):
-        others = [line for cause in causes[1:] for line in _cause(cause, width, most)] + gaps
+        others = [line for cause in causes[1:] for line in _cause_lines(cause, width, most)] + gaps
         if len(lines) + len(others) < room:
             break
-    lines += _remedy(causes[0], width, 2 if len(lines) + len(others) + 2 <= room else 1) if causes else []
+    lines += _remedy_lines(causes[0], width, 2 if len(lines) + len(others) + 2 <= room else 1) if causes else []
     del lines[room - bool(others) :]
     if len(lines) + len(others) > room:
         kept = room - len(lines) - 1
@@ -161,7 +161,7 @@ def _brief_problems(reading: TopReading, width: int, room: int) -> list[Text]:
     return lines + others
 
 
-def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
+def _cause_lines(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
     """Return the description of `cause`, marked by its impact and wrapped to at most `most` lines of `width`."""
     mark, style = _MARKS[cause.impact]
     title = " on ".join(filter(None, (cause.code, some_of(cause.nodes, 3))))
@@ -172,12 +172,12 @@ def _cause(cause: ProblemCause, width: int, most: int | None = None) -> list[Tex
     return lines
 
 
-def _remedy(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
+def _remedy_lines(cause: ProblemCause, width: int, most: int | None = None) -> list[Text]:
     """Return the remedy for `cause`, dimmed and wrapped to at most `most` lines of `width`."""
     return [Text(line.plain, "dim") for line in _wrapped(cause.problem["next_step"], " →", "", width, most)]
 
 
-def _remarks(reading: TopReading) -> Iterator[Text]:
+def _no_traffic_remarks(reading: TopReading) -> Iterator[Text]:
     """Yield a remark if the table can show no traffic: there is no service, or the forwarding mode is `external`."""
     if not reading.seen.rows:
         yield Text("There is no service yet. `farmctl module add` lists ready ones.", "dim")
@@ -185,19 +185,19 @@ def _remarks(reading: TopReading) -> Iterator[Text]:
         yield Text('With delivery "external" there is no filter, so farmd measures no traffic.', "dim")
 
 
-def _events(reading: TopReading, width: int) -> list[Text]:
+def _event_lines(reading: TopReading, width: int) -> list[Text]:
     """Return a heading and one line for each of the cluster's latest events."""
     lines = [Text.assemble(("EVENTS ", "bold"), ("─" * (width - 7), "dim"))]
     for event in reading.events:
         is_today = f"{event.at:%F}" == local_clock(reading.seen.at, "%F")
         when = f"{event.at:%H:%M:%S}" if is_today else f"{event.at:%b %d}  "
         style = {"down": "red", "served": "green"}.get(event.mark, "")
-        text = _plain(f"{event.text} (by {event.by})" if event.by else event.text)
+        text = _sanitize(f"{event.text} (by {event.by})" if event.by else event.text)
         lines.append(Text.assemble((when, "dim"), " ", (text, style), (f"  {event.nodes}", "dim")))
     return lines
 
 
-def _clients(reading: TopReading, width: int) -> list[Text]:
+def _client_lines(reading: TopReading, width: int) -> list[Text]:
     """Return the table of the busiest clients, or its heading and a remark if there are none."""
     clients = (reading.clients or ())[:_MOST_CLIENTS]
     address_width = max([15, *(len(client.address) for client in clients)])
@@ -208,7 +208,7 @@ def _clients(reading: TopReading, width: int) -> list[Text]:
         numbers = "".join(f"{figure:>7}" for figure in figures)
         return Text(f"{address:<{address_width}}  {service:<{service_width}}{numbers}  {nodes}")
 
-    lines = [_bar(line("BUSIEST CLIENTS", "SERVICE", ("PKT/s", "BYTE/s", "CONN/s", "WAIT"), "NODES"), width)]
+    lines = [_header_bar(line("BUSIEST CLIENTS", "SERVICE", ("PKT/s", "BYTE/s", "CONN/s", "WAIT"), "NODES"), width)]
     for client in clients:
         figures = (client.packets_per_second, client.bytes_per_second, client.connections_per_second)
         lines.append(
@@ -226,21 +226,21 @@ def _clients(reading: TopReading, width: int) -> list[Text]:
 
 def _wrapped(text: str, mark: str, style: str, width: int, most: int | None = None) -> list[Text]:
     """Wrap `text` to at most `most` lines of `width`, indented behind `mark`, which is drawn in `style`."""
-    parts = textwrap.wrap(_plain(text), max(10, width - 3), max_lines=most, placeholder=" …", break_on_hyphens=False)
+    parts = textwrap.wrap(_sanitize(text), max(10, width - 3), max_lines=most, placeholder=" …", break_on_hyphens=False)
     return [Text.assemble(("   " if index else f"{mark:<3}", style), part) for index, part in enumerate(parts)]
 
 
-def _bar(head: Text, width: int) -> Text:
+def _header_bar(head: Text, width: int) -> Text:
     """Return the table heading `head` as a coloured bar that is `width` columns wide."""
     return Text(head.plain.ljust(width), "black on cyan")
 
 
-def _spread(left: Text, right: Text, width: int) -> Text:
+def _justify(left: Text, right: Text, width: int) -> Text:
     """Return a line of `width` with `left` and `right` at its two ends; only `left` if both do not fit."""
     gap = width - left.cell_len - right.cell_len
     return Text.assemble(left, " " * gap, right) if gap > 0 else left
 
 
-def _plain(text: str) -> str:
+def _sanitize(text: str) -> str:
     """Return untrusted `text` as a single line without control characters."""
     return " ".join(printable(text).split()).replace(" %", "%")

@@ -108,16 +108,18 @@ class TopTable:
         series = self._history.of(service.name) if service.traffic else {}
         whole = sum_of_series(series.values())
         folded = "" if len(nodes) == len(service.nodes) else counted(len(service.nodes), "node")
-        line = self._start(Text(service.name, "bold"), service.state).append(folded.rjust(_SHARES_WIDTH), "dim")
-        lines = [line + self._figures(service.traffic, "bold") + self._graph_cells(whole, [whole])]
+        line = self._name_and_state(Text(service.name, "bold"), service.state).append(
+            folded.rjust(_SHARES_WIDTH), "dim"
+        )
+        lines = [line + self._traffic_cells(service.traffic, "bold") + self._graph_cells(whole, [whole])]
         for row in nodes:
-            line = self._start(Text.assemble(("└ " if row is nodes[-1] else "├ ", "dim"), row.node), row.state)
+            line = self._name_and_state(Text.assemble(("└ " if row is nodes[-1] else "├ ", "dim"), row.node), row.state)
             line += _cell(percent_text(row.assigned_share), 6) + _cell(percent_text(row.measured_share), 5)
-            line += self._figures(row.traffic, is_slow=row.state is NodeStanding.SLOW)
+            line += self._traffic_cells(row.traffic, is_slow=row.state is NodeStanding.SLOW)
             lines.append(line + self._graph_cells(series.get(row.node, ()), list(series.values()), row.state))
         return lines
 
-    def _start(self, name: Text, state: str) -> Text:
+    def _name_and_state(self, name: Text, state: str) -> Text:
         """Return the first two cells of a row: `name`, shortened in the middle if it is too long, and the coloured
         `state`.
         """
@@ -127,7 +129,7 @@ class TopTable:
         gap = " " * (self._name_width - len(name))
         return Text.assemble(name, gap, (state.ljust(_STATE_WIDTH), _STATE_STYLES.get(state, "yellow")))
 
-    def _figures(self, rates: TrafficRates | None, style: str = "", *, is_slow: bool = False) -> Text:
+    def _traffic_cells(self, rates: TrafficRates | None, style: str = "", *, is_slow: bool = False) -> Text:
         """Return a row's cells of traffic figures. `is_slow` highlights the response times and waiting requests."""
         styles = {"ERR": "bold red"} | dict.fromkeys(("TIME", "P95", "WAIT") if is_slow else (), "bold yellow")
         cells = (

@@ -58,7 +58,7 @@ class TakePauses(EngineCall[SeenPauses], name="pauses"):
 
 
 class Pulse(EngineCall[None], name="pulse"):
-    """Show that daemon and engine are both alive. For `announced` see `BgpDeputy.hear`."""
+    """Show that daemon and engine are both alive. For `announced` see `BgpDeputy.record_renewal`."""
 
     announced: Annotated[Mapping[str, Sequence[str]] | None, SPARSE] = None
 

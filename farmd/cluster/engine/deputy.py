@@ -19,7 +19,7 @@ _GONE_S = 1.0
 
 
 class Deputy:
-    """A child process that runs `work`, from `begin` until `work` returns or `end` is called."""
+    """A child process that runs `work`, from `begin` until `work` returns or `kill_child` is called."""
 
     def __init__(self, work: Callable[[], None] | None) -> None:
         """Prepare to run `work` in a child process. With None, no child is ever started."""
@@ -33,7 +33,7 @@ class Deputy:
         with suppress(OSError):
             self._pid = os.fork()
             if not self._pid:
-                _be_child(self._work)
+                _run_in_child(self._work)
 
     @property
     def has_ended(self) -> bool:
@@ -42,7 +42,7 @@ class Deputy:
             self._pid = 0
         return not self._pid
 
-    def end(self) -> None:
+    def kill_child(self) -> None:
         """Kill the child process, if one is running."""
         if self._pid:
             os.kill(self._pid, signal.SIGKILL)
@@ -50,7 +50,7 @@ class Deputy:
             self._pid = 0
 
 
-def _be_child(work: Callable[[], None]) -> None:
+def _run_in_child(work: Callable[[], None]) -> None:
     """Run `work` in the forked child, without the engine's descriptors and real-time priority. Never returns."""
     try:
         libc.call("prctl", _PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)

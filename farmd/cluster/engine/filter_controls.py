@@ -57,7 +57,7 @@ class FilterControls:
         from farmd.filter.syns import KernelSyns
 
         refuse_time_namespace()
-        pin_dir = waiting.newest(config.pin_dir)
+        pin_dir = waiting.newest_pin_dir(config.pin_dir)
         return cls(
             bitmaps=bitmaps.KernelBitmaps(pin_dir),
             tables=Generations.open(pin_dir),
@@ -65,7 +65,7 @@ class FilterControls:
             guard=KernelGuard(pin_dir),
             routes=KernelRoutes(pin_dir),
             bitmap_of=bitmaps.bitmap_of,
-            put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir)),
+            put_in_place=partial(waiting.put_in_place, config.pin_dir, waiting.bitmaps_map_id(pin_dir)),
             nat=partial(watch_for_ever, config),
             is_unpinned=lambda ifindex: not links.is_pinned(config.pin_dir, ifindex),
             is_displaced=partial(waiting.is_displaced, config.pin_dir),
@@ -76,10 +76,10 @@ class FilterControls:
         """Open the controls of a fence without a filter (`farmd.filter.lone_fence`); empty if farmd has loaded none."""
         from farmd.filter import bitmaps, lone_fence, waiting
 
-        pin_dir = waiting.newest(config.pin_dir)
-        if not lone_fence.is_in(pin_dir):
+        pin_dir = waiting.newest_pin_dir(config.pin_dir)
+        if not lone_fence.is_pinned_in(pin_dir):
             return cls()
-        put_in_place = partial(waiting.put_in_place, config.pin_dir, waiting.number_of(pin_dir))
+        put_in_place = partial(waiting.put_in_place, config.pin_dir, waiting.bitmaps_map_id(pin_dir))
         return cls(bitmaps=bitmaps.KernelBitmaps(pin_dir), put_in_place=put_in_place)
 
 

@@ -36,7 +36,7 @@ class LongestPauses:
         self._engine_ns = self._heartbeat_ns = 0
         self._heard: dict[NodeId, tuple[BootId, int]] = {}
 
-    def keep_time(self, now_ns: int, interval_ns: int) -> None:
+    def set_interval(self, now_ns: int, interval_ns: int) -> None:
         """Adopt a new heartbeat interval. Late heartbeats are ignored for a moment, as peers may
         still use the old one.
         """

@@ -15,7 +15,7 @@ from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.cluster.engine.settings.key_file import read_key_file
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.hash import bucket_of
-from farmd.filter.sessions import ANYBODY, note
+from farmd.filter.sessions import ANYBODY, record_nat_connections
 from farmd.host.net.conntrack import forget, passed_on
 from farmd.model.rules import ClientConnection, Protocol, RuleBook
 from farmd.model.view import Ballot
@@ -60,7 +60,7 @@ class NatWatch:
         """The (group, bucket) of each NAT connection that the last `poll` found."""
         return [place for connection, place in self._known.items() if connection not in self._ports]
 
-    def under(self, config: FarmConfig, hash_key: bytes) -> NatWatch:
+    def for_config(self, config: FarmConfig, hash_key: bytes) -> NatWatch:
         """Return a watch for another `config` that inherits the ports and connections which this one has seen."""
         watch = NatWatch(config, hash_key)
         watch._known = dict(self._known)
@@ -76,7 +76,7 @@ class NatWatch:
         """
         began = monotonic()
         if began >= self._next_count_s:
-            self._counted = list(self._find()[0].values())
+            self._counted = list(self._read_conntrack()[0].values())
             self._next_count_s = began + _CALM_REST * (monotonic() - began)
         return self._counted
 
@@ -89,11 +89,11 @@ class NatWatch:
         if ballot == self._ballot and monotonic() < self._next_s:
             return
         began, self._next_count_s = thread_time(), 0.0
-        current, half_open = self._find()
+        current, half_open = self._read_conntrack()
         current |= self._ports
         ended = {connection: place for connection, place in self._known.items() if connection not in current}
         if current or ended:
-            for dead in note(self._config.pin_dir, current, ended, now_ns, self._known, half_open):
+            for dead in record_nat_connections(self._config.pin_dir, current, ended, now_ns, self._known, half_open):
                 forget(dead)
         is_calm = ballot is not None and ballot == self._ballot and self._ports.keys() <= self._known.keys()
         self._known, self._ballot = current, ballot
@@ -110,7 +110,7 @@ class NatWatch:
             pause_s = max(pause_s, min(_CALM_REST * took_s, most_s))
         return min(pause_s, _LONGEST_S)
 
-    def _find(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
+    def _read_conntrack(self) -> tuple[dict[ClientConnection, tuple[int, int]], set[ClientConnection]]:
         """Return (group, bucket) for each connection that NAT passes on, and the half-open ones among them.
 
         Also remembers their VIPs and ports as served by NAT.

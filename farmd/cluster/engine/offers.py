@@ -80,7 +80,7 @@ class Offers:
         self._trial = None
         if others and new.endpoints.port != used.endpoints.port:
             self._trial = _Trial(known, sorted(others), is_undo, used.endpoints.port)
-            asyncio.get_running_loop().call_soon(self._try, self._trial)
+            asyncio.get_running_loop().call_soon(self._advance_port_test, self._trial)
             known = [used, *known]
         commands = self._node.offer(now_ns, *(config.settings for config in known))
         self._update_peers()
@@ -124,7 +124,7 @@ class Offers:
             raise
         self._unbound.pop(new.config_id, None)
 
-    def _try(self, trial: _Trial) -> None:
+    def _advance_port_test(self, trial: _Trial) -> None:
         """Take the next step in testing a new port: challenge the next silent member, or offer the configuration.
 
         The test ends when it has succeeded, or when a view has put the configuration in force already.
@@ -140,13 +140,13 @@ class Offers:
         trial.silent.append(node := trial.silent.pop(0))
         if datagram := self._channel.probe(node):
             self._transport.send_at(datagram, node, new.endpoints.port)
-        asyncio.get_running_loop().call_later(_ASK_S, self._try, trial)
+        asyncio.get_running_loop().call_later(_ASK_S, self._advance_port_test, trial)
 
     def _update_peers(self) -> None:
         """Bind sockets and set the peers by the usable configurations. Voters that these do not name stay peers."""
         self._transport.bind(now := self._endpoints())
         earlier = tuple(config.endpoints for config in self._configs.values())
-        self._transport.send_to(now, earlier, self._node.config_status.voters)
+        self._transport.set_peers(now, earlier, self._node.config_status.voters)
         self._channel.listen_to(self._transport.members)
         usable = (
             config.settings for key, config in self._configs.items() if key in self._node.config_status.config_ids

@@ -52,7 +52,7 @@ from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.cluster.engine.settings.engine_config import TRAFFIC_WANTED, UNWRITTEN, VOTE_WANTED, EngineConfig, name_in
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.cluster.engine.stopping import GentleStop
-from farmd.cluster.engine.succession import OPTION, claim, hand_over
+from farmd.cluster.engine.succession import OPTION, hand_over, receive_handover
 from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.handover import Handover
@@ -153,7 +153,7 @@ class Engine:
             self._deliver,
             self._service.heard,
             self._offers.answered,
-            self._plan,
+            self._schedule_wakeup,
         )
         self._may_ask_for_traffic = False
         self._traffic: dict[NodeId, calls.HeardTraffic] = {}
@@ -271,7 +271,7 @@ class Engine:
                 self._server.publish({"type": TRAFFIC_WANTED, "text": "", "data": {}})
         elif isinstance(message, HalfOpen):
             if self._syns is not None:
-                self._syns.leave_alone(message.connections, arrived_ns)
+                self._syns.mark_answered_elsewhere(message.connections, arrived_ns)
         elif not isinstance(message, Macs):
             if commands := self._node.receive(now, sender, message, arrived_ns):
                 self._carry_out(commands)
@@ -338,9 +338,9 @@ class Engine:
     def _execute(self, commands: list[Command]) -> None:
         """Carry out the core's `commands`, and then schedule the next wake-up."""
         self._carry_out(commands)
-        self._plan()
+        self._schedule_wakeup()
 
-    def _plan(self) -> None:
+    def _schedule_wakeup(self) -> None:
         """Set the alarm for the time that the core asks for, and let routine datagrams wait if the core allows it."""
         if not self._stop.is_set():
             self._due_ns = self._node.next_wakeup_ns()
@@ -351,7 +351,7 @@ class Engine:
         """Carry out the core's `commands` in order, after recording how long its promises last. Not once stopping."""
         if self._stop.is_set():
             return
-        self._promises.note(boot_ns(), self._node.view.lease_ns)
+        self._promises.record_promises(boot_ns(), self._node.view.lease_ns)
         for command in commands:
             match command:
                 case Send():
@@ -368,7 +368,7 @@ class Engine:
                 case TellHalfOpen(groups):
                     self._tell_half_open(groups)
                 case GuardClients() if self._listeners is not None:
-                    self._listeners.others_could_take(command)
+                    self._listeners.set_relievable_groups(command)
                 case WriteTables(config_id):
                     self._write_tables(config_id)
                 case Remember():
@@ -408,9 +408,9 @@ class Engine:
     def _write_tables(self, config_id: ConfigId) -> None:
         """Switch the filter to the tables of `config_id`, and update the helpers that depend on the configuration."""
         config = self._configs[config_id]
-        self._pauses.keep_time(boot_ns(), config.settings.timing.heartbeat_ns)
+        self._pauses.set_interval(boot_ns(), config.settings.timing.heartbeat_ns)
         if self._tables is not None:
-            self._announcer.move(self._configs.get(self._tables.active), config)
+            self._announcer.adopt_virtual_mac(self._configs.get(self._tables.active), config)
             self._tables.publish(config_id, () if self._listeners is None else self._listeners.listened(config.rules))
         if self._listeners is not None:  # Deferred: `set_rules` may call the core, whose commands still run.
             asyncio.get_running_loop().call_soon(self._listeners.set_rules, config.rules, len(config.settings.groups))
@@ -420,19 +420,19 @@ class Engine:
     def _answer(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
         """Answer the daemon's call named `what`. An error other than FarmError also ends the engine."""
         try:
-            return self._do(what, arguments)
+            return self._dispatch_call(what, arguments)
         except FarmError:
             raise
         except Exception as error:
             self._fail(error)
             raise ENGINE_FAILED.error(cause=repr(error)) from error
 
-    def _do(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
+    def _dispatch_call(self, what: str, arguments: Message) -> Message | Awaitable[Message]:
         """Decode the daemon's call named `what`, carry it out, and return the reply."""
         call = calls.EngineCall[Any].decode(arguments, what)
         if isinstance(call, calls.StartSuccessor):
             return hand_over(self._export_state, call.path)
-        self._unattended.hear(call)
+        self._unattended.record_daemon_call(call)
         now = self._catch_up() if isinstance(call, _DECIDING) else boot_ns()
         match call:
             case calls.GetReport():
@@ -563,8 +563,10 @@ def main() -> None:
         handover = None
         if arguments.successor is not None:
             go_realtime()
-            handover = claim(arguments.successor)
-        start, config = start.without_taken_port(config)  # After `claim`: the old engine has closed its ports.
+            handover = receive_handover(arguments.successor)
+        start, config = start.without_taken_port(
+            config
+        )  # After `receive_handover`: the old engine has closed its ports.
         transport = open_transport(config, newest.ring, start.voter_set, is_successor=handover is not None)
         asyncio.run(Engine(config, newest.ring, controls, transport, start, handover).run())
     except Exception as error:

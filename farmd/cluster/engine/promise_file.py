@@ -41,7 +41,7 @@ class PromiseFile:
             noted_ns = int.from_bytes(self._path.read_bytes())
         return max(_LONGEST_NS, min(noted_ns, now_ns + _LONGEST_NS + _AHEAD_NS))
 
-    def note(self, now_ns: int, lease_ns: int) -> None:
+    def record_promises(self, now_ns: int, lease_ns: int) -> None:
         """Record until when a promise made now would last, if the lease is longer than the default. Raises OSError.
 
         Call this after each step of the core, before its messages go out.

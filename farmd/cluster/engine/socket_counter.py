@@ -38,7 +38,7 @@ class SocketCounter:
     def __init__(self, rules: Iterable[Rule], hash_key: bytes) -> None:
         tcp = [rule for rule in rules if rule.protocol is Protocol.TCP]
         tcp.sort(key=lambda rule: (mapped(rule.vip), rule.port))
-        self._rules = ffi.new("struct farm_census_rule[]", [_fields(rule) for rule in tcp])
+        self._rules = ffi.new("struct farm_census_rule[]", [_census_rule_fields(rule) for rule in tcp])
         self._hash = ffi.new("struct farm_hash *")
         lib.farm_prepare_hash(ffi.from_buffer("uint64_t[2]", hash_key), self._hash)
 
@@ -78,7 +78,7 @@ class PortCounter:
         return self._counter.count([CLOSED]).unclaimed
 
 
-def _fields(rule: Rule) -> dict[str, object]:
+def _census_rule_fields(rule: Rule) -> dict[str, object]:
     """Return the fields of the `struct farm_census_rule` for `rule`."""
     return {
         "vip": list(mapped(rule.vip)),

@@ -40,7 +40,7 @@ async def hand_over(export_state: Callable[[], Handover | None], path: str) -> M
     ours.setblocking(False)
     with ours:
         with theirs:
-            successor = _start(theirs, path)
+            successor = _spawn_successor(theirs, path)
         try:
             async with asyncio.timeout(LOAD_S):
                 ready = await asyncio.get_running_loop().sock_recv(ours, 1)
@@ -60,7 +60,7 @@ async def hand_over(export_state: Callable[[], Handover | None], path: str) -> M
             os._exit(0)
 
 
-def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
+def _spawn_successor(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
     """Start this program again as a successor engine, which gets the socket `to_ancestor` and PYTHONPATH `path`."""
     argv = sys.orig_argv[: sys.orig_argv.index(OPTION) if OPTION in sys.orig_argv else None]
     fd = to_ancestor.fileno()
@@ -75,7 +75,7 @@ def _start(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
     return successor
 
 
-def claim(number: int) -> Handover:
+def receive_handover(number: int) -> Handover:
     """Tell the predecessor engine on the socket descriptor `number` that its successor is ready, and return its state.
 
     Blocks until the predecessor has exited.

@@ -149,7 +149,7 @@ class Unattended:
         """
         if self._silence is not None:
             self._silence.cancel()
-        self._deputy.end()
+        self._deputy.kill_child()
         self._is_alone = False
         self._silence = asyncio.get_running_loop().call_later(DEPUTY_S, self._deputize)
         if self._poll is None:
@@ -159,7 +159,7 @@ class Unattended:
         """Start the deputy process because the daemon is silent, and schedule the check for whether it hangs."""
         self._deputy.begin()
         self._is_alone = True
-        self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._doubt)
+        self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._check_daemon_hang)
         self._poll_again()
 
     def _poll_again(self) -> None:
@@ -168,9 +168,9 @@ class Unattended:
             self._poll.cancel()
         self._poll = asyncio.get_running_loop().call_later(_POLL_S, self._poll_again)
         with suppress(OSError, KernelError):  # A poll that fails finds nothing.
-            self._miss_vips()
+            self._check_vips()
             self._compare_macs()
-            self._miss_filter()
+            self._check_filter_pins()
         self._poll_undo()
 
     def _poll_undo(self) -> None:
@@ -186,7 +186,7 @@ class Unattended:
             self._emit(Event(EventType.UNDO_LATE, text, {}))
         self._steps_aside = steps_aside
 
-    def _miss_vips(self) -> None:
+    def _check_vips(self) -> None:
         """Check that the next batch of VIPs is still on this host. Without a daemon, a lost VIP drains the node."""
         config = self._configs.get(self._node.view.config_id)
         served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
@@ -198,7 +198,7 @@ class Unattended:
         self._absent = self._absent.union(gone) - present
         lost = self._seen & self._absent & served
         if self._is_alone and gone:
-            self._begin(f", and VIP {gone[0]} has vanished from this host")
+            self._drain_unattended(f", and VIP {gone[0]} has vanished from this host")
         # As for the daemon, a VIP that has only lost its route does not make the node unfit.
         self._missed = self._missed + 1 if not self._is_alone and lost and lost - places().keys() else 0
 
@@ -208,22 +208,24 @@ class Unattended:
         if self._server.is_called:
             self._macs = macs
         elif self._is_alone and (changed := [name for name, mac in macs.items() if self._macs.get(name, mac) != mac]):
-            self._begin(f", and {changed[0]} has a different MAC address")
+            self._drain_unattended(f", and {changed[0]} has a different MAC address")
 
-    def _miss_filter(self) -> None:
+    def _check_filter_pins(self) -> None:
         """Drain this node if an interface has lost its filter while there is no daemon."""
         for name in self._places.interfaces:
             if self._is_alone and self._is_unpinned(number_of(name)):
-                self._begin(f", and {name} has lost its filter")
+                self._drain_unattended(f", and {name} has lost its filter")
 
-    def _doubt(self) -> None:
+    def _check_daemon_hang(self) -> None:
         """Drain this node if the silent daemon is still connected, and so hangs; otherwise wait until `GRACE_S`."""
         if self._server.is_called:
-            self._begin()
+            self._drain_unattended()
         else:
-            self._silence = asyncio.get_running_loop().call_later((GRACE_S - HANG_S) * self._slack, self._begin)
+            self._silence = asyncio.get_running_loop().call_later(
+                (GRACE_S - HANG_S) * self._slack, self._drain_unattended
+            )
 
-    def _begin(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
+    def _drain_unattended(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
         """Mark all groups unavailable so that other nodes take new clients, and schedule this node's leave.
 
         `cause` and `besides` make up the text of the event. Does nothing if the node is drained already.
@@ -232,17 +234,17 @@ class Unattended:
             text = f"{cause}{besides}: this node takes no new clients that others can serve"
             self._emit(Event(EventType.ENGINE_ORPHANED, text, {}))
             self._given_away = True
-            self._say(True)
-            self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
+            self._mark_all_groups(True)
+            self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._leave_if_spared)
 
-    def _go(self) -> None:
+    def _leave_if_spared(self) -> None:
         """Leave the cluster if the others keep a majority and no database is served here; otherwise try again later."""
         if is_spared(self._node.status(boot_ns())) and not has_data(self._node.view, self._me, self._configs):
             self._leave()
         else:
-            self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._go)
+            self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._leave_if_spared)
 
-    def hear(self, call: EngineCall[Any] | None) -> None:
+    def record_daemon_call(self, call: EngineCall[Any] | None) -> None:
         """Record that the daemon has made `call` and so is alive, and take the clients back unless the filter is lost.
 
         `withdraw` does not count: daemon after daemon may send it at its start and then fail, because this host or
@@ -251,20 +253,20 @@ class Unattended:
         if isinstance(call, WithdrawOffer):
             return
         if isinstance(call, Pulse) and call.announced is not None:
-            self._bgp.hear(call.announced)
+            self._bgp.record_renewal(call.announced)
         if isinstance(call, OfferConfigs):
             self._undo_due_ns = call.undo_due_ns
         self.watch()
         if self._is_displaced():
-            self._begin(cause="the filter was lost, and the new filter waits for a new engine")
+            self._drain_unattended(cause="the filter was lost, and the new filter waits for a new engine")
             return
         if self._given_away:
-            self._say(False)
+            self._mark_all_groups(False)
             self._given_away = False
         if self._farewell is not None:
             self._farewell.cancel()
 
-    def _say(self, there: bool) -> None:
+    def _mark_all_groups(self, there: bool) -> None:
         """Set or clear, as `there` says, the unavailability UNATTENDED for all groups."""
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
         is_commanded = not self._server.is_called

@@ -14,7 +14,7 @@ from farmd.cluster.protocol.asking import Inbox
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_view
 from farmd.cluster.protocol.next_view import recast
-from farmd.cluster.protocol.serving import adopt, announce_vips, close, direct, renew
+from farmd.cluster.protocol.serving import adopt, announce_vips, close, renew, write_routes
 from farmd.cluster.protocol.values.commands import WantVote
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Propose
@@ -40,7 +40,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     _want_vote(state, now_ns)
     if state.halted or state.decides_alone:  # A node that decides alone gets its views from `Election`.
         return
-    allowed = _allowed(state, now_ns)
+    allowed = _may_serve_alone(state, now_ns)
     if state.alone and not allowed:  # Also while it leaves: the other node may have the vote from now on.
         state.alone = False
         close(state)
@@ -50,7 +50,7 @@ def step(state: State, now_ns: int, inbox: Inbox) -> None:
     if state.leaving:
         return
     if state.alone:
-        if _silent(state, now_ns):
+        if _is_peer_silent(state, now_ns):
             view_intent = inbox.view_intent(state, now_ns)
             if view_intent.differ(state.view) or _config_id(state) != state.view.config_id:
                 _serve_all(state, now_ns, view_intent)
@@ -66,7 +66,7 @@ def next_ns(state: State) -> int:
     return lost_ns(state) if (state.gateway or state.vote_until_ns) and not state.leaving else FAR_NS
 
 
-def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, is_flooded: bool) -> None:
+def record_gateway_answer(state: State, now_ns: int, reachable: bool, asked_ns: int, *, is_flooded: bool) -> None:
     """Record whether the gateway has answered the probe that was sent at `asked_ns`.
 
     `is_flooded`: a flood of forged datagrams makes this node deaf to a peer that it has not heard lately. If this node
@@ -80,7 +80,7 @@ def reach_gateway(state: State, now_ns: int, reachable: bool, asked_ns: int, *, 
     state.gateway, state.gateway_asked_ns = reachable, asked_ns
 
 
-def _allowed(state: State, now_ns: int) -> bool:
+def _may_serve_alone(state: State, now_ns: int) -> bool:
     """Return whether this node may serve alone: it has the tiebreaker's vote or, without one, the gateway answers.
 
     Clears a vote that has expired.
@@ -99,7 +99,7 @@ def _want_vote(state: State, now_ns: int) -> None:
     """
     # A node that cannot serve everything lets its peer ask first: the peer has the clients, and perhaps the data.
     patience_ns = state.contact_ns if state.fitness.said else 0
-    silent = _silent(state, now_ns - patience_ns)
+    silent = _is_peer_silent(state, now_ns - patience_ns)
     # Our lease may still rest on the vote.
     rests = state.wants_vote and not state.lease.proven and state.lease.deadline_ns > now_ns
     # Clients cannot reach a node without its cable, so the vote is for the peer.
@@ -111,7 +111,7 @@ def _want_vote(state: State, now_ns: int) -> None:
         state.out.append(WantVote(wanted))
 
 
-def _silent(state: State, now_ns: int) -> bool:
+def _is_peer_silent(state: State, now_ns: int) -> bool:
     """Return whether no peer is heard, although this engine has run long enough to hear one."""
     return now_ns - state.born_ns > state.contact_ns and not any(state.alive(now_ns, node) for node in state.peers)
 
@@ -181,15 +181,15 @@ def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
     adopt(state, now_ns, Propose(view, True, view_intent.answered))
     state.alone = True
     state.started, state.started_ns = True, now_ns
-    direct(state, ())
+    write_routes(state, ())
     announce_vips(state)
     emit_view(state, now_ns)
-    extend(state, now_ns)
+    extend_lease(state, now_ns)
 
 
-def extend(state: State, now_ns: int) -> None:
+def extend_lease(state: State, now_ns: int) -> None:
     """Renew the lease of a node that serves alone. It rests on no promise, and ends with the tiebreaker's vote."""
-    if state.alone and _allowed(state, now_ns):
+    if state.alone and _may_serve_alone(state, now_ns):
         until_ns = now_ns + state.settings.timing.lease_ns
         state.lease.self_made(min(until_ns, state.vote_until_ns) if state.settings.tiebreaker else until_ns)
         renew(state, now_ns)

@@ -43,7 +43,7 @@ LEAVE_LIFE_NS = 3_000_000_000
 _INBOX_LIFE_NS = 2_000_000_000
 
 
-def as_it_is(state: State) -> ViewIntent:
+def current_intent(state: State) -> ViewIntent:
     """Return the intent for a next view that changes nothing: the adopted view's drains, weights and departures."""
     view = state.view
     return ViewIntent(view.drained, view.weights, frozenset(), state.answered, view.unavailable, view.departures)
@@ -163,7 +163,7 @@ class Inbox:
         """
         view = state.view
         if not self._asks and not view.departures.waiting:
-            return as_it_is(state)
+            return current_intent(state)
         done = _by_node(state.answered if state.started else ())
         self._asks = {
             key: (at_ns, ask)
@@ -205,7 +205,7 @@ class _Wanted:
     """The request has had to wait, because no node could change the view."""
 
 
-def _takes_back(new: Request, old: Request) -> bool:
+def _supersedes(new: Request, old: Request) -> bool:
     """Return whether the request `new` replaces `old`, which may wait for hours and must not undo `new` then."""
     match new, old:
         case ((Drain(node) | Ready(node)), (Drain(other) | Ready(other))):
@@ -242,7 +242,7 @@ class Asker:
         """Queue `request` to be sent until a view carries it out, and drop the earlier requests that it replaces."""
         vouch(state, now_ns, request)
         self._wanted = {
-            key: pending for key, pending in self._wanted.items() if not _takes_back(request, pending.ask.request)
+            key: pending for key, pending in self._wanted.items() if not _supersedes(request, pending.ask.request)
         }
         self._number += 1
         key = RequestId(state.me, state.boot, self._number)

@@ -36,7 +36,7 @@ def send_now(state: State, now_ns: int, to: NodeId | None, *, is_for_voters: boo
     _hear_by_voters(state, now_ns, _spared(state, now_ns))
     message, voters = _heartbeat(state, now_ns), state.voters
     without = frozenset(state.peers.keys() - voters if is_for_voters and state.me not in voters else ())
-    state.out.append(Send(to, message, _note_astray(state, now_ns) if to is None else None, without))
+    state.out.append(Send(to, message, _update_astray(state, now_ns) if to is None else None, without))
 
 
 def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
@@ -47,7 +47,7 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
     pace = state.pace
     pace.spared = _spared(state, now_ns)
     _hear_by_voters(state, now_ns, pace.spared)
-    message, astray = _heartbeat(state, now_ns), _note_astray(state, now_ns)
+    message, astray = _heartbeat(state, now_ns), _update_astray(state, now_ns)
     is_understood = all(peer.last.reads_repeats for peer in state.peers.values() if peer.last is not None)
     if is_understood and pace.said is not None and _says_the_same(message, pace.said):
         _repeat(state, pace.said, tuple(echo.seq for echo in message.heard), is_extra=is_extra)
@@ -62,7 +62,7 @@ def send_again(state: State, now_ns: int, last_full: Heartbeat, heard: tuple[Pee
 
     The caller must know that nothing has changed, and that this node supports all peers in `heard`.
     """
-    _count(state, now_ns)
+    _advance_seq(state, now_ns)
     _repeat(state, last_full, tuple([peer.supported_seq for peer in heard]))
 
 
@@ -85,18 +85,18 @@ def overdue_ns(state: State) -> int:
     return max(beats_ns, min(state.view.lease_ns - beats_ns, state.contact_ns))
 
 
-def _count(state: State, now_ns: int) -> None:
+def _advance_seq(state: State, now_ns: int) -> None:
     """Take the next heartbeat sequence number, and record `now_ns` as its sending time.
 
     `now_ns` was read before the heartbeat is sent, so a lease may be counted from it.
     """
     state.seq += 1
-    state.lease.sending(state.seq, now_ns)
+    state.lease.record_sending(state.seq, now_ns)
 
 
 def _heartbeat(state: State, now_ns: int) -> Heartbeat:
     """Build this node's next full heartbeat, which uses up a sequence number."""
-    _count(state, now_ns)
+    _advance_seq(state, now_ns)
     oldest = now_ns - state.contact_ns
     ballot = state.view.ballot
     heard = (peer.heard(ballot) for peer in state.peers.values() if peer.heard_ns >= oldest and not peer.left)
@@ -201,7 +201,7 @@ def _hear_by_voters(state: State, now_ns: int, spared: frozenset[NodeId]) -> Non
 # ---- broadcast frames ----
 
 
-def _note_astray(state: State, now_ns: int) -> frozenset[NodeId]:
+def _update_astray(state: State, now_ns: int) -> frozenset[NodeId]:
     """Choose, store and return the peers that get heartbeats in broadcast frames from now on.
 
     Such frames save leases, so two nodes that do not vote need none between them.

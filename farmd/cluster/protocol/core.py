@@ -56,27 +56,27 @@ from farmd.cluster.protocol import alone
 from farmd.cluster.protocol.asking import Asker, Inbox
 from farmd.cluster.protocol.election import Election
 from farmd.cluster.protocol.handover import Handover, export_state, import_state
-from farmd.cluster.protocol.hurrying import note_heartbeat
+from farmd.cluster.protocol.hurrying import hurry_if_starved
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import ConfigStatus, State
 from farmd.cluster.protocol.offering import offer, withdraw
-from farmd.cluster.protocol.penalty import guard, mark_unavailable, told
+from farmd.cluster.protocol.penalty import mark_unavailable, reported_fitness, update_guard
 from farmd.cluster.protocol.replaying import replay_later
 from farmd.cluster.protocol.resting import find_rest, may_doze, rest_on
 from farmd.cluster.protocol.serving import (
     adopt,
     beat,
     beat_regularly,
-    begin,
     bring_up,
     check_clear,
     close,
     echo,
     expire,
-    help_on,
     promise,
+    send_view,
+    start_view,
 )
-from farmd.cluster.protocol.settling import check_held, check_settled, drop_held, note_claims
+from farmd.cluster.protocol.settling import check_held, check_settled, drop_held, record_claims
 from farmd.cluster.protocol.status import MemberStates
 from farmd.cluster.protocol.tiebreaker import GRANT_NS
 from farmd.cluster.protocol.values.commands import Command, Halt, NodeStatus, Send, WriteBitmaps, WriteLease
@@ -162,12 +162,12 @@ class Node:
         state = self._state
         peer = state.peers.get(sender)
         if peer is None or state.halted:
-            return self._done()
+            return self._take_commands()
         arrived_ns = now_ns if arrived_ns is None else arrived_ns
         expire(state, now_ns)
         if type(message) is Repeat:
             self._on_heartbeat(now_ns, arrived_ns, peer, message)
-            return self._done()
+            return self._take_commands()
         state.pace.rest = None
         match message:
             case Heartbeat():
@@ -177,21 +177,21 @@ class Node:
             case PreVoteReply():
                 self._election.on_reply(now_ns, sender, message)
             case Fetch():
-                help_on(state, now_ns, peer, started=state.started)
+                send_view(state, now_ns, peer, started=state.started)
             case Propose():
                 self._on_propose(now_ns, sender, message)
             case Promise():
-                note_claims(state, peer, message)
+                record_claims(state, peer, message)
                 self._election.on_promise(now_ns, sender, message)
             case Start():
-                begin(state, now_ns, message)
+                start_view(state, now_ns, message)
                 self._asker.step(state, now_ns, self._inbox)
             case Goodbye():
                 self._on_goodbye(now_ns, peer, message)
             case Ask():
                 self._inbox.put(now_ns, message)
                 self._election.step(now_ns)
-        return self._done()
+        return self._take_commands()
 
     def tick(self, now_ns: int) -> list[Command]:
         """Do the timed work that is due, and return the commands. Call this at or after `next_wakeup_ns`."""
@@ -202,25 +202,25 @@ class Node:
             if not rest_on(self._state, now_ns, rest):
                 return self._tick(now_ns)
             self._plan_beat(now_ns)
-        return self._done()
+        return self._take_commands()
 
     def _tick(self, now_ns: int) -> list[Command]:
         """Run all timed work (lease expiry, requests, heartbeat, election) without the shortcut for a resting node."""
         state = self._state
         state.pace.rest = None
         if state.halted:
-            return self._done()
+            return self._take_commands()
         expire(state, now_ns)
         if not state.voting and now_ns >= state.silent_until_ns:
             state.voting = True
         check_clear(state, now_ns)
         replay_later(state, now_ns)
-        if now_ns >= state.fitness.next_ns() and state.fitness.note(now_ns):
+        if now_ns >= state.fitness.next_ns() and state.fitness.recompute(now_ns):
             beat(state, now_ns)
         self._asker.step(state, now_ns, self._inbox)
         alone.step(state, now_ns, self._inbox)
         if self._leave(now_ns):
-            return self._done()
+            return self._take_commands()
         if is_due := now_ns >= self._next_beat_ns:
             self._beat(now_ns)
         elif now_ns >= state.pace.extra_ns:
@@ -228,7 +228,7 @@ class Node:
         self._election.step(now_ns)
         if is_due and self._election.is_idle and not self._asker.is_asking():
             state.pace.rest = find_rest(state, now_ns)
-        return self._done()
+        return self._take_commands()
 
     @property
     def may_doze(self) -> bool:
@@ -276,7 +276,7 @@ class Node:
         """Release the held `buckets` (a bitmap) of `group`, in which the daemon saw no connection left."""
         self._state.pace.rest = None
         drop_held(self._state, group, buckets)
-        return self._done()
+        return self._take_commands()
 
     def offer(self, now_ns: int, *known: Settings) -> list[Command]:
         """Tell the node that it can use the configurations `known` from now on. The first is its farm.toml's."""
@@ -295,13 +295,13 @@ class Node:
         """
         state = self._state
         state.disk, state.writing, state.pace.rest = voter_set, None, None
-        state.know(voter_set.since)
+        state.record_ballot(voter_set.since)
         if state.waiting is not None and state.waiting[1].view.voter_set == voter_set:
             (sender, proposal), state.waiting = state.waiting, None
             expire(state, now_ns)
             self._on_propose(now_ns, sender, proposal)
         self._election.step(now_ns)
-        return self._done()
+        return self._take_commands()
 
     def report_connections(self, established: int, held: int) -> None:
         """Store this node's connection counts, which the next heartbeat carries to every node's status."""
@@ -312,9 +312,9 @@ class Node:
     def gateway(self, now_ns: int, reachable: bool, asked_ns: int = FAR_NS, is_flooded: bool = False) -> list[Command]:
         """Record whether the gateway has answered the probe of `asked_ns`, for the profile `available`.
 
-        Without `asked_ns` the answer never ages. For `is_flooded` see `alone.reach_gateway`.
+        Without `asked_ns` the answer never ages. For `is_flooded` see `alone.record_gateway_answer`.
         """
-        alone.reach_gateway(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
+        alone.record_gateway_answer(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
         return self._tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
@@ -437,16 +437,16 @@ class Node:
         is_gap = message.seq > peer.seq + 1 and heartbeat is before and self.expects_each_heartbeat(peer.id)
         if not peer.accept(arrived_ns, message, state.me, state.boot):
             return
-        peer.note_gap(is_gap)
-        note_heartbeat(state, now_ns, peer)
+        peer.update_loss(is_gap)
+        hurry_if_starved(state, now_ns, peer)
         if heartbeat is not before:
-            if told(heartbeat) != told(before):
-                guard(state)
+            if reported_fitness(heartbeat) != reported_fitness(before):
+                update_guard(state)
                 self._election.step(now_ns)
-            state.know(heartbeat.ballot)
+            state.record_ballot(heartbeat.ballot)
         is_same_ballot = heartbeat.ballot == state.view.ballot
         if (echo_of_me := peer.mine) is not None:
-            peer.in_contact(arrived_ns, state.contact_ns)
+            peer.record_mutual_contact(arrived_ns, state.contact_ns)
             if is_same_ballot and echo_of_me.supported:
                 echo(state, now_ns, peer.id, peer.mine_seq, heartbeat.clear)
             if is_same_ballot and state.voting:
@@ -459,7 +459,7 @@ class Node:
         if is_same_ballot and not state.clear:
             check_clear(state, now_ns)
         if is_same_ballot and heartbeat.leased and not heartbeat.alone:
-            state.prove()
+            state.mark_voter_set_proven()
         idle = is_same_ballot and heartbeat.started and not heartbeat.leased
         peer.idle_ns = (arrived_ns if peer.idle_ns == NEVER_NS else peer.idle_ns) if idle else NEVER_NS
         if (heartbeat.ballot < state.view.ballot or (is_same_ballot and not heartbeat.started)) and state.started:
@@ -471,7 +471,7 @@ class Node:
         """Handle a proposed view: adopt it, first write its voter set to the disk, promise again, or refuse it."""
         state = self._state
         ballot = proposal.view.ballot
-        state.know(ballot)
+        state.record_ballot(ballot)
         config = state.configs.get(proposal.view.config_id)
         if config is not None and len(proposal.view.owners) != len(config.weights):
             return
@@ -490,7 +490,7 @@ class Node:
                 state.remember(proposal.view.voter_set)
         elif state.voting and (not proposal.started or ballot > state.view.ballot):
             if proposal.started:
-                self._election.passed(proposal.view)
+                self._election.record_refused_view(proposal.view)
             reply(state, now_ns, sender, ballot, granted=False)
         self._election.step(now_ns)
 
@@ -519,9 +519,9 @@ class Node:
         self._plan_beat(now_ns)
         check_held(state, now_ns)
         check_settled(state, now_ns)
-        alone.extend(state, now_ns)
+        alone.extend_lease(state, now_ns)
         beat_regularly(state, now_ns)
-        self._member_states.note(state, now_ns)
+        self._member_states.update_states(state, now_ns)
 
     def _leave(self, now_ns: int) -> bool:
         """Advance this node's leave (rule 9), and return True once it has halted.
@@ -541,7 +541,7 @@ class Node:
             state.out += [Send(None, Goodbye(state.boot)), Halt()]
         return state.halted
 
-    def _done(self) -> list[Command]:
+    def _take_commands(self) -> list[Command]:
         """Return the queued commands, and empty the queue."""
         commands, self._state.out = self._state.out, []
         return commands

@@ -17,14 +17,14 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.next_view import (
     NextView,
     Poll,
-    ahead,
     is_calm,
+    is_voter_ahead,
     next_suspicion_ns,
     next_view,
     recast,
     unchanged,
 )
-from farmd.cluster.protocol.serving import adopt, begin, start_of
+from farmd.cluster.protocol.serving import adopt, start_of, start_view
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
@@ -90,7 +90,7 @@ class Election:
         state = self._state
         self.wake_ns = FAR_NS
         has_majority, members = state.hears_majority(now_ns), state.view.members
-        state.patience.note(
+        state.patience.track_outage(
             now_ns,
             members,
             state.unfit_nodes() & members,
@@ -103,20 +103,20 @@ class Election:
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             return
         if self.stage is Stage.PROPOSING:
-            self._drive(now_ns)
+            self._advance_proposal(now_ns)
             if self.stage is Stage.PROPOSING:
                 return
         if state.waits_outside(now_ns):
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             return
         view_intent = self._inbox.view_intent(state, now_ns)
-        if not self._needed(now_ns, view_intent):
+        if not self._is_change_needed(now_ns, view_intent):
             self.stage, self._needed_ns = Stage.IDLE, NEVER_NS
             self.wake_ns = next_suspicion_ns(state)
             if self.wake_ns <= now_ns:  # A new view's proposer has its time, even if a node becomes suspect meanwhile.
                 self.wake_ns = now_ns + state.settings.retry_ns
             return
-        unhurried = self._only_disks(now_ns, view_intent)
+        unhurried = self._changes_only_voter_set(now_ns, view_intent)
         if self._needed_ns == NEVER_NS or (self._unhurried and not unhurried):
             self._needed_ns = now_ns
             if self._unhurried:
@@ -129,29 +129,31 @@ class Election:
             self.wake_ns = min(start_ns, max(next_suspicion_ns(state), now_ns + state.settings.retry_ns))
             return
         if self.stage is Stage.IDLE:
-            self._ask(now_ns, view_intent)
-        self._count(now_ns, view_intent)
+            self._start_prevote(now_ns, view_intent)
+        self._tally_prevote(now_ns, view_intent)
 
-    def _needed(self, now_ns: int, view_intent: ViewIntent) -> bool:
+    def _is_change_needed(self, now_ns: int, view_intent: ViewIntent) -> bool:
         """Return whether the adopted view should change, as far as this node can tell without asking the voters."""
         state = self._state
-        if not state.started or ahead(state, now_ns):
+        if not state.started or is_voter_ahead(state, now_ns):
             return self._stuck(now_ns)
         if next_suspicion_ns(state) <= now_ns:
             return True
-        return self._steps(now_ns, view_intent) or next_view(state, now_ns, view_intent, None).changes(state)
+        return self._needs_new_voter_set(now_ns, view_intent) or next_view(state, now_ns, view_intent, None).changes(
+            state
+        )
 
-    def _only_disks(self, now_ns: int, view_intent: ViewIntent) -> bool:
+    def _changes_only_voter_set(self, now_ns: int, view_intent: ViewIntent) -> bool:
         """Return whether the voter set is the only thing that may need to change, so that there is no hurry.
 
         Several voters that proposed such a change would outbid each other on slow disks.
         """
         state = self._state
-        if not state.started or ahead(state, now_ns) or next_suspicion_ns(state) <= now_ns:
+        if not state.started or is_voter_ahead(state, now_ns) or next_suspicion_ns(state) <= now_ns:
             return False
         return not next_view(state, now_ns, view_intent, None).changes(state)
 
-    def _steps(self, now_ns: int, view_intent: ViewIntent) -> bool:
+    def _needs_new_voter_set(self, now_ns: int, view_intent: ViewIntent) -> bool:
         """Return whether the view's voter set differs from the one that the next view should have."""
         return self._next_voter_set(now_ns, view_intent) != self._state.view.voter_set
 
@@ -183,24 +185,24 @@ class Election:
 
     # ---- asking ----
 
-    def _ask(self, now_ns: int, view_intent: ViewIntent) -> None:
+    def _start_prevote(self, now_ns: int, view_intent: ViewIntent) -> None:
         """Start a pre-vote: choose the ballot and voter set to ask the voters about."""
         state = self._state
         self.stage = Stage.ASKING
-        if not self._is_good():
+        if not self._can_reuse_ballot():
             self._ballot = self._new_ballot()
         voter_set = self._next_voter_set(now_ns, view_intent)
         if self._voter_set.since == self._ballot and voter_set != self._voter_set:
             self._ballot = self._new_ballot()  # A ballot names one voter set.
             voter_set = self._next_voter_set(now_ns, view_intent)
         self._voter_set = voter_set
-        state.know(self._ballot)
+        state.record_ballot(self._ballot)
         state.reserved = self._ballot
         self._begun_ns = now_ns
         self._poll = Poll()
         self._resend_ns = now_ns
 
-    def _is_good(self) -> bool:
+    def _can_reuse_ballot(self) -> bool:
         """Return whether the last ballot may be used for another pre-vote. A voter's refusal of a ballot is final."""
         state, ballot = self._state, self._ballot
         return ballot == state.reserved > max(state.view.ballot, self._outbid) and ballot.counter >= state.top_counter
@@ -252,7 +254,7 @@ class Election:
         if strays:  # These sets never came into force. A disk gives such a voter set up for a newer voter set that did.
             if any(voter_set.since > base.since for voter_set in strays):
                 return base.covering(ballot, strays, target)
-            return self._ended(base) if proven else base
+            return self._without_old_lists(base) if proven else base
         if base.lists[-1] != target:
             # A node that has our view has a disk that is not empty, and can found no other farm.
             in_view = [
@@ -261,9 +263,9 @@ class Election:
                 if node == state.me or (state.alive(now_ns, node) and state.peers[node].ballot == state.view.ballot)
             ]
             return base.adding(ballot, target) if 2 * len(in_view) > len(target) else base
-        return self._ended(base) if proven else base
+        return self._without_old_lists(base) if proven else base
 
-    def _ended(self, base: VoterSet) -> VoterSet:
+    def _without_old_lists(self, base: VoterSet) -> VoterSet:
         """Return the voter set `base` without its old lists, which completes a change of voters.
 
         While some disk has a newer voter set and would refuse that, return `base` with all its lists under this node's
@@ -280,7 +282,7 @@ class Election:
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
         """Handle a voter's `reply` to this node's pre-vote, or its refusal of the proposal, and step on."""
         state = self._state
-        state.know(reply.highest)
+        state.record_ballot(reply.highest)
         state.peers[sender].disk = reply.voter_set
         if reply.voter_set is not None:
             self._latest = max(self._latest, reply.voter_set.since)
@@ -292,7 +294,7 @@ class Election:
                 self._refusers.pop(sender, None)
             else:
                 self._refusers[sender] = reply.voter_set
-                state.know(reply.voter_set.since)
+                state.record_ballot(reply.voter_set.since)
         if reply.ballot != self._ballot:
             return
         if not reply.granted and reply.highest < self._ballot:
@@ -300,18 +302,18 @@ class Election:
         elif not reply.granted:
             self._outbid = max(self._outbid, reply.highest)
             if self.stage is not Stage.IDLE:
-                self._pause(now_ns)
+                self._back_off(now_ns)
         elif self.stage is Stage.ASKING:
             self._poll.add(now_ns, sender, reply)
         self.step(now_ns)
 
-    def _count(self, now_ns: int, view_intent: ViewIntent) -> None:
+    def _tally_prevote(self, now_ns: int, view_intent: ViewIntent) -> None:
         """Evaluate the replies to the pre-vote: decide if a quorum agrees, else ask again, fetch a
         view, or back off.
         """
         state, settings, voter_set = self._state, self._state.settings, self._voter_set
         steps = state.started and voter_set != state.view.voter_set
-        beside = state.beside(now_ns)  # Their disks write our set while they serve.
+        beside = state.peers_serving_outside(now_ns)  # Their disks write our set while they serve.
         others = voter_set.voters.union(beside, state.view.members if steps else ()) - {state.me}
         missing = [node for node in others if node not in self._poll.replies and not state.peers[node].left]
         waited = now_ns - self._begun_ns
@@ -334,7 +336,7 @@ class Election:
             self._fetch(now_ns)
         if waited >= settings.timing.heartbeat_ns * 2:
             self._blocked = not granted and bool(refusing)
-            self._pause(now_ns)
+            self._back_off(now_ns)
 
     def _repeat(self, now_ns: int, missing: list[NodeId]) -> int:
         """Send the pre-vote to the `missing` nodes if a repetition is due, and return the time of the next one."""
@@ -364,13 +366,16 @@ class Election:
         if self._voter_set != view.voter_set and state.opened and plan.members >= view.members and state.has_config:
             plan = unchanged(state)  # The farm serves: no bucket should wait for disks.
         if plan.config_id not in state.configs:
-            self._pause(now_ns)  # A node with that configuration will propose, or soon no change is needed.
+            self._back_off(now_ns)  # A node with that configuration will propose, or soon no change is needed.
         elif plan.not_before_ns > now_ns:
             self.wake_ns = min(self.wake_ns, plan.not_before_ns)
             if now_ns - self._begun_ns >= state.heartbeat_ns * 2:
                 self.stage = Stage.IDLE
         elif (
-            plan.changes(state) or self._voter_set != state.view.voter_set or not state.started or ahead(state, now_ns)
+            plan.changes(state)
+            or self._voter_set != state.view.voter_set
+            or not state.started
+            or is_voter_ahead(state, now_ns)
         ):
             self._propose(now_ns, plan)
         else:
@@ -378,7 +383,7 @@ class Election:
             self.stage = Stage.IDLE
             self._pause_until_ns = self.wake_ns = now_ns + state.heartbeat_ns // 2
 
-    def _pause(self, now_ns: int) -> None:
+    def _back_off(self, now_ns: int) -> None:
         """Abandon this attempt and back off, because another node proposes or no node answers.
 
         Each voter waits for a different time.
@@ -416,7 +421,7 @@ class Election:
         self._begun_ns = self._resend_ns = now_ns
         self._promised = {}
         adopt(state, now_ns, Propose(view, False, view_intent.answered))
-        self._drive(now_ns)
+        self._advance_proposal(now_ns)
 
     def accepts(self, ballot: Ballot) -> bool:
         """Return whether this voter may adopt an unstarted view with `ballot`: none below the highest it agreed to.
@@ -426,7 +431,7 @@ class Election:
         is_own_unproposed = self.stage is not Stage.PROPOSING and self._state.reserved == self._ballot
         return is_own_unproposed or ballot >= self._state.reserved
 
-    def passed(self, view: View) -> None:
+    def record_refused_view(self, view: View) -> None:
         """Record that this node's disk refuses the started `view`.
 
         If the disk has a later voter set, the next view need not build on `view`.
@@ -441,7 +446,7 @@ class Election:
             self._promised[sender] = promise
             self.step(now_ns)
 
-    def _drive(self, now_ns: int) -> None:
+    def _advance_proposal(self, now_ns: int) -> None:
         """Start the proposed view if the nodes that are heard have promised; else resend it, or
         give up after a lease.
         """
@@ -456,7 +461,7 @@ class Election:
         if state.view.voter_set.quorum(voting) and (not expected or waited >= settings.timing.heartbeat_ns // 2):
             self._start(now_ns)
         elif waited >= settings.timing.lease_ns:
-            self._pause(now_ns)
+            self._back_off(now_ns)
         else:
             if now_ns >= self._resend_ns:
                 self._send_proposal(now_ns, missing, expected)
@@ -476,4 +481,4 @@ class Election:
         self._needed_ns = NEVER_NS
         start = start_of(self._state, self._promised)
         self._state.out.append(Send(None, start))
-        begin(self._state, now_ns, start)
+        start_view(self._state, now_ns, start)

@@ -18,8 +18,8 @@ from typing import Any, NewType, TypeVar
 
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.penalty import guard
-from farmd.cluster.protocol.serving import direct
+from farmd.cluster.protocol.penalty import update_guard
+from farmd.cluster.protocol.serving import write_routes
 from farmd.cluster.protocol.values.binary import WireError, read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import WantVote, WriteBitmaps, WriteLease, WriteTables
 from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
@@ -129,18 +129,18 @@ def import_state(state: State, now_ns: int, handover: Handover) -> None:
         raise WireError("a handover without a view")
     state.view, state.answered = proposal.view, proposal.answered
     state.start = _unpacked(handover["start"], Start)
-    state.last_started, state.replaced = _view(handover["last_started"]), _view(handover["replaced"])
+    state.last_started, state.replaced = _unpacked_view(handover["last_started"]), _unpacked_view(handover["replaced"])
     for node, peer_data in handover["peers"].items():
         state.peers[NodeId(int(node))] = _peer(NodeId(int(node)), peer_data)
     state.fitness.last_resort = frozenset(handover.get("last_resort", ()))  # Not in release f4aa1ade.
     for group, cause, count in handover["hindrances"]:
         state.fitness.change(now_ns, group, Unavailability(cause), count)
-    _take_filter(state, handover)
+    _restore_filter(state, handover)
     # The core sends this only on a change, and the successor's shell has not heard it yet.
     state.out.append(WantVote(state.wants_vote))
 
 
-def _take_filter(state: State, handover: Handover) -> None:
+def _restore_filter(state: State, handover: Handover) -> None:
     """Restore the filter's state from `handover`, and queue commands that write it again: the filter may be new."""
     state.bitmaps = tuple(Bitmaps(*bitmaps) for bitmaps in handover["planes"])
     state.contested = tuple(handover["contested"])
@@ -154,12 +154,12 @@ def _take_filter(state: State, handover: Handover) -> None:
         name for name, group_bitmaps in zip(state.settings.groups, state.bitmaps, strict=False) if group_bitmaps.own
     )
     state.add_peers(state.view.voter_set.voters)
-    state.keep_time()
+    state.update_timing()
     state.lease.deadline_ns, state.lease.proven = state.written_deadline_ns, state.opened
     state.out += [WriteBitmaps(state.bitmaps), WriteLease(state.written_deadline_ns)]
     if state.start is not None:
-        direct(state, state.start.holders)
-    guard(state)
+        write_routes(state, state.start.holders)
+    update_guard(state)
 
 
 def _peer(node: NodeId, known: dict[str, Any]) -> Peer:
@@ -187,7 +187,7 @@ def _unpacked(text: str | None, kind: type[Kind]) -> Kind | None:
     return message
 
 
-def _view(text: str | None) -> View | None:
+def _unpacked_view(text: str | None) -> View | None:
     """Decode the view from hex text that `_packed_view` made. None stays None."""
     proposal = _unpacked(text, Propose)
     return None if proposal is None else proposal.view

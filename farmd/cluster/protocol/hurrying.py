@@ -24,7 +24,7 @@ _PAUSE_PER_PEER_NS = 1_000_000
 """These two bound the processor time, also in a large cluster."""
 
 
-def note_heartbeat(state: State, now_ns: int, peer: Peer) -> None:
+def hurry_if_starved(state: State, now_ns: int, peer: Peer) -> None:
     """Start sending extra heartbeats if the heartbeat just received shows that `peer` or this node loses many."""
     pace = state.pace
     if pace.is_overloaded:

@@ -32,8 +32,8 @@ def emit_view(state: State, now_ns: int) -> None:
             state.peers[node].failed = False
         state.emit(EventType.MEMBER_JOINED, f"{state.name(node)} joined", member=node, epoch=view.epoch)
     for node in sorted(before.members - view.members):
-        _gone(state, now_ns, node)
-    _changes(state, before, view)
+        _emit_member_gone(state, now_ns, node)
+    _emit_changes(state, before, view)
 
 
 def is_dismissed(state: State, node: NodeId) -> bool:
@@ -46,14 +46,14 @@ def is_dismissed(state: State, node: NodeId) -> bool:
     return node == state.me and not state.unfit and bool(state.lease.deadline_ns)
 
 
-def _gone(state: State, now_ns: int, node: NodeId) -> None:
+def _emit_member_gone(state: State, now_ns: int, node: NodeId) -> None:
     """Emit the event for `node`, which is no longer in the view: it left, or it failed and gets a hold-down."""
     peer = state.peers.get(node)
     orderly = state.leaving if peer is None else peer.left or (peer.last is not None and peer.last.leaving)
     if orderly or is_dismissed(state, node):
         state.emit(EventType.MEMBER_LEFT, f"{state.name(node)} left", member=node, epoch=state.view.epoch)
         return
-    state.hold_down.failed(now_ns, node)
+    state.hold_down.record_failure(now_ns, node)
     if peer is not None:
         peer.failed = True
         peer.steady_ns = now_ns  # A node may fail while it is heard: its hold-down begins now all the same.
@@ -84,7 +84,7 @@ def emit_failover(state: State, now_ns: int) -> None:
     state.emit(EventType.FAILOVER_DONE, text, epoch=state.view.epoch, drained=state.me in state.view.drained, **phases)
 
 
-def _changes(state: State, before: View, view: View) -> None:
+def _emit_changes(state: State, before: View, view: View) -> None:
     """Emit events for the drains, availability and weights in which `view` differs from the view `before`."""
     for node in sorted(view.drained - before.drained):
         state.emit(EventType.MEMBER_DRAINED, f"{state.name(node)} takes no new clients", member=node, epoch=view.epoch)
@@ -93,7 +93,7 @@ def _changes(state: State, before: View, view: View) -> None:
         state.emit(EventType.MEMBER_READY, f"{state.name(node)} {outcome}", member=node, epoch=view.epoch)
     if len(before.weights) != len(view.weights):
         return  # Other groups: nobody changed a weight.
-    _unavailable(state, before, view)
+    _emit_share_changes(state, before, view)
     is_ours = state.settings.config_id == view.config_id  # Otherwise we do not know the names of the view's groups.
     for group, (old, new) in enumerate(zip(before.weights, view.weights, strict=True)):
         if old == new:
@@ -105,7 +105,7 @@ def _changes(state: State, before: View, view: View) -> None:
                 state.emit(EventType.WEIGHT_CHANGED, text, member=number, group=group, weight=weight, epoch=view.epoch)
 
 
-def _unavailable(state: State, before: View, view: View) -> None:
+def _emit_share_changes(state: State, before: View, view: View) -> None:
     """Emit an event for each node that gives its share of a group to others in `view`, or has it back."""
     if not state.settings.config_id == before.config_id == view.config_id:
         return  # We do not know the names of these views' groups.

@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from farmd.cluster.protocol.asking import as_it_is
+from farmd.cluster.protocol.asking import current_intent
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.penalty import told, unavailable
+from farmd.cluster.protocol.penalty import reported_fitness, unavailable
 from farmd.cluster.protocol.values.intent import UnavailableNodes, ViewIntent
 from farmd.cluster.protocol.values.messages import PreVoteReply
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
@@ -140,10 +140,10 @@ def _config_id(state: State, now_ns: int, members: frozenset[NodeId]) -> ConfigI
     if members and in_force in state.configs:
         return in_force
     alive = frozenset(node for node in (state.me, *state.peers) if state.alive(now_ns, node))
-    return max(state.configs, key=lambda config_id: (_havers(state, config_id, alive), config_id))
+    return max(state.configs, key=lambda config_id: (_count_nodes_with(state, config_id, alive), config_id))
 
 
-def _havers(state: State, config_id: ConfigId, alive: frozenset[NodeId]) -> int:
+def _count_nodes_with(state: State, config_id: ConfigId, alive: frozenset[NodeId]) -> int:
     """Return how many of the `alive` nodes that the configuration `config_id` names could use it."""
     return sum(state.has(node, config_id) for node in alive & state.configs[config_id].nodes)
 
@@ -164,10 +164,10 @@ def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[Nod
 def unchanged(state: State) -> NextView:
     """Return a plan for the next view that is the same as the adopted view."""
     view = state.view
-    return NextView(view.members, as_it_is(state), NEVER_NS, view.config_id, view.lacking)
+    return NextView(view.members, current_intent(state), NEVER_NS, view.config_id, view.lacking)
 
 
-def ahead(state: State, now_ns: int) -> bool:
+def is_voter_ahead(state: State, now_ns: int) -> bool:
     """Return whether a live voter has adopted a newer view than this node's, which nobody has sent here.
 
     The view of a peer that serves alone does not count: that peer rejoins after its hold-down.
@@ -285,7 +285,7 @@ def _joiners(
     settings = state.configs[config_id]
     serving = bool(stay)
     outside = settings.nodes - stay - state.view.members if serving else settings.nodes - stay
-    admitted, beside = set(), state.beside(now_ns)
+    admitted, beside = set(), state.peers_serving_outside(now_ns)
     if poll is not None:
         beside &= poll.replies.keys()
     for node in outside:
@@ -315,7 +315,7 @@ def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeI
     hold-down, because the other node may be taking over.
     """
     view, in_force = state.view, state.configs.get(state.view.config_id)
-    causes, waits_ns = told(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
+    causes, waits_ns = reported_fitness(state.peers[node].last)[0], [state.hold_down.needed_ns(now_ns, node)]
     for group, nodes in in_force.replicas.items() if in_force is not None else ():
         is_willing = node in nodes and (group >= len(causes) or causes[group] <= Unavailability.RECOVERING)
         if is_willing and not any(view.weights[group][member] for member in stay):

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.serving import beat, bitmaps_under, open_share, use_config, without_taken, write
+from farmd.cluster.protocol.serving import beat, bitmaps_under, open_share, use_config, without_taken, write_bitmaps
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.model.view import NO_BALLOT
 
@@ -23,7 +23,7 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
     in_force = state.configs.get(state.view.config_id) if state.view.ballot != NO_BALLOT else None
     if in_force is not None and (state.tables is None or state.tables.config_id != in_force.config_id):
         # We lacked the configuration in force. The view may still give us a share, if its proposer did not know that.
-        write(state, without_taken(state, state.view, in_force, bitmaps_under(state, in_force)))
+        write_bitmaps(state, without_taken(state, state.view, in_force, bitmaps_under(state, in_force)))
         use_config(state, now_ns, in_force)
         state.shares = state.view.shares(state.me, state.bitmap_of)
         state.contested = state.start.contested if state.start is not None else (0,) * len(state.shares)

@@ -22,17 +22,17 @@ def mark_unavailable(
     See `Fitness.change`.
     """
     state.fitness.change(now_ns, group, cause, count, is_commanded=is_commanded)
-    guard(state)
+    update_guard(state)
 
 
-def told(last: Heartbeat | None) -> tuple[bytes, bytes]:
+def reported_fitness(last: Heartbeat | None) -> tuple[bytes, bytes]:
     """Return the unavailability and the penalties, by group, in the heartbeat `last`; both empty for None."""
     return (b"", b"") if last is None else (last.unavailable, last.penalties)
 
 
 def _penalty(state: State, node: NodeId, group: int) -> int:
     """Return the penalty that `node` last reported for `group`; 0 if it reported none."""
-    penalties = state.fitness.penalties if node == state.me else told(state.peers[node].last)[1]
+    penalties = state.fitness.penalties if node == state.me else reported_fitness(state.peers[node].last)[1]
     return penalties[group] if group < len(penalties) else 0
 
 
@@ -98,7 +98,7 @@ def worse_nodes(
     )
 
 
-def guard(state: State) -> None:
+def update_guard(state: State) -> None:
     """Tell the filter, on a change, the groups in which another member can serve more rules than this node."""
     others = state.view.members - state.view.lacking - {state.me}
     groups = set()

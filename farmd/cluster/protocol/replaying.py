@@ -53,7 +53,9 @@ def replay(state: State, now_ns: int, before: tuple[int, ...]) -> None:
 
     `before` has, by group, the buckets that were open here already.
     """
-    _answer(state, now_ns, tuple(new.own ^ (new.own & old) for new, old in zip(state.bitmaps, before, strict=True)))
+    _replay_moved(
+        state, now_ns, tuple(new.own ^ (new.own & old) for new, old in zip(state.bitmaps, before, strict=True))
+    )
 
 
 def replay_elsewhere(state: State, now_ns: int) -> None:
@@ -68,10 +70,10 @@ def replay_elsewhere(state: State, now_ns: int) -> None:
         for old, new in zip(state.replaced.owners, state.view.owners, strict=False):
             own_share = state.bitmap_of(new, state.me)
             moved.append(bitmap_from_bits(was != now for was, now in zip(old, new, strict=True)) & ~own_share)
-        _answer(state, now_ns, tuple(moved))
+        _replay_moved(state, now_ns, tuple(moved))
 
 
-def _answer(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
+def _replay_moved(state: State, now_ns: int, moved: tuple[int, ...]) -> None:
     """Replay SYNs of `moved` buckets: now if the old owner cannot have answered them, later if it may have."""
     replaced, unavailable = state.replaced, state.view.unavailable
     unfit = state.unfit_nodes()

@@ -13,13 +13,13 @@ from farmd.cluster.protocol.hurrying import plan_extra_beat
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.news import emit_failover, emit_view, is_dismissed
-from farmd.cluster.protocol.penalty import guard
+from farmd.cluster.protocol.penalty import update_guard
 from farmd.cluster.protocol.replaying import replay, replay_elsewhere, tell_half_open
 from farmd.cluster.protocol.values.commands import Announce, Send, WriteBitmaps, WriteLease, WriteRoutes, WriteTables
 from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.cluster.protocol.vouching import note_renewal, note_vouching, shares_to_open
+from farmd.cluster.protocol.vouching import record_lease_renewal, record_vouching, shares_to_open
 from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release
 from farmd.model.buckets import ALL_BUCKETS
 from farmd.model.events import EventType
@@ -60,7 +60,7 @@ def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> Non
 def renew(state: State, now_ns: int) -> None:
     """Write a later lease deadline to the kernel, and open this node's share of the view if it is still closed."""
     if state.lease.deadline_ns > state.written_deadline_ns:
-        note_renewal(state)
+        record_lease_renewal(state)
         state.written_deadline_ns = state.lease.deadline_ns
         state.out.append(WriteLease(state.written_deadline_ns))
     open_share(state, now_ns)
@@ -84,7 +84,7 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
         CLOSED if keep_nothing else release(group, share) for group, share in zip(bitmaps, shares, strict=True)
     )  # fmt: skip
     before = state.bitmaps
-    write(state, without_taken(state, view, config, kept))
+    write_bitmaps(state, without_taken(state, view, config, kept))
     tell_half_open(state, before)
     use_config(state, now_ns, config)
     if state.alone:
@@ -96,8 +96,8 @@ def adopt(state: State, now_ns: int, proposal: Propose) -> None:
     state.claims = {}
     state.contested = (0,) * len(shares)
     state.reserved = max(state.reserved, view.ballot)
-    state.know(view.ballot)
-    state.keep_time()
+    state.record_ballot(view.ballot)
+    state.update_timing()
     if state.leaving and not state.serves:
         close_lease(state)
     promise(state, view.ballot.proposer)
@@ -170,7 +170,7 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
         state.emit(EventType.CONFIG_IN_FORCE, text, file=f"{config.config_id:016x}")
 
 
-def begin(state: State, now_ns: int, start: Start) -> None:
+def start_view(state: State, now_ns: int, start: Start) -> None:
     """Handle START for the adopted view: write the routes, emit its events, and open this node's share (rule 6)."""
     if start.ballot != state.view.ballot or state.started or len(start.contested) != len(state.view.owners):
         return
@@ -178,10 +178,10 @@ def begin(state: State, now_ns: int, start: Start) -> None:
     state.start = start
     if state.has_config:
         state.contested = start.contested
-    direct(state, start.holders)
+    write_routes(state, start.holders)
     announce_vips(state)
     emit_view(state, now_ns)
-    guard(state)
+    update_guard(state)
     open_share(state, now_ns)
     replay_elsewhere(state, now_ns)
     if state.serves and not state.lease.proven and state.me not in state.voters:
@@ -189,7 +189,7 @@ def begin(state: State, now_ns: int, start: Start) -> None:
         beat(state, now_ns, is_for_voters=True)
 
 
-def direct(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
+def write_routes(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
     """Queue the command that tells the filter each bucket's owner and next holder in the started view.
 
     The filter needs them with delivery `directed`, which may also come into force later.
@@ -228,17 +228,17 @@ def bring_up(state: State, now_ns: int, peer: Peer) -> None:
     """Send `peer` the view or the START that it missed, if this node knows that its view is the current one.
 
     A node that serves alone sends its view only to a peer without a view: with an empty disk that peer could not vote
-    otherwise. A peer that serves `beside` us is invited into the next view instead, because the present view would take
+    otherwise. A peer that serves `peers_serving_outside` us is invited into the next view instead, because the present view would take
     all its clients. A node that does not vote leaves other such nodes to the voters.
     """
-    if peer.id in state.beside(now_ns) or state.voters.isdisjoint((state.me, peer.id)):
+    if peer.id in state.peers_serving_outside(now_ns) or state.voters.isdisjoint((state.me, peer.id)):
         return
     living = state.opened or state.hears_majority(now_ns)
     if living and (not state.alone or peer.ballot == NO_BALLOT) and now_ns - peer.resent_ns >= state.heartbeat_ns // 2:
-        help_on(state, now_ns, peer, started=True)
+        send_view(state, now_ns, peer, started=True)
 
 
-def help_on(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
+def send_view(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
     """Send `peer` this node's view if it has another, and the view's START if this node has that."""
     peer.resent_ns = now_ns
     if peer.ballot != state.view.ballot:
@@ -316,11 +316,11 @@ def open_share(state: State, now_ns: int) -> None:
         return
     state.opened = True
     if not state.alone:
-        state.prove()
+        state.mark_voter_set_proven()
     shares = zip(state.bitmaps, shares_to_open(state), state.contested, strict=True)
     opened = tuple(acquire(*group_state, bereft=state.misses_somebody) for group_state in shares)
     before = tuple(bitmaps.own for bitmaps in state.bitmaps)
-    write(state, opened)
+    write_bitmaps(state, opened)
     replay(state, now_ns, before)
     emit_failover(state, now_ns)
     if state.lost:
@@ -330,7 +330,7 @@ def open_share(state: State, now_ns: int) -> None:
 
 def vouch(state: State, now_ns: int, request: Request) -> None:
     """Open the group of a database if `request` is farmd's word that no other node has taken it over."""
-    if note_vouching(state, now_ns, request) and state.opened:
+    if record_vouching(state, now_ns, request) and state.opened:
         state.opened = False
         open_share(state, now_ns)
 
@@ -343,7 +343,9 @@ def expire(state: State, now_ns: int) -> None:
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:
         served = any(bitmaps.claims for bitmaps in state.bitmaps)
         fenced, by_group = state.settings.fenced, enumerate(state.bitmaps)
-        write(state, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in by_group))
+        write_bitmaps(
+            state, tuple(CLOSED if group in fenced else Bitmaps(held=bitmaps.held) for group, bitmaps in by_group)
+        )
         is_planned = is_dismissed(state, state.me)
         close_lease(state)
         state.lost |= served
@@ -354,7 +356,7 @@ def expire(state: State, now_ns: int) -> None:
 
 def close(state: State) -> None:
     """Close all buckets, including held ones, and end the lease."""
-    write(state, (CLOSED,) * len(state.bitmaps))
+    write_bitmaps(state, (CLOSED,) * len(state.bitmaps))
     close_lease(state)
 
 
@@ -374,7 +376,7 @@ def end_alone(state: State) -> None:
     state.emit(EventType.ALONE_ENDED, "this node no longer serves alone: it needs a majority again", exclusive=True)
 
 
-def write(state: State, bitmaps: tuple[Bitmaps, ...]) -> None:
+def write_bitmaps(state: State, bitmaps: tuple[Bitmaps, ...]) -> None:
     """Store `bitmaps` and queue the command to write them to the kernel, unless they are unchanged."""
     if bitmaps == state.bitmaps:
         return

@@ -13,7 +13,7 @@ from operator import and_, or_
 
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
-from farmd.cluster.protocol.serving import claims_of, write
+from farmd.cluster.protocol.serving import claims_of, write_bitmaps
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Promise
 from farmd.cluster.protocol.values.settings import FAR_NS
@@ -26,13 +26,13 @@ def drop_held(state: State, group: int, buckets: int) -> None:
     """Release the held `buckets` (a bitmap) of `group`, because no connection is left in them."""
     bitmaps = list(state.bitmaps)
     bitmaps[group] = forget_held(bitmaps[group], buckets)
-    write(state, tuple(bitmaps))
+    write_bitmaps(state, tuple(bitmaps))
 
 
 def check_held(state: State, now_ns: int) -> None:
     """Release all held buckets at a drain's deadline. Until then, tell the peers now and then which are left."""
     if now_ns >= _deadline_ns(state):
-        write(state, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
+        write_bitmaps(state, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
     elif now_ns >= next_held_check_ns(state):
         state.claimed_ns = now_ns
         state.out.append(Send(None, Promise(state.view.ballot, state.voting, claims_of(state))))
@@ -50,7 +50,7 @@ def _deadline_ns(state: State) -> int:
     return state.draining_since_ns + state.settings.drain_deadline_ns if state.is_draining else FAR_NS
 
 
-def note_claims(state: State, sender: Peer, promise: Promise) -> None:
+def record_claims(state: State, sender: Peer, promise: Promise) -> None:
     """Record in which buckets `sender` may still have connections, if its `promise` is for the adopted view."""
     if promise.ballot == state.view.ballot:
         state.claims[sender.id] = promise.claims
@@ -68,7 +68,7 @@ def check_settled(state: State, now_ns: int) -> None:
                 return
             claimed = tuple(map(or_, claimed, claims))
     state.contested = tuple(map(and_, state.contested, claimed))
-    write(state, tuple(map(settle, state.bitmaps, claimed)))
+    write_bitmaps(state, tuple(map(settle, state.bitmaps, claimed)))
 
 
 def _may_hold(state: State, now_ns: int, peer: Peer) -> bool:

@@ -24,7 +24,7 @@ class MemberStates:
         self._writing_since_ns: dict[NodeId, int] = {}
         self._voter_set = NO_VOTER_SET
 
-    def note(self, state: State, now_ns: int) -> None:
+    def update_states(self, state: State, now_ns: int) -> None:
         """Recompute the state of every member and of the voter set, and record when each has changed."""
         if state.view.voter_set.lists == (state.settings.voters,):
             self._differs_since_ns = None
@@ -45,7 +45,7 @@ class MemberStates:
 
     def status(self, state: State, now_ns: int, *, is_asking: bool) -> NodeStatus:
         """Return an immutable snapshot of this node and of all members as it sees them."""
-        self.note(state, now_ns)
+        self.update_states(state, now_ns)
         late = frozenset(node for node, since_ns in self._writing_since_ns.items() if now_ns - since_ns >= _WRITE_NS)
         return NodeStatus(
             view=state.view,

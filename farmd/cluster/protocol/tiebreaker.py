@@ -172,13 +172,13 @@ class Tiebreaker:
         if self._asked is not None or now_ns < self._next_ns:
             return []
         grants: list[VoteCommand] = [] if self._wanted else list(self._grant(0))
-        self._asked = self._question(now_ns)
+        self._asked = self._next_request(now_ns)
         if self._asked is None:
             return grants
         self._asked_ns = now_ns
         return [*grants, self._asked]
 
-    def _question(self, now_ns: int) -> ReadVote | WriteVote | None:
+    def _next_request(self, now_ns: int) -> ReadVote | WriteVote | None:
         """Return the next request to the store: a write that claims, renews or frees the record if allowed, else a
         read.
         """

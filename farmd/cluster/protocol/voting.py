@@ -35,7 +35,7 @@ def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> N
 
     Lower ballots are refused from then on. A new voter set is written first, and the answer waits for a repetition.
     """
-    state.know(message.ballot)
+    state.record_ballot(message.ballot)
     if not state.voting or state.alone_blocks(now_ns):
         return
     granted = message.ballot > state.view.ballot and message.ballot >= state.reserved

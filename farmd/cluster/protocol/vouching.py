@@ -15,7 +15,7 @@ from farmd.cluster.protocol.values.requests import Request, SetWeight
 from farmd.model.events import EventType
 
 
-def note_vouching(state: State, now_ns: int, request: Request) -> bool:
+def record_vouching(state: State, now_ns: int, request: Request) -> bool:
     """Record that farmd vouches for a database's group, if `request` sets this node's weight in it.
 
     Returns whether that is new. Without a lease it does not count: another node may be taking over now.
@@ -29,7 +29,7 @@ def note_vouching(state: State, now_ns: int, request: Request) -> bool:
     return state.vouched != before
 
 
-def note_renewal(state: State) -> None:
+def record_lease_renewal(state: State) -> None:
     """Record a renewal of the lease. After a gap, make farmd vouch again unless view and engines are unchanged.
 
     Then a majority has had this view all the time, so no other view has started. That needs no farmd.

@@ -124,7 +124,7 @@ def _digest(hash_key: bytes, parts: object) -> int:
 def agreed_text(config: FarmConfig) -> str:
     """Serialize the settings in `config` that all nodes must agree on as JSON. `with_agreed` reads it."""
     return json.dumps(
-        {key: _reader(name).dump_python(getattr(config, name), mode="json") for key, name in AGREED.items()}
+        {key: _type_adapter(name).dump_python(getattr(config, name), mode="json") for key, name in AGREED.items()}
     )
 
 
@@ -134,7 +134,7 @@ def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
     Raises ValueError if `text` is damaged, or does not name this node.
     """
     data = _SINCE | json.loads(text)
-    agreed = {name: _reader(name).validate_python(data[key], strict=False) for key, name in AGREED.items()}
+    agreed = {name: _type_adapter(name).validate_python(data[key], strict=False) for key, name in AGREED.items()}
     me = next((member for member in agreed["members"] if member.id == own.me.id), None)
     # With another name and other addresses, that member is another server, which had this number before.
     if me is None or (me.name != own.me.name and set(me.addresses).isdisjoint(own.me.addresses)):
@@ -143,7 +143,7 @@ def with_agreed(own: FarmConfig, text: str) -> FarmConfig:
 
 
 @cache
-def _reader(field: str) -> TypeAdapter[Any]:
+def _type_adapter(field: str) -> TypeAdapter[Any]:
     """Return the pydantic adapter that converts the `FarmConfig` field named `field` to and from JSON."""
     from pydantic import ConfigDict, TypeAdapter
 

@@ -48,7 +48,7 @@ class KeyRing:
         """Parse a key file's text. Raises ConfigError with every problem and its line; no problem quotes a secret."""
         return _Parser(str(path)).parse(text)
 
-    def speaks_with(self, other: KeyRing) -> bool:
+    def is_compatible_with(self, other: KeyRing) -> bool:
         """Return whether a node with this key ring and a node with `other` can decrypt each other's messages."""
         return all(self.keys.get(number) == other.keys.get(number) for number in (self.active, other.active))
 
@@ -85,17 +85,17 @@ class _Parser:
             if not stripped or stripped.startswith("#"):
                 continue
             if not line.isascii() and (odd := odd_character(line)):
-                self._problem(number, f"the line has {odd}", "Copy the file itself from another node")
+                self._add_problem(number, f"the line has {odd}", "Copy the file itself from another node")
             else:
-                self._line(number, stripped)
+                self._parse_line(number, stripped)
         if self._hash_key is None and not self._problems:
-            self._problem(
+            self._add_problem(
                 0,
                 "there is no hash-key",
                 "Copy the key file of another node, or make one with `farmctl cluster keygen`",
             )
         if not self._keys and not self._problems:
-            self._problem(
+            self._add_problem(
                 0, "there is no key", "Copy the key file of another node, or make one with `farmctl cluster keygen`"
             )
         active = self._checked_active()
@@ -109,63 +109,63 @@ class _Parser:
         """
         if self._active is None:
             if len(self._keys) > 1:
-                self._problem(0, "it does not say which key is active", "Add a line like `active: 1`")
+                self._add_problem(0, "it does not say which key is active", "Add a line like `active: 1`")
             return next(iter(self._keys), 0)
         line, active = self._active
         if active not in self._keys and not self._problems:
             known = ", ".join(str(number) for number in sorted(self._keys))
-            self._problem(line, f"the active key {active} is not in the file", f"Name one of: {known}")
+            self._add_problem(line, f"the active key {active} is not in the file", f"Name one of: {known}")
         return active
 
-    def _line(self, line: int, text: str) -> None:
+    def _parse_line(self, line: int, text: str) -> None:
         """Parse `text`, the `name: value` setting on line number `line`, and store its value or record a problem."""
         name, colon, value = (part.strip() for part in text.partition(":"))
         words = name.split()
         if not colon:
-            self._problem(line, "this is not `name: value`", "Use `hash-key:`, `active:` or `key N:`")
+            self._add_problem(line, "this is not `name: value`", "Use `hash-key:`, `active:` or `key N:`")
         elif name == "hash-key":
             if self._hash_key is not None:
-                self._problem(line, "a second hash-key", "Keep one")
-            self._hash_key = self._secret(line, "hash-key", value, HASH_KEY_BYTES)
+                self._add_problem(line, "a second hash-key", "Keep one")
+            self._hash_key = self._decode_secret(line, "hash-key", value, HASH_KEY_BYTES)
         elif name == "active":
-            number = self._number(line, value)
+            number = self._parse_key_number(line, value)
             if self._active is not None:
-                self._problem(line, "a second active", "Keep one")
+                self._add_problem(line, "a second active", "Keep one")
             self._active = None if number is None else (line, number)
         elif len(words) == 2 and words[0] == "key":
-            self._key(line, words[1], value)
+            self._parse_key(line, words[1], value)
         else:
-            self._problem(line, "this setting is unknown", "Use `hash-key:`, `active:` or `key N:`")
+            self._add_problem(line, "this setting is unknown", "Use `hash-key:`, `active:` or `key N:`")
 
-    def _key(self, line: int, word: str, value: str) -> None:
+    def _parse_key(self, line: int, word: str, value: str) -> None:
         """Store the base64 key `value` under the number `word`, or record a problem at `line`."""
-        number = self._number(line, word)
-        key = self._secret(line, "key", value, KEY_BYTES)
+        number = self._parse_key_number(line, word)
+        key = self._decode_secret(line, "key", value, KEY_BYTES)
         if number is None or key is None:
             return
         if number in self._keys:
-            self._problem(line, f"a second key {number}", "Give each key its own number")
+            self._add_problem(line, f"a second key {number}", "Give each key its own number")
         self._keys[number] = key
 
-    def _number(self, line: int, text: str) -> int | None:
+    def _parse_key_number(self, line: int, text: str) -> int | None:
         """Parse a key's number from 1 to 255. If it is invalid, record a problem at `line` and return None."""
         if text.isascii() and text.isdigit() and 1 <= int(text[:4]) <= MAX_KEY_ID:
             return int(text[:4])
-        self._problem(line, "a key's number is a whole number from 1 to 255", "Write for example `key 1:`")
+        self._add_problem(line, "a key's number is a whole number from 1 to 255", "Write for example `key 1:`")
         return None
 
-    def _secret(self, line: int, name: str, text: str, size: int) -> bytes | None:
+    def _decode_secret(self, line: int, name: str, text: str, size: int) -> bytes | None:
         """Decode the base64 `text` of a secret of `size` bytes. If it is invalid, record a problem and return None."""
         try:
             secret = base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):
-            self._problem(line, f"the {name} is not base64", "Copy the line again from another node")
+            self._add_problem(line, f"the {name} is not base64", "Copy the line again from another node")
             return None
         if len(secret) != size:
-            self._problem(line, f"the {name} has {len(secret)} bytes instead of {size}", "Copy the line again")
+            self._add_problem(line, f"the {name} has {len(secret)} bytes instead of {size}", "Copy the line again")
             return None
         return secret
 
-    def _problem(self, line: int, cause: str, next_step: str) -> None:
+    def _add_problem(self, line: int, cause: str, next_step: str) -> None:
         """Record a problem at `line` of the key file; 0 means the whole file."""
         self._problems.append(Problem(self._path, line, 1 if line else 0, cause, next_step))

@@ -67,12 +67,12 @@ def parse(
         raise config_error(errors, text, path)
     balanced = frozenset(group_names(file) if file.farm.balance is Balance.LOAD else ())
     if modules:
-        from farmd.config.module.folder import Merge, circles
+        from farmd.config.module.folder import Merge, dependency_cycles
         from farmd.config.module.pair import pair_problems, with_nodes
         from farmd.config.module.proxy_keys import with_inherited_keys
         from farmd.config.module.proxying import behind_proxies, proxy_problems
 
-        if problems := (*circles(modules), *proxy_problems(modules)):
+        if problems := (*dependency_cycles(modules), *proxy_problems(modules)):
             raise ConfigError(problems)
         has_filter = file.farm.delivery is not Delivery.EXTERNAL
         modules = with_inherited_keys(modules, behind_proxies(with_nodes(file, modules)), has_filter=has_filter)
@@ -81,7 +81,7 @@ def parse(
         if problems := (*merge.problems(errors), *pair_problems(file, modules)):
             raise ConfigError(problems)
         file = merge.file
-    config = replace(_config(file, path, host_name), balanced_plain_groups=balanced)
+    config = replace(_build_config(file, path, host_name), balanced_plain_groups=balanced)
     floating = tuple(vip for module in modules if module.floating for vip in module.vips)
     config = replace(
         config, modules=tuple(module.on_node(config.me.name) for module in modules), floating_vips=floating
@@ -159,7 +159,7 @@ def virtual_mac(farm: str, delivery: Delivery = Delivery.FLOOD) -> bytes:
     return first + b"\xfa" + sha256(farm.encode()).digest()[:4]
 
 
-def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
+def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
     """Convert the validated `file` into a `FarmConfig`, still without modules and shared paths."""
     from farmd.config.farm.validation import default_voters, group_names
 
@@ -190,7 +190,7 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         voters=frozenset(ids[name] for name in farm.voters or default_voters(numbered)),
         vips=tuple(vip.address for vip in file.vip),
         groups=tuple(Group(index, name) for index, name in enumerate(names)),
-        rules=tuple(_rule(index, rule, names.index(rule.group)) for index, rule in enumerate(file.rule, start=1)),
+        rules=tuple(_build_rule(index, rule, names.index(rule.group)) for index, rule in enumerate(file.rule, start=1)),
         weights=tuple(
             {member.id: overrides.get(name, {}).get(member.name, member.weight) for member in serving} for name in names
         ),
@@ -203,8 +203,8 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
         pin_dir=folder / node.pin_dir,
         state_dir=folder / node.state_dir,
         metrics=None if file.metrics is None else file.metrics.listen,
-        health=_health(file),
-        notify=_notify(file, folder),
+        health=_health_listen(file),
+        notify=_build_notify(file, folder),
         outside_vips=_outside_vips(file),
         client_limits=tuple((rule.name, rule.client_limits.value()) for rule in file.rule if rule.client_limits),
         bgp=farm.bgp,
@@ -212,13 +212,13 @@ def _config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
     )
 
 
-def _rule(index: int, table: RuleTable, group: int) -> Rule:
+def _build_rule(index: int, table: RuleTable, group: int) -> Rule:
     """Convert a `[[rule]]` table into the `Rule` with this `index`, in the group with the index `group`."""
     last = table.port[-1] if len(table.port) > 1 else None
     return Rule(index, table.name, table.vip, table.protocol, table.port[0], table.affinity, group, last)
 
 
-def _notify(file: FarmFile, folder: FilePath) -> Notify | None:
+def _build_notify(file: FarmFile, folder: FilePath) -> Notify | None:
     """Convert the `[notify]` table of `file`, with paths relative to `folder`; None if there is no such table."""
     table = file.notify
     if table is None:
@@ -227,7 +227,7 @@ def _notify(file: FarmFile, folder: FilePath) -> Notify | None:
     return Notify(tuple(table.mail), table.smtp, table.sender or "", table.user, password_file, tuple(table.webhooks))
 
 
-def _health(file: FarmFile) -> Listen | None:
+def _health_listen(file: FarmFile) -> Listen | None:
     """Return where the health URLs are served: as `[health]` says, by default with delivery
     `external`, or else None.
     """

@@ -74,7 +74,7 @@ def quoted(words: Sequence[str]) -> str:
     return listed([f'"{word}"' for word in words])
 
 
-def _text(value: object) -> str:
+def _require_string(value: object) -> str:
     """Return `value` if it is a string, and otherwise raise a validation error."""
     if not isinstance(value, str):
         raise refuse(f"is {shown(value)}, not a string", "Write it in quotes.")
@@ -99,7 +99,7 @@ def choice(kind: Callable[[str], _T], known: Sequence[str]) -> PlainValidator:
 
     def check(value: object) -> _T:
         """Convert `value` if it is a known word, and otherwise raise a validation error that suggests one."""
-        word = _text(value)
+        word = _require_string(value)
         if word not in known:
             choices = f"It can be {quoted(known)}." if len(known) == 1 else f"It is one of {quoted(known)}."
             means = spellings.word(word)
@@ -109,9 +109,9 @@ def choice(kind: Callable[[str], _T], known: Sequence[str]) -> PlainValidator:
     return PlainValidator(check)
 
 
-def _address(value: object) -> Address:
+def _parse_unicast_address(value: object) -> Address:
     """Parse `value` as an IP address that a host on a network can have, or raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     try:
         address = ip_address(text)
     except ValueError:
@@ -129,9 +129,9 @@ def _address(value: object) -> Address:
 _BROADCAST = IPv4Address(0xFFFFFFFF)
 
 
-def _mac(value: object) -> bytes:
+def _parse_mac(value: object) -> bytes:
     """Parse `value` as a MAC address other than all zeros or broadcast, or raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     if not _MAC.fullmatch(text):
         raise refuse(
             f"is {shown(text)}, not a MAC address", 'Write six bytes such as "02:fa:00:00:00:01".', trimmed(text)
@@ -142,35 +142,35 @@ def _mac(value: object) -> bytes:
     return mac
 
 
-def _name(value: object) -> str:
+def _validate_name(value: object) -> str:
     """Return `value` if it can name a cluster, node, group or rule, and otherwise raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     if not _NAME.fullmatch(text):
         hint = "Use up to 63 letters, digits, dots, hyphens and underscores, a letter or digit first."
         raise refuse(f"is {shown(text)}, which cannot be a name", hint, trimmed(text))
     return text
 
 
-def _interface(value: object) -> str:
+def _validate_interface(value: object) -> str:
     """Return `value` if it can name a network interface, and otherwise raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     if not _INTERFACE.fullmatch(text) or text in {".", ".."}:
         hint = "See `ip link` for the names on this machine."
         raise refuse(f"is {shown(text)}, which cannot be an interface", hint, trimmed(text))
     return text
 
 
-def _path(value: object) -> str:
+def _validate_path(value: object) -> str:
     """Return `value` if it is a non-empty string without NUL, and otherwise raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     if not text or "\0" in text:
         raise refuse(f"is {shown(text)}, which cannot be a path", "Write the path of a file, or leave the key out.")
     return text
 
 
-def _listen(value: object) -> Listen:
+def _parse_listen(value: object) -> Listen:
     """Parse `value` as `ADDRESS:PORT`, with brackets around an IPv6 address, or raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     host, _, port = text.rpartition(":")
     hint = 'Write an address and a port, such as "127.0.0.1:4805" or "[::1]:4805".'
     bracketed = host.startswith("[") and host.endswith("]")
@@ -194,7 +194,7 @@ def ports_value(value: object) -> range:
         return range(value, value + 1)
     match = _RANGE.fullmatch(value) if isinstance(value, str) else None
     if match is None:
-        raise refuse(f"is {shown(value)}, which names no ports", hint, _ports_meant(value))
+        raise refuse(f"is {shown(value)}, which names no ports", hint, _canonical_ports(value))
     first, last = int(match[1]), int(match[2])
     if not 1 <= first <= last <= ALL_PORTS[-1]:
         raise refuse(
@@ -203,7 +203,7 @@ def ports_value(value: object) -> range:
     return range(first, last + 1)
 
 
-def _ports_meant(value: object) -> object:
+def _canonical_ports(value: object) -> object:
     """Return the canonical spelling of a port `value` such as `"80"`, `"ANY"` or `"1 - 9"`; None if it has none."""
     if isinstance(value, str):
         plain = "-".join(part.strip() for part in value.lower().split("-", 1))
@@ -212,9 +212,9 @@ def _ports_meant(value: object) -> object:
     return spellings.whole_number(value)
 
 
-def _store(value: object) -> str:
+def _validate_store(value: object) -> str:
     """Return `value` if it is the URL of a tiebreaker's store, and otherwise raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     try:
         check_place(text)
     except BadRequest as error:
@@ -222,9 +222,9 @@ def _store(value: object) -> str:
     return text
 
 
-Name = Annotated[str, PlainValidator(_name)]
-FilePath = Annotated[str, PlainValidator(_path)]
-OneAddress = Annotated[Address, PlainValidator(_address)]
+Name = Annotated[str, PlainValidator(_validate_name)]
+FilePath = Annotated[str, PlainValidator(_validate_path)]
+OneAddress = Annotated[Address, PlainValidator(_parse_unicast_address)]
 Port = Annotated[int, Field(ge=1, le=65535)]
 Weight = Annotated[int, Field(ge=0, le=MAX_WEIGHT)]
 
@@ -262,12 +262,12 @@ class FarmTable(Table):
     bgp: bool = False
     """Have FRR or BIRD on each node announce the VIPs. It needs `"directed"` or `"external"`; `farmctl node bgp` prints
     their configuration."""
-    virtual_mac: Annotated[bytes | None, PlainValidator(_mac)] = None
+    virtual_mac: Annotated[bytes | None, PlainValidator(_parse_mac)] = None
     """The MAC address of the VIPs with `flood` and `multicast`. For `multicast` its first byte must be odd. Default:
     derived from `name`."""
-    gateway: Annotated[Address | None, PlainValidator(_address)] = None
+    gateway: Annotated[Address | None, PlainValidator(_parse_unicast_address)] = None
     """The address of a router. A node probes it to tell its own broken link from a dead peer."""
-    third_vote: Annotated[str, PlainValidator(_store)] = ""
+    third_vote: Annotated[str, PlainValidator(_validate_store)] = ""
     """The tiebreaker of two nodes: `https://HOST/BUCKET`, `etcd://HOST:2379` or `file:/DIRECTORY`. Set it with `farmctl
     cluster tiebreaker`."""
     port: Port = MEMBERSHIP_PORT
@@ -289,9 +289,9 @@ class FarmTable(Table):
 class NodeTable(Table):
     """`[node]`: the only part that differs between the nodes of a farm."""
 
-    name: Annotated[str | None, PlainValidator(_name)] = None
+    name: Annotated[str | None, PlainValidator(_validate_name)] = None
     """Which `[[member]]` this node is. Default: the host's name."""
-    interfaces: list[Annotated[str, PlainValidator(_interface)]] = []
+    interfaces: list[Annotated[str, PlainValidator(_validate_interface)]] = []
     """The interfaces that get the filter; a bridge or bond stands for its ports. With `directed`, list them in the same
     order on every node. Default: the one with the node's first address."""
     attach_mode: Annotated[AttachMode, choice(AttachMode, tuple(AttachMode))] = AttachMode.AUTO
@@ -346,9 +346,9 @@ class GroupTable(Table):
     """Weights for this group, such as `{ node1 = 50 }`. Default: the nodes' own."""
 
 
-def _network(value: object) -> str:
+def _parse_network(value: object) -> str:
     """Return the address or network `value` in its canonical form, or raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     try:
         return network_text(pack_network(text))
     except ValueError as error:
@@ -356,7 +356,7 @@ def _network(value: object) -> str:
         raise refuse(f"is {shown(text)}, which {error}", hint, trimmed(text)) from None
 
 
-NetworkText = Annotated[str, PlainValidator(_network)]
+NetworkText = Annotated[str, PlainValidator(_parse_network)]
 
 
 class LimitsTable(Table):
@@ -400,39 +400,39 @@ class RuleTable(Table):
 class MetricsTable(Table):
     """`[metrics]`: where Prometheus may ask; nowhere without this table."""
 
-    listen: Annotated[Listen, PlainValidator(_listen)] = Listen(IPv4Address("127.0.0.1"), METRICS_PORT)
+    listen: Annotated[Listen, PlainValidator(_parse_listen)] = Listen(IPv4Address("127.0.0.1"), METRICS_PORT)
     """An address and a TCP port. Default: `"127.0.0.1:4805"`."""
 
 
 class HealthTable(Table):
     """`[health]`: where load balancers may ask; nowhere without this table, but for delivery external."""
 
-    listen: Annotated[Listen, PlainValidator(_listen)] = Listen(IPv4Address(0), HEALTH_PORT)
+    listen: Annotated[Listen, PlainValidator(_parse_listen)] = Listen(IPv4Address(0), HEALTH_PORT)
     """An address and a TCP port. Default: `"0.0.0.0:4806"`."""
 
 
-def _mail(value: object) -> str:
+def _validate_mail(value: object) -> str:
     """Return `value` if it looks like a mail address, and otherwise raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     if not _MAIL.fullmatch(text):
         raise refuse(f"is {shown(text)}, not a mail address", 'Write one such as "ops@example.com".', trimmed(text))
     return text
 
 
-def _server(value: object) -> tuple[str, int]:
+def _parse_smtp_server(value: object) -> tuple[str, int]:
     """Parse `HOST[:PORT]` into the mail server's host and port, by default 25, or raise a validation error."""
-    text = _text(value)
+    text = _require_string(value)
     try:
         return host_port(text, 25)
     except ValueError as error:
         raise refuse(str(error), 'Write one such as "mail.example.com:587".') from None
 
 
-def _webhook(value: object) -> str:
+def _validate_webhook(value: object) -> str:
     """Return `value` if it is an HTTP or HTTPS URL. The validation error does not quote it, since
     it may hold a secret.
     """
-    text = _text(value)
+    text = _require_string(value)
     if not _WEBHOOK.fullmatch(text):
         raise refuse(
             "is not the URL of a webhook", 'Write one such as "https://chat.example.com/hooks/...".', trimmed(text)
@@ -443,17 +443,17 @@ def _webhook(value: object) -> str:
 class NotifyTable(Table):
     """`[notify]`: who is notified of failovers."""
 
-    mail: list[Annotated[str, PlainValidator(_mail)]] = []
+    mail: list[Annotated[str, PlainValidator(_validate_mail)]] = []
     """The recipients' addresses."""
-    smtp: Annotated[tuple[str, int], PlainValidator(_server)] = ("localhost", 25)
+    smtp: Annotated[tuple[str, int], PlainValidator(_parse_smtp_server)] = ("localhost", 25)
     """The mail server. farmd uses TLS on port 465, and wherever STARTTLS is offered. Default: `"localhost:25"`."""
-    sender: Annotated[str, PlainValidator(_mail)] | None = None
+    sender: Annotated[str, PlainValidator(_validate_mail)] | None = None
     """The sender's address. Default: `farmd@` and the host's name."""
     user: str = ""
     """The login at the mail server. With a login, the server's certificate must be valid."""
     password_file: FilePath | None = None
     """The file with that login's password, on each node; mode 0600."""
-    webhooks: list[Annotated[str, PlainValidator(_webhook)]] = []
+    webhooks: list[Annotated[str, PlainValidator(_validate_webhook)]] = []
     """URLs that receive `{"text": ..., "story": {...}}`."""
 
 

@@ -31,25 +31,25 @@ def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = 
     `single` are groups that nobody serves until a node asks for them.
     """
     return [
-        *_members(file),
-        *_addresses(file),
-        *_this_node(file, host_name),
-        *_voters(file),
-        *_profile(file),
-        *_timing(file),
-        *_virtual_mac(file),
-        *_vips(file),
-        *_groups(file, single),
-        *_rules(file),
-        *_client_limits(file),
-        *_health(file),
-        *_bgp(file, single),
+        *_member_errors(file),
+        *_address_errors(file),
+        *_local_node_errors(file, host_name),
+        *_voter_errors(file),
+        *_profile_errors(file),
+        *_timing_errors(file),
+        *_virtual_mac_errors(file),
+        *_vip_errors(file),
+        *_group_errors(file, single),
+        *_rule_errors(file),
+        *_client_limit_errors(file),
+        *_health_port_errors(file),
+        *_bgp_errors(file, single),
     ]
 
 
 def traffic_errors(file: FarmFile) -> list[ValidationError]:
     """Return only the errors in the VIPs and rules of `file`, which needs no members for that."""
-    return [*_vips(file), *_rules(file)]
+    return [*_vip_errors(file), *_rule_errors(file)]
 
 
 def group_names(file: FarmFile) -> list[str]:
@@ -65,7 +65,7 @@ def default_voters(members: Sequence[MemberTable]) -> list[str]:
     return [member.name for member in ranked[:MAX_VOTERS]]
 
 
-def _repeated(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _V, str]]:
+def _duplicates(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _V, str]]:
     """Yield each of the (path, value, owner) `entries` whose value occurred before, with the owner
     that had it first.
     """
@@ -83,21 +83,21 @@ def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart
     return ValidationError(path, f'there is no node "{name}"', suggestion(name, known, listed), part)
 
 
-def _timing(file: FarmFile) -> Iterator[ValidationError]:
+def _timing_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield the errors in `timing`, `heartbeat_ms` and `lease_ms`: conflicts, values out of bounds, and a bad ratio."""
     heartbeat_ms, lease_ms, preset = file.farm.heartbeat_ms, file.farm.lease_ms, file.farm.timing
     if preset != "default" and (heartbeat_ms, lease_ms) != (None, None):
         cause = f'"{preset}" sets heartbeat and lease, and so does heartbeat_ms or lease_ms'
         yield ValidationError(("farm", "timing"), cause, "Remove this line, or those.")
     outside = [
-        *_outside(
+        *_out_of_bounds_errors(
             "heartbeat_ms",
             heartbeat_ms,
             HEARTBEAT_MS,
             "the engine's timers are right to a millisecond only, and each heartbeat costs processor time",
             f"the longest lease must hold {BEATS_PER_LEASE[0]} heartbeats",
         ),
-        *_outside(
+        *_out_of_bounds_errors(
             "lease_ms",
             lease_ms,
             LEASE_MS,
@@ -119,7 +119,7 @@ def _timing(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(("farm", "lease_ms"), cause, step)
 
 
-def _outside(
+def _out_of_bounds_errors(
     key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str
 ) -> Iterator[ValidationError]:
     """Yield an error with the fitting reason if the milliseconds `value` of the `[farm]` key `key` are outside
@@ -132,15 +132,15 @@ def _outside(
         )
 
 
-def _members(file: FarmFile) -> Iterator[ValidationError]:
+def _member_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for nodes with the same name or number, and for a cluster of witnesses only."""
     names = ((("member", i, "name"), member.name, "") for i, member in enumerate(file.member))
-    for path, name, _ in _repeated(names):
+    for path, name, _ in _duplicates(names):
         yield ValidationError(path, f'two nodes are named "{name}"', "Give each node a name of its own.")
     numbers = ((("member", i, "number"), member.number, member.name) for i, member in enumerate(file.member))
     taken = {member.number for member in file.member}
     free = min(set(range(len(taken) + 1)) - taken)
-    for path, number, owner in _repeated(numbers):
+    for path, number, owner in _duplicates(numbers):
         yield ValidationError(
             path, f'{number} is already the number of "{owner}"', f"Choose a free one, such as {free}."
         )
@@ -148,14 +148,14 @@ def _members(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(("member", 0, "role"), "every node is a witness", 'Give at least one the role "node".')
 
 
-def _addresses(file: FarmFile) -> Iterator[ValidationError]:
+def _address_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for node addresses that are used twice, or whose IP version differs from the first node's."""
     entries = [
         (("member", i, "addresses", j), address, member.name)
         for i, member in enumerate(file.member)
         for j, address in enumerate(member.addresses)
     ]
-    for path, address, owner in _repeated(entries):
+    for path, address, owner in _duplicates(entries):
         yield ValidationError(
             path, f'{address} is already an address of "{owner}"', "Give each node its own addresses."
         )
@@ -168,7 +168,7 @@ def _addresses(file: FarmFile) -> Iterator[ValidationError]:
             yield ValidationError(path, cause, "List the addresses of every node in the same order of networks.")
 
 
-def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
+def _local_node_errors(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
     """Yield errors in `[node]`: this node is no member, is a witness with interfaces, or lists an interface twice."""
     known = [member.name for member in file.member]
     name = file.node.name or host_name
@@ -185,11 +185,13 @@ def _this_node(file: FarmFile, host_name: str) -> Iterator[ValidationError]:
         yield ValidationError(
             ("node", "interfaces"), f'"{name}" is a witness, which has no filter', step, EntryPart.KEY
         )
-    for path, interface, _ in _repeated((("node", "interfaces", i), n, "") for i, n in enumerate(file.node.interfaces)):
+    for path, interface, _ in _duplicates(
+        (("node", "interfaces", i), n, "") for i, n in enumerate(file.node.interfaces)
+    ):
         yield ValidationError(path, f'interface "{interface}" is listed twice', "Remove one of the two.")
 
 
-def _voters(file: FarmFile) -> Iterator[ValidationError]:
+def _voter_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for voters that are unknown, repeated or too many, and for witnesses that do not vote."""
     known = [member.name for member in file.member]
     voters_path: Path = ("farm", "voters")
@@ -203,7 +205,7 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
     for i, name in enumerate(file.farm.voters):
         if name not in known:
             yield _unknown_member((*voters_path, i), name, known)
-    for path, name, _ in _repeated(((*voters_path, i), name, "") for i, name in enumerate(file.farm.voters)):
+    for path, name, _ in _duplicates(((*voters_path, i), name, "") for i, name in enumerate(file.farm.voters)):
         yield ValidationError(path, f'"{name}" is listed twice', "Remove one of the two.")
     if len(file.farm.voters) > MAX_VOTERS:
         cause = f"there are {len(file.farm.voters)} voters, more than {MAX_VOTERS}"
@@ -216,7 +218,7 @@ def _voters(file: FarmFile) -> Iterator[ValidationError]:
             )
 
 
-def _profile(file: FarmFile) -> Iterator[ValidationError]:
+def _profile_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors if the profile `available` lacks what it needs: two nodes, a gateway, and no
     witness or tiebreaker.
     """
@@ -245,7 +247,7 @@ def _profile(file: FarmFile) -> Iterator[ValidationError]:
         )
 
 
-def _virtual_mac(file: FarmFile) -> Iterator[ValidationError]:
+def _virtual_mac_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield an error if the configured `virtual_mac` does not fit the forwarding mode."""
     mac, delivery = file.farm.virtual_mac, file.farm.delivery
     if mac is None:
@@ -263,12 +265,12 @@ def _virtual_mac(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(mac_path, 'delivery "directed" has no virtual MAC', step, EntryPart.KEY)
 
 
-def _vips(file: FarmFile) -> Iterator[ValidationError]:
+def _vip_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for VIPs that are repeated, link-local or another host's, a misused `on_host`, and a node as
     gateway.
     """
     entries = [(("vip", i, "address"), vip.address, "") for i, vip in enumerate(file.vip)]
-    for path, address, _ in _repeated(entries):
+    for path, address, _ in _duplicates(entries):
         yield ValidationError(path, f"VIP {address} is listed twice", "Remove one of the two.")
     owners = {address: member.name for member in file.member for address in member.addresses}
     for path, address, _ in entries:
@@ -291,13 +293,13 @@ def _vips(file: FarmFile) -> Iterator[ValidationError]:
         yield ValidationError(("farm", "gateway"), cause, step)
 
 
-def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
+def _group_errors(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
     """Yield errors for repeated or too many groups, and for weights that name no serving node or are all 0.
 
     `single` names the groups that one node serves at a time, whose weights may all be 0.
     """
     names = ((("group", i, "name"), group.name, "") for i, group in enumerate(file.group))
-    for path, name, _ in _repeated(names):
+    for path, name, _ in _duplicates(names):
         yield ValidationError(path, f'two groups are named "{name}"', "Give each group a name of its own.")
     groups = group_names(file)
     shared = sum(name not in single for name in groups)
@@ -329,12 +331,12 @@ def _groups(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError
         yield ValidationError(("member", 0, "weight"), "every node's weight is 0, so nobody would serve", step)
 
 
-def _rules(file: FarmFile) -> Iterator[ValidationError]:
+def _rule_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for rules with a repeated name, overlapping ports, an unfit affinity, or an unknown VIP or group."""
-    for path, name, _ in _repeated((("rule", i, "name"), rule.name, "") for i, rule in enumerate(file.rule)):
+    for path, name, _ in _duplicates((("rule", i, "name"), rule.name, "") for i, rule in enumerate(file.rule)):
         yield ValidationError(path, f'two rules are named "{name}"', "Give each rule a name of its own.")
-    yield from _overlaps(file)
-    yield from _affinities(file)
+    yield from _port_overlap_errors(file)
+    yield from _affinity_errors(file)
     addresses = {vip.address for vip in file.vip}
     groups = group_names(file)
     for i, rule in enumerate(file.rule):
@@ -350,7 +352,7 @@ def _rules(file: FarmFile) -> Iterator[ValidationError]:
             yield ValidationError(("rule", i, "group"), cause, suggestion(rule.group, groups, step))
 
 
-def _client_limits(file: FarmFile) -> Iterator[ValidationError]:
+def _client_limit_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors for `client_limits` that cannot work: on a UDP rule, or with delivery `external`."""
     for i, rule in enumerate(file.rule):
         if rule.client_limits is None:
@@ -363,7 +365,7 @@ def _client_limits(file: FarmFile) -> Iterator[ValidationError]:
             yield ValidationError(place, '"client_limits" count TCP connections, and this is UDP', "Remove them.")
 
 
-def _overlaps(file: FarmFile) -> Iterator[ValidationError]:
+def _port_overlap_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield an error for each rule whose ports overlap those of an earlier rule for the same VIP and protocol."""
     earlier_rules: dict[tuple[Address, Protocol], list[RuleTable]] = {}
     for i, rule in enumerate(file.rule):
@@ -377,7 +379,7 @@ def _overlaps(file: FarmFile) -> Iterator[ValidationError]:
         others.append(rule)
 
 
-def _affinities(file: FarmFile) -> Iterator[ValidationError]:
+def _affinity_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield an error for each rule that uses the affinity `packet-id` with TCP or IPv6."""
     for i, rule in enumerate(file.rule):
         if rule.affinity is not Affinity.PACKET_ID:
@@ -391,7 +393,7 @@ def _affinities(file: FarmFile) -> Iterator[ValidationError]:
             yield ValidationError(affinity_path, '"packet-id" is for IPv4: IPv6 packets have no id', step)
 
 
-def _health(file: FarmFile) -> Iterator[ValidationError]:
+def _health_port_errors(file: FarmFile) -> Iterator[ValidationError]:
     """Yield errors if the port of `[health]` is already used by `[metrics]` or by a rule."""
     if file.health is None:
         return
@@ -412,7 +414,7 @@ def _health(file: FarmFile) -> Iterator[ValidationError]:
             )
 
 
-def _bgp(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
+def _bgp_errors(file: FarmFile, single: Collection[str]) -> Iterator[ValidationError]:
     """Yield errors for settings that conflict with `bgp`: the forwarding mode, `on_host = false`, or a split VIP.
 
     With delivery `external`, two of the one-node groups in `single` cannot share a VIP.

@@ -103,7 +103,7 @@ class Timing:
         floor = TIMINGS["fastest"]
         for lease_ms in range(floor.lease_ms, LEASE_MS.stop, 10):
             timing = cls.of_ms(max(floor.heartbeat_ms, -(-lease_ms // BEATS_PER_LEASE[-1])), lease_ms)
-            if timing.keeps(pause_ns):
+            if timing.survives_pause(pause_ns):
                 return timing
         return None
 
@@ -127,7 +127,7 @@ class Timing:
         while_heard_ns = min(self.lease_ns - 3 * self.heartbeat_ns, self.lease_ns * 3 // 5 - self.heartbeat_ns)
         return max(while_heard_ns, self.lease_ns - 4 * self.heartbeat_ns)
 
-    def keeps(self, pause_ns: int) -> bool:
+    def survives_pause(self, pause_ns: int) -> bool:
         """Return whether a node keeps its lease if it, or its network, pauses for `pause_ns`."""
         return pause_ns <= self.longest_pause_ns
 
@@ -434,7 +434,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
             if group.name in pairs
         }
 
-    def reached(self, host: str) -> str:
+    def local_address_for(self, host: str) -> str:
         """Return the address at which this node serves the clients of `host`.
 
         That is the node's own address for `this-node` and for a VIP that only an outside balancer has, and else `host`.
@@ -448,7 +448,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
         return str(next((address for address in own_addresses if address.version == outside.version), own_addresses[0]))
 
 
-def given_up(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
+def dropped_services(before: ApplicationsConfig, after: ApplicationsConfig) -> list[str]:
     """Return the ports that `before` serves and `after` does not, each as `192.0.2.10:80/tcp`.
 
     Ports without a rule count as served unless `drop_without_rule` is set.

@@ -36,42 +36,44 @@ def server_checks(
     """
     for checker in server.all("PING_CHECK", "UDP_CHECK"):
         if checker.all("require_reply"):
-            checker.lose("farmd has no such check: write a [[check]] with a `command` for it")
+            checker.mark_lost("farmd has no such check: write a [[check]] with a `command` for it")
         else:
-            checker.differ("no check: farmd itself notices a lost node, and a port on which nothing listens")
+            checker.mark_differing("no check: farmd itself notices a lost node, and a port on which nothing listens")
             checker.block.clear()
     for checker in server.all(*_RETRIES):
         scopes = (checker, server, service)
-        interval_s = _number(scopes, 86400, _DELAY_LOOP_S, "delay_loop") or _DELAY_LOOP_S
+        interval_s = _inherited_number(scopes, 86400, _DELAY_LOOP_S, "delay_loop") or _DELAY_LOOP_S
         if checker.keyword == "MISC_CHECK":
-            checks = [_script(checker, scripts)]
-            timeout_s = _number(scopes, 86400, 0, "misc_timeout") or interval_s
+            checks = [_misc_check(checker, scripts)]
+            timeout_s = _inherited_number(scopes, 86400, 0, "misc_timeout") or interval_s
         else:
             targets = checker.all("host") or [checker]
-            checks = [check for target in targets for check in _questions(scopes, target, host, port)]
-            timeout_s = _number(scopes, 86400, 0, "connect_timeout") or _CONNECT_S
-        fall = int(_number(scopes, 99, _RETRIES[checker.keyword], "retry", "nb_get_retry")) + 1
+            checks = [check for target in targets for check in _network_checks(scopes, target, host, port)]
+            timeout_s = _inherited_number(scopes, 86400, 0, "connect_timeout") or _CONNECT_S
+        fall = int(_inherited_number(scopes, 99, _RETRIES[checker.keyword], "retry", "nb_get_retry")) + 1
         yield from (replace(check, interval_s=interval_s, timeout_s=timeout_s, fall=fall) for check in checks)
 
 
-def _nearest(scopes: Sequence[ConfStatement], *keywords: str) -> ConfStatement | None:
+def _innermost_setting(scopes: Sequence[ConfStatement], *keywords: str) -> ConfStatement | None:
     """Return the statement with one of `keywords` from the first of `scopes` that has one, or None."""
     return next(filter(None, (scope.last(*keywords) for scope in scopes)), None)
 
 
-def _number(scopes: Sequence[ConfStatement], most: float, default: float, *keywords: str) -> float:
+def _inherited_number(scopes: Sequence[ConfStatement], most: float, default: float, *keywords: str) -> float:
     """Return the number, at most `most`, that the first of `scopes` with one of `keywords` sets, or else `default`.
 
     Marks that statement as carried.
     """
-    if (setting := _nearest(scopes, *keywords)) is None:
+    if (setting := _innermost_setting(scopes, *keywords)) is None:
         return default
     key = {"delay_loop": "interval", "retry": "fall, which is one more"}.get(keywords[0], "timeout")
-    setting.claim(Carried.PACE, key=key)
+    setting.mark_claimed(Carried.PACE, key=key)
     return setting.number(0, most, is_whole=False)
 
 
-def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str, port: int) -> Iterator[ModuleCheck]:
+def _network_checks(
+    scopes: Sequence[ConfStatement], target: ConfStatement, host: str, port: int
+) -> Iterator[ModuleCheck]:
     """Yield the `http`, `tcp`, `dns` or digest checks for a checker that connects to `target`, and mark its statements.
 
     `scopes` is the checker, its real server and its virtual server.
@@ -79,81 +81,83 @@ def _questions(scopes: Sequence[ConfStatement], target: ConfStatement, host: str
     checker, server, _ = scopes
     is_page = checker.keyword.endswith("_GET")
     claim = Carried.PAGE_CHECK if is_page else Carried.PORT_CHECK
-    checker.claim(claim)
+    checker.mark_claimed(claim)
     places = (target, checker)
-    if named := _nearest(places, "connect_ip"):
-        named.claim(claim)
+    if named := _innermost_setting(places, "connect_ip"):
+        named.mark_claimed(claim)
         host = host if named.address() == server.address() else str(named.address())
         if named.address().is_loopback:
-            named.differ("this address means the real server now, and not the director")
-    if named := _nearest(places, "connect_port"):
-        named.claim(claim)
+            named.mark_differing("this address means the real server now, and not the director")
+    if named := _innermost_setting(places, "connect_port"):
+        named.mark_claimed(claim)
         port = int(named.number(1, 65535))
     endpoint = at_port(host, port)
     if not port or (is_page and not checker.all("url")):
-        checker.lose("it names no port, or no url")
+        checker.mark_lost("it names no port, or no url")
     elif is_page:
         scheme = "https" if checker.keyword == "SSL_GET" else "http"
         for url in checker.all("url"):
-            yield (page := _page((url, *scopes), f"{scheme}://{endpoint}", port))
+            yield (page := _http_check((url, *scopes), f"{scheme}://{endpoint}", port))
             if digest := url.last("digest"):
-                yield _digest(digest, page, at_port(str(server.address()), port))
+                yield _digest_check(digest, page, at_port(str(server.address()), port))
     elif checker.keyword != "DNS_CHECK":
         if checker.keyword == "SMTP_CHECK":
             for statement in (checker, *checker.all("host", "helo_name")):
-                statement.differ("a `tcp` check, which waits for no greeting")
+                statement.mark_differing("a `tcp` check, which waits for no greeting")
         yield waiting_check(CheckKind.TCP, f"port-{port}", endpoint)
     elif (name := checker.last("name")) and name.value != ".":
         for statement in (checker, name, *checker.all("type")):
-            statement.differ("a `dns` check, which asks for the name's address")
+            statement.mark_differing("a `dns` check, which asks for the name's address")
         yield waiting_check(CheckKind.DNS, name.value, f"{name.value}@{endpoint}")
     else:
-        checker.lose("a `dns` check needs a name: add one that the server knows")
+        checker.mark_lost("a `dns` check needs a name: add one that the server knows")
 
 
-def _page(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
+def _http_check(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
     """Translate the `url` block that is first in `scopes` into an `http` check of that page on `site`."""
     url = scopes[0]
     path = url.last("path")
-    host = _nearest(scopes, "virtualhost")
+    host = _innermost_setting(scopes, "virtualhost")
     for statement in filter(None, (url, path, host)):
-        statement.claim(Carried.PAGE_CHECK)
+        statement.mark_claimed(Carried.PAGE_CHECK)
     page = quote(path.value.removeprefix("/"), safe=punctuation) if path else ""
     check = waiting_check(CheckKind.HTTP, f"page-{port}", f"{site}/{page}")
     regex = url.last("regex")
     is_plain = not any(option.keyword.startswith("regex_") for option in url.block)
     if regex and is_plain and not re.search(r"[][\\^$.|?*+(){}]", regex.value):
-        regex.claim(Carried.PAGE_CHECK)
+        regex.mark_claimed(Carried.PAGE_CHECK)
         check = replace(check, text=regex.value)
-    return replace(check, host=host.value.partition(":")[0].lower() if host else "", status=_status(url))
+    return replace(check, host=host.value.partition(":")[0].lower() if host else "", status=_expected_status(url))
 
 
-def _digest(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> ModuleCheck:
+def _digest_check(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> ModuleCheck:
     """Return a `command` check that fetches the URL of `page` with curl, and compares its MD5 sum with `digest`."""
-    digest.differ("a `command` check, which needs curl on the real server; a `text` in the `http` check costs less")
+    digest.mark_differing(
+        "a `command` check, which needs curl on the real server; a `text` in the `http` check costs less"
+    )
     url = re.sub(rf"(?<=://){THIS_NODE}:\d+", own_endpoint, page.target, count=1)
     fetch = shlex.join(["curl", "-gks", "--noproxy", "*", *["-H", f"Host: {page.host}"] * bool(page.host), url])
     return waiting_check(CheckKind.COMMAND, "digest", f"{fetch} | md5sum | grep -Fiqe {shlex.quote(digest.value)}")
 
 
-def _status(url: ConfStatement) -> int | None:
+def _expected_status(url: ConfStatement) -> int | None:
     """Return the HTTP status that the `url` block requires, or None if it names none or several.
     Marks its statements.
     """
     lines = url.all("status_code")
     codes = [int(line.number(100, 599, end)) for line in lines for word in line.words[1:] for end in word.split("-")]
     if len(codes) == 1:
-        lines[0].claim(Carried.PAGE_CHECK)
+        lines[0].mark_claimed(Carried.PAGE_CHECK)
         return codes[0]
     for statement in lines or [url]:
         if all(code in _USUAL_STATUS for code in codes):
-            statement.differ("any status from 200 to 399 passes")
+            statement.mark_differing("any status from 200 to 399 passes")
         else:
-            statement.lose("a check takes one `status`, or else 200 to 399")
+            statement.mark_lost("a check takes one `status`, or else 200 to 399")
     return None
 
 
-def _script(checker: ConfStatement, scripts: NodeScripts) -> ModuleCheck:
+def _misc_check(checker: ConfStatement, scripts: NodeScripts) -> ModuleCheck:
     """Translate the MISC_CHECK block `checker` into a `command` check. Raise ConfigError if it has no misc_path."""
     if (path := checker.last("misc_path")) is None:
         raise checker.line.error("this MISC_CHECK has no misc_path", 'Add misc_path "...".')
@@ -161,8 +165,8 @@ def _script(checker: ConfStatement, scripts: NodeScripts) -> ModuleCheck:
     user = checker.last("user")
     for statement in filter(None, (checker, path, user)):
         if statement.fate is not LineFate.LOST:
-            statement.differ("a `command` check on the real server, which needs the script and its user")
+            statement.mark_differing("a `command` check on the real server, which needs the script and its user")
     if dynamic := checker.last("misc_dynamic"):
-        dynamic.differ("only status 1 fails, but no status sets the weight; see `sets_weight`")
+        dynamic.mark_differing("only status 1 fails, but no status sets the weight; see `sets_weight`")
         command += "; [ $? != 1 ]"
     return replace(waiting_check(CheckKind.COMMAND, "misc", command), user=scripts.user(user.words[1:] if user else ()))

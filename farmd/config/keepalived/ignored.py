@@ -40,9 +40,9 @@ def skip_ignored(holder: ConfStatement) -> None:
     for statement in holder.block:
         word = statement.keyword
         if word in KNOWN_IN and holder.keyword not in KNOWN_IN[word]:
-            statement.claim(Unneeded.MISPLACED, block=holder.keyword)
-        elif word in VALUES and _value(statement) not in VALUES[word]:
-            statement.claim(Unneeded.UNKNOWN_VALUE)
+            statement.mark_claimed(Unneeded.MISPLACED, block=holder.keyword)
+        elif word in VALUES and _normalized_value(statement) not in VALUES[word]:
+            statement.mark_claimed(Unneeded.UNKNOWN_VALUE)
         else:
             skip_ignored(statement)
             continue
@@ -50,6 +50,6 @@ def skip_ignored(holder: ConfStatement) -> None:
         statement.block.clear()
 
 
-def _value(statement: ConfStatement) -> str:
+def _normalized_value(statement: ConfStatement) -> str:
     """Return the value of `statement`, in upper case if it names a protocol."""
     return statement.value.upper() if statement.keyword == "protocol" else statement.value

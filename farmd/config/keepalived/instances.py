@@ -41,7 +41,7 @@ class NodeInstance:
 def vips_in(holder: ConfStatement) -> set[Address]:
     """Return the VIPs of an instance, or of a whole file. Raises ConfigError."""
     return {
-        _address(entry).ip
+        _parse_vip(entry).ip
         for statement in holder.walk()
         if statement.keyword in _VIP_BLOCKS
         for entry in statement.block
@@ -75,7 +75,7 @@ class VrrpInstances:
             vips = {vip for member in members for vip in vips_in(member)}
             statements = dict.fromkeys([head, *members])
             if not members:
-                head.claim(Unneeded.NO_MEMBER)
+                head.mark_claimed(Unneeded.NO_MEMBER)
                 head.block.clear()
             elif vips and vips.issubset(self._farmed):
                 for statement in statements:
@@ -83,26 +83,30 @@ class VrrpInstances:
             elif not is_node or all(vip.is_link_local or vip in self._farmed for vip in vips):
                 outside = "it has a VIP that goes to no farm, and this director is not in the cluster"
                 for statement in statements:
-                    statement.lose("it has no VIP that farmd can serve" if is_node else outside)
+                    statement.mark_lost("it has no VIP that farmd can serve" if is_node else outside)
             else:
-                translated.append(self._instance(head) if head in members else self._group(head, members))
+                translated.append(
+                    self._translate_instance(head) if head in members else self._translate_group(head, members)
+                )
         return translated
 
-    def _group(self, group: ConfStatement, members: list[ConfStatement]) -> NodeInstance:
+    def _translate_group(self, group: ConfStatement, members: list[ConfStatement]) -> NodeInstance:
         """Merge the `members` of the sync group `group` into one instance, with the first member's priority and
         preemption.
         """
-        group.claim(Carried.SYNC_GROUP)
+        group.mark_claimed(Carried.SYNC_GROUP)
         weighted = group.all("sync_group_tracking_weight", "global_tracking")
         for statement in weighted:
-            statement.claim(Carried.MEMBER_WEIGHTS)
-        parts = [self._instance(member, Tracker.INSTANCE if weighted else Tracker.MEMBER) for member in members]
+            statement.mark_claimed(Carried.MEMBER_WEIGHTS)
+        parts = [
+            self._translate_instance(member, Tracker.INSTANCE if weighted else Tracker.MEMBER) for member in members
+        ]
         first = parts[0]
         for part in parts[1:]:
             if (part.priority, part.preempts, part.delay_s) != (first.priority, first.preempts, first.delay_s):
-                part.statement.differ(f"priority and preemption of {first.name} count for the group")
+                part.statement.mark_differing(f"priority and preemption of {first.name} count for the group")
             elif any(check.weight for check in set(part.checks) ^ set(first.checks)):
-                part.statement.differ("the weighted checks of all members count for the whole group")
+                part.statement.mark_differing("the weighted checks of all members count for the whole group")
         group_checks = self._tracked.checks(
             group, Tracker.GROUP_OF_OWNER if _OWNER in map(_priority, members) else Tracker.GROUP
         )
@@ -112,28 +116,28 @@ class VrrpInstances:
             statement=group,
             addresses=tuple(address for part in parts for address in part.addresses),
             interfaces=tuple(name for part in parts for name in part.interfaces),
-            checks=_once([*(check for part in parts for check in part.checks), *group_checks]),
-            hooks=(*(hook for part in parts for hook in part.hooks), *self._notifies(group)),
+            checks=_deduplicate_checks([*(check for part in parts for check in part.checks), *group_checks]),
+            hooks=(*(hook for part in parts for hook in part.hooks), *self._notify_hooks(group)),
             routes=tuple(route for part in parts for route in part.routes),
         )
 
-    def _instance(self, instance: ConfStatement, tracker: Tracker = Tracker.INSTANCE) -> NodeInstance:
+    def _translate_instance(self, instance: ConfStatement, tracker: Tracker = Tracker.INSTANCE) -> NodeInstance:
         """Translate a `vrrp_instance` block, and mark its statements. `tracker` decides how the weights of its checks
         count.
         """
-        instance.claim(Carried.INSTANCE)
+        instance.mark_claimed(Carried.INSTANCE)
         priority = _priority(instance)
         if priority == _OWNER and tracker is Tracker.INSTANCE:
             tracker = Tracker.OWNER
         primary = ""
         if named := instance.last("interface"):
-            named.claim(Carried.OWN_INTERFACE)
+            named.mark_claimed(Carried.OWN_INTERFACE)
             primary = named.value
         devices = {entry: dict(pairwise(entry.words)).get("dev", primary) for entry in self._vip_lines(instance)}
         watched = [*(device for entry, device in devices.items() if "no_track" not in entry.words), primary]
         for setting in instance.all("dont_track_primary"):
             for statement in filter(None, (setting, named)):
-                statement.claim(Carried.UNTRACKED_INTERFACE)
+                statement.mark_claimed(Carried.UNTRACKED_INTERFACE)
             watched = [name for name in watched if name != primary]
         checks = list(self._tracked.checks(instance, tracker, primary))
         checks += [interface_check(name) for name in (*watched, *routing_interfaces(instance)) if name]
@@ -141,13 +145,13 @@ class VrrpInstances:
         return NodeInstance(
             name=instance.value,
             statement=instance,
-            addresses=tuple(map(_address, devices)),
+            addresses=tuple(map(_parse_vip, devices)),
             interfaces=tuple(filter(None, devices.values())),
             priority=min(priority, MAX_PRIORITY),
             preempts=preempts,
             delay_s=delay_s,
-            checks=_once(check for check in checks if priority != _OWNER or not check.weight),
-            hooks=tuple(self._notifies(instance)),
+            checks=_deduplicate_checks(check for check in checks if priority != _OWNER or not check.weight),
+            hooks=tuple(self._notify_hooks(instance)),
             routes=tuple(self._routing.routes(instance)),
         )
 
@@ -159,17 +163,17 @@ class VrrpInstances:
         strict += instance.all("strict_mode")
         is_strict = bool(strict) and strict[-1].words[-1] not in _NO
         if switch:
-            switch.claim(Carried.PREEMPTION)
+            switch.mark_claimed(Carried.PREEMPTION)
         if is_owner or (_begins_as_master(instance) and not is_strict):
             for setting in instance.all("nopreempt", "preempt_delay"):
-                setting.claim(Unneeded.ALWAYS_PREEMPTS)
+                setting.mark_claimed(Unneeded.ALWAYS_PREEMPTS)
             return True, 0.0
         preempts = switch is None or switch.keyword == "preempt"
         if delay and preempts and not is_strict:
-            delay.claim(Carried.PREEMPT_DELAY)
+            delay.mark_claimed(Carried.PREEMPT_DELAY)
             return True, delay.number(0, 1000, is_whole=False)
         if delay:
-            delay.differ("left out: keepalived rejects it with nopreempt, and in strict mode")
+            delay.mark_differing("left out: keepalived rejects it with nopreempt, and in strict mode")
         return preempts, 0.0
 
     def _vip_lines(self, instance: ConfStatement) -> Iterator[ConfStatement]:
@@ -177,23 +181,23 @@ class VrrpInstances:
         every address line.
         """
         for block in instance.all(*_VIP_BLOCKS):
-            block.claim(Carried.VIP)
+            block.mark_claimed(Carried.VIP)
             for entry in block.block:
                 options = [word for before, word in pairwise(entry.words) if "dev" not in (before, word)]
                 options = [word for word in options if word != "no_track"]
-                if _address(entry).is_link_local:
-                    entry.lose("a VIP cannot be link-local")
-                elif _address(entry).ip in self._farmed:
-                    entry.differ("it goes to a farm, with only the ports of its virtual servers")
+                if _parse_vip(entry).is_link_local:
+                    entry.mark_lost("a VIP cannot be link-local")
+                elif _parse_vip(entry).ip in self._farmed:
+                    entry.mark_differing("it goes to a farm, with only the ports of its virtual servers")
                 else:
-                    entry.claim(Carried.VIP)
+                    entry.mark_claimed(Carried.VIP)
                     if "peer" in options:
-                        entry.lose("a VIP brings no route to a peer: write a [[route]]")
+                        entry.mark_lost("a VIP brings no route to a peer: write a [[route]]")
                     elif options:
-                        entry.differ(f"a VIP without `{' '.join(options)}`: it is on lo of every node")
+                        entry.mark_differing(f"a VIP without `{' '.join(options)}`: it is on lo of every node")
                     yield entry
 
-    def _notifies(self, holder: ConfStatement) -> Iterator[ModuleHook]:
+    def _notify_hooks(self, holder: ConfStatement) -> Iterator[ModuleHook]:
         """Yield a hook for each `notify` script of the instance or sync group `holder`."""
         for on in (*HookState, None):
             if (named := holder.first("notify" if on is None else f"notify_{on}")) is None:
@@ -201,7 +205,9 @@ class VrrpInstances:
             command = self._scripts.command(named, Carried.HOOK)
             hook = ModuleHook(command, () if on is None else (on,), self._scripts.user(named.arguments()[2:]))
             if on is HookState.STOP and named.claimed:
-                named.differ("a [[hook]] for `farmctl module stop`. keepalived runs it once more in the take-over")
+                named.mark_differing(
+                    "a [[hook]] for `farmctl module stop`. keepalived runs it once more in the take-over"
+                )
             if on is None:
                 is_group = holder.keyword == "vrrp_sync_group"
                 hook = replace(hook, group=holder.value) if is_group else replace(hook, instance=holder.value)
@@ -212,10 +218,10 @@ def _take_members(group: ConfStatement, waiting: dict[str, ConfStatement]) -> li
     """Remove the instances that the sync group `group` names from `waiting`, and return them."""
     members = []
     if block := group.first("group"):
-        block.claim(Carried.SYNC_GROUP)
+        block.mark_claimed(Carried.SYNC_GROUP)
         for entry in block.block:
             named = [waiting.pop(name) for name in entry.words if name in waiting]
-            entry.claim(Carried.SYNC_GROUP if named else Unneeded.NO_MEMBER)
+            entry.mark_claimed(Carried.SYNC_GROUP if named else Unneeded.NO_MEMBER)
             members += named
     return members
 
@@ -225,7 +231,7 @@ def _drop_director(holder: ConfStatement) -> None:
 
     Only its notify scripts, VIPs and routes stay in the report.
     """
-    holder.claim(Unneeded.DIRECTOR)
+    holder.mark_claimed(Unneeded.DIRECTOR)
     holder.block = [
         statement
         for statement in holder.block
@@ -234,12 +240,12 @@ def _drop_director(holder: ConfStatement) -> None:
     for kept in holder.block:
         kept.block.clear()
         if kept.keyword in _VIP_BLOCKS:
-            kept.differ("these go to a farm, with only the ports of their virtual servers")
+            kept.mark_differing("these go to a farm, with only the ports of their virtual servers")
         else:
-            kept.differ("left out: a farm has no master")
+            kept.mark_differing("left out: a farm has no master")
 
 
-def _address(entry: ConfStatement) -> IPv4Interface | IPv6Interface:
+def _parse_vip(entry: ConfStatement) -> IPv4Interface | IPv6Interface:
     """Parse the address with its prefix that begins the line `entry`. Raise ConfigError if it is invalid."""
     try:
         return ip_interface(entry.keyword)
@@ -256,19 +262,21 @@ def _begins_as_master(instance: ConfStatement) -> bool:
 def _priority(instance: ConfStatement) -> int:
     """Return the VRRP priority of `instance`, or keepalived's default, and mark the statements that set it."""
     for state in instance.all("state"):
-        state.claim(Unneeded.STATE)
+        state.mark_claimed(Unneeded.STATE)
     if named := instance.last("priority"):
-        named.claim(Carried.PRIORITY)
+        named.mark_claimed(Carried.PRIORITY)
         priority = int(named.number(1, _OWNER))
     else:
         priority = _OWNER if _begins_as_master(instance) else DEFAULT_PRIORITY
     if priority == _OWNER:
         cause = named or instance.all("state")[0]
-        cause.differ(f"priority {MAX_PRIORITY} in place of {_OWNER}; no node may have the VIP as its own address")
+        cause.mark_differing(
+            f"priority {MAX_PRIORITY} in place of {_OWNER}; no node may have the VIP as its own address"
+        )
     return priority
 
 
-def _once(checks: Iterable[ModuleCheck]) -> tuple[ModuleCheck, ...]:
+def _deduplicate_checks(checks: Iterable[ModuleCheck]) -> tuple[ModuleCheck, ...]:
     """Return `checks` with each target only once: without a weight if any duplicate has none, else with the last
     weight.
     """

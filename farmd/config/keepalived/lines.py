@@ -50,28 +50,28 @@ class ConfLines:
 
     def read(self) -> list[ConfLine]:
         """Return the file's lines after expanding includes, conditions, parameters and loops. Raises ConfigError."""
-        return list(self._file(self._path, 0))
+        return list(self._expand_file(self._path, 0))
 
-    def _file(self, path: Path, depth: int) -> Iterator[ConfLine]:
+    def _expand_file(self, path: Path, depth: int) -> Iterator[ConfLine]:
         """Yield the expanded lines of the file `path`, without comments. `depth` is the level of nesting."""
         texts = decode_anyhow(read_bytes(path, "Name a keepalived.conf.")).replace("\r", "").split("\n")
         # An empty line ends a definition of several lines, and a comment does not.
         lines = (
             ConfLine(path, number, code)
             for number, text in enumerate(texts, 1)
-            if (code := _decomment(text)) or not text
+            if (code := _strip_comment(text)) or not text
         )
         self._open_files.append(path)
-        yield from self._lines(lines, depth)
+        yield from self._expand_lines(lines, depth)
         self._open_files.pop()
 
-    def _lines(self, lines: Iterable[ConfLine], depth: int) -> Iterator[ConfLine]:
+    def _expand_lines(self, lines: Iterable[ConfLine], depth: int) -> Iterator[ConfLine]:
         """Expand each of `lines`, and yield the resulting lines. `depth` is the level of nesting."""
         rest = iter(lines)
         for line in rest:
-            yield from self._line(line, rest, depth)
+            yield from self._expand_line(line, rest, depth)
 
-    def _line(self, line: ConfLine, rest: Iterator[ConfLine], depth: int) -> Iterator[ConfLine]:
+    def _expand_line(self, line: ConfLine, rest: Iterator[ConfLine], depth: int) -> Iterator[ConfLine]:
         """Yield what `line` expands to, after its condition, parameters, loop or include. Raises ConfigError.
 
         A parameter's definition yields nothing, and takes its continuation lines from `rest`.
@@ -87,28 +87,28 @@ class ConfLines:
             name, tail, *_ = (*text[1:].split(maxsplit=1), "", "")
             self.conditions.setdefault(name.removeprefix("^"), line)
             if (name.removeprefix("^") == self._id) is not name.startswith("^"):
-                yield from self._line(replace(line, code=tail), rest, depth + 1)
+                yield from self._expand_line(replace(line, code=tail), rest, depth + 1)
         elif directive := _DEFINITION.fullmatch(text):
             self._values[directive[1]] = (
-                _body(replace(line, code=directive[2]), rest) if text.endswith("\\") else directive[2]
+                _definition_body(replace(line, code=directive[2]), rest) if text.endswith("\\") else directive[2]
             )
         elif text.startswith(("~SEQ", "~LST")):
-            yield from self._loop(line, depth)
+            yield from self._expand_loop(line, depth)
         elif (directive := _USE.fullmatch(text)) and isinstance(
             body := self._values.get(directive[1] or directive[2]), list
         ):
-            yield from self._lines(body, depth + 1)
-        elif (filled := _USE.sub(self._value, text)) != text:
-            yield from self._line(replace(line, code=filled.strip(" \t")), rest, depth + 1)
+            yield from self._expand_lines(body, depth + 1)
+        elif (filled := _USE.sub(self._parameter_value, text)) != text:
+            yield from self._expand_line(replace(line, code=filled.strip(" \t")), rest, depth + 1)
         elif directive := _INCLUDE.fullmatch(text):
-            for path in self._included(line, directive[1], directive[2].strip('"')):
-                yield from self._file(path, depth + 1)
+            for path in self._included_files(line, directive[1], directive[2].strip('"')):
+                yield from self._expand_file(path, depth + 1)
         elif text:
             for name, character in _ESCAPED.items():
                 text = text.replace(name, character)
             yield replace(line, code=text)
 
-    def _value(self, use: re.Match[str]) -> str:
+    def _parameter_value(self, use: re.Match[str]) -> str:
         """Return the value of the `$NAME` matched by `use`. An undefined or multi-line parameter stays as it is."""
         name = use[1] or use[2]
         if name == "_PWD" and name not in self._values:
@@ -117,20 +117,22 @@ class ConfLines:
         value = self._values.get(name)
         return value if isinstance(value, str) else use[0]
 
-    def _loop(self, line: ConfLine, depth: int) -> Iterator[ConfLine]:
+    def _expand_loop(self, line: ConfLine, depth: int) -> Iterator[ConfLine]:
         """Yield the body of the `~SEQ` or `~LST` loop in `line`, expanded once for each value. Raises ConfigError."""
         try:
             if not (loop := _LOOP.fullmatch(line.code)):
                 raise ValueError
-            inside = _USE.sub(self._value, loop[2])
-            for values in _list(inside) if loop[1] == "LST" else _sequence(inside, is_hex=loop[1] == "SEQx"):
+            inside = _USE.sub(self._parameter_value, loop[2])
+            for values in (
+                _list_values(inside) if loop[1] == "LST" else _sequence_values(inside, is_hex=loop[1] == "SEQx")
+            ):
                 self._values |= values
-                yield from self._line(replace(line, code=loop[3]), iter(()), depth + 1)
+                yield from self._expand_line(replace(line, code=loop[3]), iter(()), depth + 1)
         except ValueError:
             step = "Write it as ~SEQ(N, 1, 4) or ~LST(N, a, b), before the text to repeat."
             raise line.error("this loop cannot be read", step) from None
 
-    def _included(self, line: ConfLine, variant: str, pattern: str) -> Iterator[Path]:
+    def _included_files(self, line: ConfLine, variant: str, pattern: str) -> Iterator[Path]:
         """Yield the files that the include `pattern` in `line` matches. Raise ConfigError if a file includes itself.
 
         An include that should have matched is added to `unmatched`. `variant` is the letter after `include`, if any.
@@ -139,7 +141,7 @@ class ConfLines:
         if Path(pattern).is_relative_to(self._home):
             folder, pattern = self._path.parent, str(Path(pattern).relative_to(self._home))
         names = (
-            name for alternative in _alternatives(pattern) for name in sorted(glob.glob(alternative, root_dir=folder))
+            name for alternative in _expand_braces(pattern) for name in sorted(glob.glob(alternative, root_dir=folder))
         )
         paths = [folder / name for name in names if (folder / name).is_file()]
         if not paths and (variant in ("m", "w", "a") or not glob.has_magic(pattern)):
@@ -152,7 +154,7 @@ class ConfLines:
             yield path
 
 
-def _decomment(text: str) -> str:
+def _strip_comment(text: str) -> str:
     """Return the line `text` without its comment, which `#` or `!` begins outside of double quotes.
 
     A backslash at the end stays, even behind a comment.
@@ -166,7 +168,7 @@ def _decomment(text: str) -> str:
     return kept.strip(" \t")
 
 
-def _body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
+def _definition_body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
     """Return the lines of a multi-line definition: `first`, and those of `rest` up to one without a final backslash."""
     lines = [first]
     while lines[-1].code.endswith("\\") and (following := next(rest, None)):
@@ -174,7 +176,7 @@ def _body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine]:
     return [replace(line, code=line.code.removesuffix("\\").rstrip(" \t")) for line in lines]
 
 
-def _sequence(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
+def _sequence_values(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
     """Yield the variable's value for each round of a `~SEQ` with the arguments `N, [start, [step,]] end`.
 
     Raises ValueError if `text` is malformed.
@@ -189,7 +191,7 @@ def _sequence(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
         yield {name: f"{number:x}" if is_hex else str(number)}
 
 
-def _list(text: str) -> Iterator[dict[str, str]]:
+def _list_values(text: str) -> Iterator[dict[str, str]]:
     """Yield the variables' values for each round of a `~LST` with the arguments `N, a, b` or `{N, M}, {a, b}, {c, d}`.
 
     Raises ValueError if `text` is malformed.
@@ -200,7 +202,7 @@ def _list(text: str) -> Iterator[dict[str, str]]:
         yield dict.fromkeys(names, "") | dict(zip(names, row, strict=False))
 
 
-def _alternatives(pattern: str) -> list[str]:
+def _expand_braces(pattern: str) -> list[str]:
     """Expand the shell-style braces `{a,b}` in `pattern` into separate patterns, at most `_MOST_PATTERNS`."""
     done: list[str] = []
     waiting = [pattern]

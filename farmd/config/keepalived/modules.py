@@ -82,9 +82,9 @@ def import_files(
     members = cluster.nodes if cluster else ()
     by_address = {address: node.name for node in members for address in node.addresses} | dict(real_servers or {})
     first = frozenset(node.addresses[0] for node in members)
-    tops = {file: _read(file, home, {other.config_id for other in files}) for file in files}
-    scripts = {file: _scripts(top, file, home, user) for file, top in tops.items()}
-    farms = _farms(
+    tops = {file: _parse_node_file(file, home, {other.config_id for other in files}) for file in files}
+    scripts = {file: _node_scripts(top, file, home, user) for file, top in tops.items()}
+    farms = _group_by_pool(
         service
         for file in files
         for service in VirtualServers(tops[file], scripts[file], by_address, first).translate()
@@ -93,10 +93,10 @@ def import_files(
     joined: list[dict[str, NodeInstance]] = []
     for file, top in tops.items():
         for instance in VrrpInstances(top, scripts[file], farmed).translate(is_node=not nodes or file.node in nodes):
-            _join(joined, file.node, instance)
+            _merge_instance(joined, file.node, instance)
         mark_rest(top, len(scripts[file].vips))
     statements = [statement for top in tops.values() for statement in top.walk() if statement.fate is not None]
-    notes = tuple(dict.fromkeys(map(_note, statements)))
+    notes = tuple(dict.fromkeys(map(_line_note, statements)))
     if not (joined or farms):
         raise _nothing_to_import(files[0].path, notes)
     everyone = list(nodes) or [file.node for file in files]
@@ -105,7 +105,7 @@ def import_files(
     advice: list[str] = []
     for instances in joined:
         head = next(iter(instances.values()))
-        modules.append(_module(_free_name(head.name, modules), instances, everyone))
+        modules.append(_floating_module(_free_name(head.name, modules), instances, everyone))
         origins.append(head.statement)
         advice += _advice(modules[-1], instances, everyone)
     for farm in farms:
@@ -126,7 +126,7 @@ def import_files(
     return Imported(tuple(modules), notes, tuple(advice), tuple(dict.fromkeys(addresses)), claims)
 
 
-def _read(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
+def _parse_node_file(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
     """Parse one node's keepalived.conf. Includes that match no file, and `@` names not in `ids`, become lost
     statements.
     """
@@ -141,13 +141,13 @@ def _read(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
     return top
 
 
-def _scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeScripts:
+def _node_scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeScripts:
     """Return the `NodeScripts` of the parsed file `top`. A `script_user` in global_defs replaces the default `user`."""
     scripts = NodeScripts(file.path.parent, home, user, frozenset(map(str, vips_in(top))))
     for block in top.all("global_defs"):
-        block.claim(Unneeded.OWN_SETTING)
+        block.mark_claimed(Unneeded.OWN_SETTING)
         if named := block.last("script_user"):
-            named.claim(Carried.USER)
+            named.mark_claimed(Carried.USER)
             scripts = replace(scripts, default_user=scripts.user([named.value, *named.words[2:]]))
     return scripts
 
@@ -164,7 +164,7 @@ def _nothing_to_import(path: Path, notes: Sequence[LineNote]) -> ConfigError:
     return ConfigError.of_file(path, "it has no vrrp_instance and no virtual_server", step)
 
 
-def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
+def _group_by_pool(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
     """Group virtual services that have the same pool of real servers. If directors define one differently, the first
     wins.
     """
@@ -175,7 +175,9 @@ def _farms(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
         if first is not service:
             if first != service:
                 line = first.statement.line
-                service.statement.differ(f"{line.file}:{line.number} has other settings for it, and those count")
+                service.statement.mark_differing(
+                    f"{line.file}:{line.number} has other settings for it, and those count"
+                )
         elif farm := next((candidate for candidate in farms if candidate[0].pool == service.pool), None):
             farm.append(service)
         else:
@@ -193,12 +195,12 @@ def _farm_module(name: str, services: Sequence[VirtualService], nodes: Sequence[
         vips=tuple(dict.fromkeys(service.rule.vip for service in services)),
         rules=tuple(service.rule for service in services),
         weights={node: pool.weights.get(node, 0) for node in everyone},
-        checks=_checks({node: pool.checks.get(node, ()) for node in everyone}),
+        checks=_merge_checks({node: pool.checks.get(node, ()) for node in everyone}),
         balance=pool.balance,
     )
 
 
-def _note(statement: ConfStatement) -> LineNote:
+def _line_note(statement: ConfStatement) -> LineNote:
     """Return the report's row for `statement`. The value of a password is left out."""
     line, is_secret = statement.line, statement.keyword in _SECRET
     assert statement.fate is not None
@@ -211,7 +213,7 @@ def _vips(instance: NodeInstance) -> set[object]:
     return {address.ip for address in instance.addresses}
 
 
-def _join(joined: list[dict[str, NodeInstance]], node: str, instance: NodeInstance) -> None:
+def _merge_instance(joined: list[dict[str, NodeInstance]], node: str, instance: NodeInstance) -> None:
     """Add `node`'s `instance` to the entry of `joined` that shares a VIP with it, or else as a new entry.
 
     The names may differ between nodes. Raises ConfigError if it matches several entries, or one that has this node.
@@ -236,20 +238,20 @@ def _free_name(wanted: str, modules: Sequence[ModuleConfig]) -> str:
     return next(candidate for candidate in names if candidate not in (*taken, "default"))
 
 
-def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[str]) -> ModuleConfig:
+def _floating_module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[str]) -> ModuleConfig:
     """Build a single-instance module with floating VIPs from the same VRRP instance in each node's file.
 
     Those of `nodes` that lack the instance get the priority 0.
     """
     vips = tuple(dict.fromkeys(address.ip for instance in instances.values() for address in instance.addresses))
-    checks = _checks({node: instance.checks for node, instance in instances.items()})
+    checks = _merge_checks({node: instance.checks for node, instance in instances.items()})
     # Without weights, it does not matter whether the nodes of the lowest priority preempt.
     lowest = 0 if any(check.weight for check in checks) else min(instance.priority for instance in instances.values())
     deciding = {node: instance for node, instance in instances.items() if instance.priority > lowest} or instances
     preempting = tuple(node for node, instance in deciding.items() if instance.preempts)
     first = max((instances[node] for node in preempting), key=lambda instance: instance.priority, default=None)
-    hooks = _shared({node: instance.hooks for node, instance in instances.items()})
-    routes = _shared({node: instance.routes for node, instance in instances.items()})
+    hooks = _merge_across_nodes({node: instance.hooks for node, instance in instances.items()})
+    routes = _merge_across_nodes({node: instance.routes for node, instance in instances.items()})
     return ModuleConfig(
         name=name,
         folder=Path(name),
@@ -266,16 +268,16 @@ def _module(name: str, instances: Mapping[str, NodeInstance], nodes: Sequence[st
     )
 
 
-def _checks(by_node: Mapping[str, Sequence[ModuleCheck]]) -> tuple[ModuleCheck, ...]:
+def _merge_checks(by_node: Mapping[str, Sequence[ModuleCheck]]) -> tuple[ModuleCheck, ...]:
     """Merge the checks of all nodes into one list, and number the names that would collide."""
     checks: list[ModuleCheck] = []
-    for check in _shared(by_node):
+    for check in _merge_across_nodes(by_node):
         is_taken = any(earlier.resource == check.resource for earlier in checks)
         checks.append(replace(check, name=f"{check.name}-{len(checks) + 1}") if is_taken else check)
     return tuple(checks)
 
 
-def _shared(by_node: Mapping[str, Sequence[T]]) -> Iterator[T]:
+def _merge_across_nodes(by_node: Mapping[str, Sequence[T]]) -> Iterator[T]:
     """Yield each distinct check, hook or route in `by_node` once. If only some nodes have it, its
     `nodes` names them.
     """

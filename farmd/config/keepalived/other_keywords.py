@@ -77,24 +77,24 @@ def mark_rest(holder: ConfStatement, vips: int) -> None:
         if statement.fate is not None:
             if statement.fate is not LineFate.LOST:
                 mark_rest(statement, vips)
-        elif claim := _claim(statement, vips):
-            statement.claim(claim)
-        elif says := _looked_up(_LOST, statement):
-            statement.lose(says)
-        elif says := _looked_up(_DIFFERING, statement):
-            statement.differ(says)
+        elif claim := _unneeded_reason(statement, vips):
+            statement.mark_claimed(claim)
+        elif says := _explanation_for(_LOST, statement):
+            statement.mark_lost(says)
+        elif says := _explanation_for(_DIFFERING, statement):
+            statement.mark_differing(says)
         elif holder.keyword == "global_defs" or statement.keyword in _OF_THE_PROCESS:
-            statement.differ("left out: farmd has no such setting")
+            statement.mark_differing("left out: farmd has no such setting")
         else:
-            statement.lose("the import does not know this word here; ask `keepalived --config-test`")
+            statement.mark_lost("the import does not know this word here; ask `keepalived --config-test`")
 
 
-def _looked_up(patterns: dict[str, str], statement: ConfStatement) -> str:
+def _explanation_for(patterns: dict[str, str], statement: ConfStatement) -> str:
     """Return the text in `patterns` whose regular expression matches the keyword of `statement`, or ""."""
     return next((says for pattern, says in patterns.items() if re.fullmatch(pattern, statement.keyword)), "")
 
 
-def _claim(statement: ConfStatement, vips: int) -> Unneeded | None:
+def _unneeded_reason(statement: ConfStatement, vips: int) -> Unneeded | None:
     """Return why farmd does not need `statement` in a file with `vips` VIPs, or None if no such reason is known."""
     keyword = statement.keyword
     if re.fullmatch(r"[0-9]*\.?[0-9]+", statement.words[-1]):

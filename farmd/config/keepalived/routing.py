@@ -39,13 +39,13 @@ class VirtualRouting:
         for block in instance.all("virtual_routes", "virtual_rules"):
             is_rule = block.keyword == "virtual_rules"
             for statement in (block, *block.block):
-                statement.claim(Carried.RULE if is_rule else Carried.ROUTE)
+                statement.mark_claimed(Carried.RULE if is_rule else Carried.ROUTE)
             for entry in block.block:
                 if {"or", "track_group"}.intersection(entry.words):
-                    entry.lose("write a [[route]] or [[routing_rule]] for it, in the words of `ip`")
+                    entry.mark_lost("write a [[route]] or [[routing_rule]] for it, in the words of `ip`")
                     continue
                 if left_out := [word for word in entry.words if word in _LEFT_OUT]:
-                    entry.differ(
+                    entry.mark_differing(
                         f"without `{left_out[0]}`: farmd adds it as its own, and puts it back if it is removed"
                     )
                 words = ["-6"] * _is_v6(entry) + list(_ip_words(entry))

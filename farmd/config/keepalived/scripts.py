@@ -62,38 +62,42 @@ class NodeScripts:
         if not command.replace("\t", " ").replace("\n", " ").isprintable():
             raise statement.line.error("the script's line has a control character", "Remove it.")
         if re.match(r"<[ \t]*/", words[0]):  # The only word that keepalived gives to a shell as it is.
-            statement.claim(Carried.REDIRECTION)
+            statement.mark_claimed(Carried.REDIRECTION)
             return f"{words[0]} {shlex.join(words[1:])}".rstrip()
         if shell_words := _SHELL_WORDS.intersection(words):
-            statement.claim(Carried.NO_SHELL, word=min(shell_words))
+            statement.mark_claimed(Carried.NO_SHELL, word=min(shell_words))
         else:
-            statement.claim(claim)
-        self._examine(statement, words)
+            statement.mark_claimed(claim)
+        self._check_dependence(statement, words)
         return command
 
-    def _examine(self, statement: ConfStatement, words: list[str]) -> None:
+    def _check_dependence(self, statement: ConfStatement, words: list[str]) -> None:
         """Read the script that `words` call, and mark `statement` if it relies on keepalived or on where the VIP is.
 
         A script that cannot be read or run on this machine is marked, too.
         """
         program = words[0] if "/" in words[0] else shutil.which(words[0]) or ""
-        lines = list(self._lines(" ".join([program or words[0], *words[1:]])))
+        lines = list(self._code_lines(" ".join([program or words[0], *words[1:]])))
         asks = next((place for place, code in lines if _LISTS_ADDRESSES.search(code)), "")
         names_vip = any(self.vips.intersection(_ADDRESS.findall(code)) for _, code in lines)
         if uses := next((place for place, code in lines if _USES_KEEPALIVED.search(code)), ""):
-            statement.lose(f"{uses} acts on keepalived or looks for it. To move the VIP, a check must exit with 1")
+            statement.mark_lost(f"{uses} acts on keepalived or looks for it. To move the VIP, a check must exit with 1")
         elif asks and names_vip:
-            statement.lose(f"{asks} looks for the VIP, which is on lo of every node: let a hook note the state")
+            statement.mark_lost(f"{asks} looks for the VIP, which is on lo of every node: let a hook note the state")
         elif asks:
-            statement.differ(f"{asks} lists addresses, and the VIP is on lo of every node")
-        elif not (os.path.isfile(self._here(program)) and os.access(self._here(program), os.R_OK | os.X_OK)):
-            statement.differ("not examined: it cannot be run here. keepalived ignores such a script; in farmd it fails")
+            statement.mark_differing(f"{asks} lists addresses, and the VIP is on lo of every node")
+        elif not (
+            os.path.isfile(self._local_path(program)) and os.access(self._local_path(program), os.R_OK | os.X_OK)
+        ):
+            statement.mark_differing(
+                "not examined: it cannot be run here. keepalived ignores such a script; in farmd it fails"
+            )
 
-    def _here(self, path: str) -> Path:
+    def _local_path(self, path: str) -> Path:
         """Return where the file that has `path` on the imported node is on this machine."""
         return self.copy / Path(path).relative_to(self.home) if Path(path).is_relative_to(self.home) else Path(path)
 
-    def _lines(self, command: str) -> Iterator[tuple[str, str]]:
+    def _code_lines(self, command: str) -> Iterator[tuple[str, str]]:
         """Yield (place, code) for `command` and each line of the scripts that it calls, without
         comments and messages.
         """
@@ -101,7 +105,7 @@ class NodeScripts:
         paths = list(dict.fromkeys(_PATH.findall(command)))
         read = 0
         for path in paths:  # The list grows.
-            text = _script_text(self._here(path)) if read < _MOST_FILES else ""
+            text = _script_text(self._local_path(path)) if read < _MOST_FILES else ""
             read += bool(text)
             for number, line in enumerate(text.split("\n"), 1):
                 code = _COMMENT_OR_MESSAGE.sub("", line[:_LONGEST_LINE])

@@ -110,7 +110,7 @@ class ConfStatement:
         """
         matches = self.all(*keywords)
         for earlier in matches[:-1]:
-            earlier.claim(Unneeded.OVERRIDDEN, line=matches[-1].line.number)
+            earlier.mark_claimed(Unneeded.OVERRIDDEN, line=matches[-1].line.number)
         return matches[-1] if matches else None
 
     def first(self, keyword: str) -> ConfStatement | None:
@@ -119,20 +119,20 @@ class ConfStatement:
         """
         matches = self.all(keyword)
         for later in matches[1:]:
-            later.claim(Unneeded.REPEATED, line=matches[0].line.number)
+            later.mark_claimed(Unneeded.REPEATED, line=matches[0].line.number)
             later.block.clear()
         return matches[0] if matches else None
 
-    def claim(self, claim: ImportClaim, **values: object) -> None:
+    def mark_claimed(self, claim: ImportClaim, **values: object) -> None:
         """Mark this statement as carried over or unneeded, for the reason `claim`, whose text `values` fill in."""
         fate = LineFate.CARRIED if isinstance(claim, Carried) else LineFate.UNNEEDED
         self._mark(fate, claim.value.format(**values), claim)
 
-    def differ(self, says: str) -> None:
+    def mark_differing(self, says: str) -> None:
         """Mark this statement as working differently in farmd. `says` explains how."""
         self._mark(LineFate.DIFFERS, says)
 
-    def lose(self, says: str) -> None:
+    def mark_lost(self, says: str) -> None:
         """Mark this statement as lost: its effect ends with keepalived. `says` explains what to do."""
         self._mark(LineFate.LOST, says)
 
@@ -164,7 +164,7 @@ def parse(lines: Iterable[ConfLine], start: ConfLine) -> ConfStatement:
             if piece == "}":
                 del open_blocks[max(len(open_blocks) - 1, 1) :]
             elif piece != "{":
-                open_blocks[-1].block.append(_statement(replace(line, code=piece), open_blocks))
+                open_blocks[-1].block.append(_new_statement(replace(line, code=piece), open_blocks))
             elif open_blocks[-1].block and len(open_blocks) <= _MOST_DEPTH:
                 open_blocks.append(open_blocks[-1].block[-1])
             else:
@@ -173,7 +173,7 @@ def parse(lines: Iterable[ConfLine], start: ConfLine) -> ConfStatement:
     return open_blocks[0]
 
 
-def _statement(line: ConfLine, inside: list[ConfStatement]) -> ConfStatement:
+def _new_statement(line: ConfLine, inside: list[ConfStatement]) -> ConfStatement:
     """Return the statement for `line`, within the open blocks `inside`.
 
     Raises ConfigError for an unexpanded `${NAME}`, or a top-level keyword in a block that was not closed.

@@ -70,19 +70,19 @@ class TrackedThings:
         """
         seen: dict[tuple[str, str], ConfStatement] = {}
         for block in holder.all(*_DEFINED_BY):
-            block.claim(Carried.CHECKS)
+            block.mark_claimed(Carried.CHECKS)
             for entry in block.block:
                 key = (block.keyword, entry.keyword)
                 if seen.setdefault(key, entry) is not entry:
-                    entry.claim(Unneeded.REPEATED, line=seen[key].line.number)
+                    entry.mark_claimed(Unneeded.REPEATED, line=seen[key].line.number)
                 elif key == (_INTERFACE, own_interface):
-                    entry.claim(Unneeded.TRACKS_OWN_INTERFACE)
+                    entry.mark_claimed(Unneeded.TRACKS_OWN_INTERFACE)
                 elif entry.words[1:2] not in ([], ["weight"]):
-                    entry.differ("left out: keepalived rejects it, because only `weight` may follow the name")
-                elif check := self._entry(block.keyword, entry, tracker):
+                    entry.mark_differing("left out: keepalived rejects it, because only `weight` may follow the name")
+                elif check := self._translate_entry(block.keyword, entry, tracker):
                     yield replace(check, action=ModuleAction.NONE if check.weight else ModuleAction.WAIT)
 
-    def _entry(self, kind: str, entry: ConfStatement, tracker: Tracker) -> ModuleCheck | None:
+    def _translate_entry(self, kind: str, entry: ConfStatement, tracker: Tracker) -> ModuleCheck | None:
         """Translate one `entry` of the `track_` block `kind` into a check; None if it is ignored or farmd has no such
         check.
         """
@@ -90,58 +90,60 @@ class TrackedThings:
         definitions = [candidate for candidate in self._top.all(*_DEFINED_BY[kind]) if candidate.words[1:2] == [name]]
         definitions = [candidate for candidate in definitions if kind != _SCRIPT or candidate.all("script")]
         if not definitions and kind != _INTERFACE:
-            entry.claim(Unneeded.UNDEFINED, name=name)
+            entry.mark_claimed(Unneeded.UNDEFINED, name=name)
             return None
         definition = definitions[0] if definitions else ConfStatement(entry.line)
         weight_line = definition.last("weight") if kind == _SCRIPT else definition.first("weight")
         written, is_reversed = _weight(entry, weight_line, default=int(kind == _FILE))
-        entry.claim(Carried.REVERSED if is_reversed else _CLAIMS[kind])
+        entry.mark_claimed(Carried.REVERSED if is_reversed else _CLAIMS[kind])
         if (weight := _counted_weight(kind, entry, written, tracker)) is None:
             return None
         check: ModuleCheck | None = None
         if kind == _SCRIPT:
-            check = self._script(definition, weight, is_reversed=is_reversed)
+            check = self._script_check(definition, weight, is_reversed=is_reversed)
         elif kind == _FILE:
-            check = _file(entry, definition, weight, is_reversed=is_reversed)
+            check = _file_check(entry, definition, weight, is_reversed=is_reversed)
         elif not is_reversed:
-            check = replace(_process(definition) if definitions else interface_check(name), weight=weight)
+            check = replace(_process_check(definition) if definitions else interface_check(name), weight=weight)
         if check is None:
-            entry.lose("farmd has no such check: write a [[check]] with a `command` for it")
+            entry.mark_lost("farmd has no such check: write a [[check]] with a `command` for it")
             return None
-        definition.claim(_CLAIMS[kind])
+        definition.mark_claimed(_CLAIMS[kind])
         if weight_line:
-            weight_line.claim(Carried.WEIGHT)
+            weight_line.mark_claimed(Carried.WEIGHT)
         if definitions and self._places[definition] > self._places[entry]:
-            entry.differ(f"the check counts now; keepalived ignores it, because {name} is defined only further down")
+            entry.mark_differing(
+                f"the check counts now; keepalived ignores it, because {name} is defined only further down"
+            )
         return check
 
-    def _script(self, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck:
+    def _script_check(self, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck:
         """Translate the `vrrp_script` block `definition` into a check with `weight`, inverted if `is_reversed`."""
         script = definition.last("script")
         assert script is not None
         if user := definition.last("user"):
-            user.claim(Carried.USER)
+            user.mark_claimed(Carried.USER)
         for statement in definition.all("init_fail"):
-            statement.claim(Unneeded.INIT_FAIL)
-        interval_s = _setting(definition, "interval", Carried.PACE, 86400) or 1.0
+            statement.mark_claimed(Unneeded.INIT_FAIL)
+        interval_s = _numeric_setting(definition, "interval", Carried.PACE, 86400) or 1.0
         check = replace(
             waiting_check(CheckKind.COMMAND, definition.value, self._scripts.command(script, Carried.SCRIPT)),
             interval_s=interval_s,
-            timeout_s=_setting(definition, "timeout", Carried.TIMEOUT, 86400) or interval_s,
-            rise=int(_setting(definition, "rise", Carried.PACE, 100) or 1),
-            fall=int(_setting(definition, "fall", Carried.PACE, 100) or 1),
+            timeout_s=_numeric_setting(definition, "timeout", Carried.TIMEOUT, 86400) or interval_s,
+            rise=int(_numeric_setting(definition, "rise", Carried.PACE, 100) or 1),
+            fall=int(_numeric_setting(definition, "fall", Carried.PACE, 100) or 1),
             user=self._scripts.user(user.words[1:] if user else ()),
             weight=weight,
         )
         if re.match(r"<\s*/dev/(tcp|udp)/", check.target):
-            script.differ("a check of that port. Under keepalived it always fails, unless /bin/sh is bash")
+            script.mark_differing("a check of that port. Under keepalived it always fails, unless /bin/sh is bash")
             if (port := _OPENS_PORT.fullmatch(check.target)) and not is_reversed:
                 return replace(check, kind=CheckKind.TCP, target=at_port(port[1], int(port[2])), user="")
             check = replace(check, target=shlex.join(["bash", "-c", check.target]))
-        return _reversed(check) if is_reversed else check
+        return _inverted_check(check) if is_reversed else check
 
 
-def _reversed(check: ModuleCheck) -> ModuleCheck:
+def _inverted_check(check: ModuleCheck) -> ModuleCheck:
     """Return a `command` check that passes when `check` fails.
 
     A script that hangs has failed, so the inverse must pass. Therefore the time limit goes inside the negation.
@@ -158,13 +160,15 @@ def _reversed(check: ModuleCheck) -> ModuleCheck:
     )
 
 
-def _setting(definition: ConfStatement, keyword: str, claim: Carried, most: float, key: str = "") -> float | None:
+def _numeric_setting(
+    definition: ConfStatement, keyword: str, claim: Carried, most: float, key: str = ""
+) -> float | None:
     """Return the number, at most `most`, that `keyword` sets in `definition`, and mark it with
     `claim`; None if unset.
     """
     if (statement := definition.last(keyword)) is None:
         return None
-    statement.claim(claim, key=key or keyword)
+    statement.mark_claimed(claim, key=key or keyword)
     return statement.number(0, most, is_whole=keyword not in ("interval", "timeout"))
 
 
@@ -185,28 +189,28 @@ def _counted_weight(kind: str, entry: ConfStatement, weight: int, tracker: Track
     if not weight or tracker is Tracker.INSTANCE or (tracker is Tracker.MEMBER and kind in (_PROCESS, _INTERFACE)):
         return weight
     if tracker is Tracker.GROUP:
-        entry.claim(Carried.GROUP_WEIGHT)
+        entry.mark_claimed(Carried.GROUP_WEIGHT)
         return weight
     is_default = kind == _FILE and weight == 1
     if is_default or tracker is Tracker.GROUP_OF_OWNER:
-        entry.claim(Carried.WITHOUT_WEIGHT)
+        entry.mark_claimed(Carried.WITHOUT_WEIGHT)
         return 0
-    entry.claim(Unneeded.WEIGHT_IN_MEMBER if tracker is Tracker.MEMBER else Unneeded.WEIGHT_IN_OWNER)
+    entry.mark_claimed(Unneeded.WEIGHT_IN_MEMBER if tracker is Tracker.MEMBER else Unneeded.WEIGHT_IN_OWNER)
     return None
 
 
-def _process(definition: ConfStatement) -> ModuleCheck:
+def _process_check(definition: ConfStatement) -> ModuleCheck:
     """Translate the `vrrp_track_process` block `definition` into a `process` check. Raises ConfigError."""
     if (process := definition.first("process")) is None:
         raise definition.line.error("this vrrp_track_process has no process", "Add process NAME.")
-    process.claim(Carried.PROCESS)
+    process.mark_claimed(Carried.PROCESS)
     name = process.value
     parameters = " ".join(process.words[2:])
     match = definition.last("param_match")
     for statement in definition.all("param_match", "full_command"):
-        statement.claim(Carried.PROCESS_ARGUMENTS)
+        statement.mark_claimed(Carried.PROCESS_ARGUMENTS)
     for statement in definition.all("delay", "fork_delay", "terminate_delay"):
-        statement.differ("a process's end counts at once; raise the check's `fall` to wait")
+        statement.mark_differing("a process's end counts at once; raise the check's `fall` to wait")
     check = waiting_check(
         CheckKind.PROCESS, definition.value, name if re.fullmatch(r"[\w-]+", name) else re.escape(name)
     )
@@ -214,12 +218,14 @@ def _process(definition: ConfStatement) -> ModuleCheck:
         end = {"initial": "", "partial": "( |$)"}.get(match.value, "$") if match and match.words[1:] else "$"
         end = end if parameters or (match and not match.words[1:]) else "( |$)"
         check = replace(check, target=".*", arguments=f"^{re.escape(f'{name} {parameters}'.strip())}{end}")
-    most = _setting(definition, "quorum_max", Carried.PROCESS_COUNT, 10000, "at_most")
-    least = _setting(definition, "quorum", Carried.PROCESS_COUNT, 10000, "at_least") or 1
+    most = _numeric_setting(definition, "quorum_max", Carried.PROCESS_COUNT, 10000, "at_most")
+    least = _numeric_setting(definition, "quorum", Carried.PROCESS_COUNT, 10000, "at_least") or 1
     return replace(check, at_least=0 if most == 0 else int(least), at_most=None if most is None else int(most))
 
 
-def _file(entry: ConfStatement, definition: ConfStatement, weight: int, *, is_reversed: bool) -> ModuleCheck | None:
+def _file_check(
+    entry: ConfStatement, definition: ConfStatement, weight: int, *, is_reversed: bool
+) -> ModuleCheck | None:
     """Translate a tracked file into a `command` check; None for a `weight` that needs the file's actual number.
 
     keepalived multiplies the file's number by the weight. A check only knows whether that number is 0.
@@ -229,14 +235,14 @@ def _file(entry: ConfStatement, definition: ConfStatement, weight: int, *, is_re
     weight = -weight if is_reversed else weight
     if weight in (-1, 1, MAX_PRIORITY):  # These are for files with other numbers than 0 and 1.
         return None
-    file.claim(Carried.FILE)
+    file.mark_claimed(Carried.FILE)
     if weight:
-        entry.differ("a check with that weight: any number but 0 in the file counts as 1")
+        entry.mark_differing("a check with that weight: any number but 0 in the file counts as 1")
     for statement in definition.all("init_file"):
         if set(statement.words[1:]) <= {"0", "overwrite"}:
-            statement.differ("farmd does not write the file; a missing one counts as 0")
+            statement.mark_differing("farmd does not write the file; a missing one counts as 0")
         else:
-            statement.lose("farmd does not write the file: let tmpfiles.d or the script bin/prestart do it")
+            statement.mark_lost("farmd does not write the file: let tmpfiles.d or the script bin/prestart do it")
     passes_at_zero = weight < 0 if weight else not is_reversed
     command = f"{'! ' * passes_at_zero}grep -Ezqs '{_NOT_ZERO}' {shlex.quote(file.value)}"
     check = waiting_check(CheckKind.COMMAND, definition.value, command)

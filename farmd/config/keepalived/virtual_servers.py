@@ -71,21 +71,23 @@ class VirtualServers:
         for service in self._top.all("virtual_server"):
             skip_ignored(service)
             if obstacle := self._obstacle(service):
-                service.lose(obstacle)
+                service.mark_lost(obstacle)
                 continue
-            service.claim(Carried.VIRTUAL_SERVER)
+            service.mark_claimed(Carried.VIRTUAL_SERVER)
             for statement in service.all("protocol"):
-                statement.claim(Carried.PROTOCOL)
+                statement.mark_claimed(Carried.PROTOCOL)
             if not service.all("protocol"):
-                service.differ("it names no protocol, so it is UDP, as in keepalived. For TCP, write `protocol TCP`")
+                service.mark_differing(
+                    "it names no protocol, so it is UDP, as in keepalived. For TCP, write `protocol TCP`"
+                )
             for statement in service.walk():
                 if statement.is_ignored:
                     continue
                 if statement.keyword in _METHOD:
-                    statement.claim(Unneeded.DIRECTOR)
+                    statement.mark_claimed(Unneeded.DIRECTOR)
                 elif statement.keyword in INHERITED:
-                    statement.claim(Unneeded.UNUSED)  # Until a checker takes it.
-            protocol = Protocol(_word(service, "udp", "protocol").lower())
+                    statement.mark_claimed(Unneeded.UNUSED)  # Until a checker takes it.
+            protocol = Protocol(_last_value(service, "udp", "protocol").lower())
             for vip, port in self._endpoints(service):
                 ports = range(port, port + 1) if port else ALL_PORTS
                 rule = ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, _affinity(service))
@@ -94,23 +96,23 @@ class VirtualServers:
     def _obstacle(self, service: ConfStatement) -> str:
         """Return why the virtual server `service` cannot become a farm, or "" if it can."""
         servers = service.all("real_server")
-        methods = {_word(server, _word(service, "NAT", *_METHOD), *_METHOD) for server in servers} - {"DR"}
-        scheduler = _word(service, "wlc", *_SCHEDULER)
+        methods = {_last_value(server, _last_value(service, "NAT", *_METHOD), *_METHOD) for server in servers} - {"DR"}
+        scheduler = _last_value(service, "wlc", *_SCHEDULER)
         if methods:
             return _NEEDS.get(min(methods), _NEEDS["NAT"])
         if service.value == "fwmark":
             return "only the firewall knows what has this mark: write the addresses and ports in its place"
         if service.value == "group" and not self._groups(service):
             return "its virtual_server_group is not defined here"
-        if _word(service, "udp", "protocol").lower() not in tuple(Protocol):
+        if _last_value(service, "udp", "protocol").lower() not in tuple(Protocol):
             return "a farm shares only TCP and UDP"
         if scheduler not in (*_BY_TURNS, *_BY_SOURCE, *_BY_LOAD):
             return f"a farm has nothing like the scheduler {scheduler}. For one server at a time use a floating VIP"
-        if not any(self._node(server) and _weight(server, service) for server in servers):
+        if not any(self._node_name(server) and _weight(server, service) for server in servers):
             return "no real server with a weight is a node: let them join, or name them with --real-server"
         return ""
 
-    def _node(self, server: ConfStatement) -> str:
+    def _node_name(self, server: ConfStatement) -> str:
         """Return the name of the node that is the real `server`; "" if none is. Outside of a
         cluster, make a name up.
         """
@@ -128,32 +130,32 @@ class VirtualServers:
             yield service.address(), _port(service, 2)
             return
         group = self._groups(service)[0]
-        group.claim(Carried.SERVER_GROUP)
+        group.mark_claimed(Carried.SERVER_GROUP)
         for entry in group.block:
             if entry.keyword == "fwmark":
-                entry.lose("write the addresses and ports that have this mark")
+                entry.mark_lost("write the addresses and ports that have this mark")
             else:
-                entry.claim(Carried.SERVER_GROUP)
+                entry.mark_claimed(Carried.SERVER_GROUP)
                 yield from ((vip, _port(entry, 1)) for vip in _address_range(entry))
 
     def _pool(self, service: ConfStatement, port: int) -> ServerPool:
         """Build the pool of the real servers of `service`: their weights scaled to at most 100, and their checks by
         node.
         """
-        scheduler = _word(service, "wlc", *_SCHEDULER)
+        scheduler = _last_value(service, "wlc", *_SCHEDULER)
         weights: dict[str, int] = {}
         checks: dict[str, tuple[ModuleCheck, ...]] = {}
         for server in service.all("real_server"):
-            if not (node := self._node(server)) or node in weights:
+            if not (node := self._node_name(server)) or node in weights:
                 unknown = "it is no node: let it join, or name it with --real-server"
-                server.lose(f"{node} is a real server already" if node else unknown)
+                server.mark_lost(f"{node} is a real server already" if node else unknown)
                 continue
-            server.claim(Carried.REAL_SERVER, node=node)
+            server.mark_claimed(Carried.REAL_SERVER, node=node)
             weight = _weight(server, service)
             is_ignored = scheduler in _UNWEIGHTED and weight > 0
             weights[node] = 1 if is_ignored else weight
             for statement in (*service.all("weight"), *server.all("weight")):
-                statement.claim(Unneeded.EQUAL_WEIGHTS if is_ignored else Carried.SERVER_WEIGHT)
+                statement.mark_claimed(Unneeded.EQUAL_WEIGHTS if is_ignored else Carried.SERVER_WEIGHT)
             host = THIS_NODE if server.address() in self._first else str(server.address())
             checks[node] = tuple(server_checks(server, service, host, _port(server, 2) or port, self._scripts))
         scale = _HIGHEST_WEIGHT / max(*weights.values(), 1)
@@ -161,7 +163,7 @@ class VirtualServers:
         return ServerPool(scaled, checks, Balance.LOAD if scheduler in _BY_LOAD else Balance.FIXED)
 
 
-def _word(holder: ConfStatement, default: str, *keywords: str) -> str:
+def _last_value(holder: ConfStatement, default: str, *keywords: str) -> str:
     """Return the value of the last statement in `holder` with one of `keywords`, or `default` if there is none."""
     statements = holder.all(*keywords)
     return statements[-1].value if statements else default
@@ -182,28 +184,28 @@ def _affinity(service: ConfStatement) -> Affinity:
     """Choose the affinity that matches the scheduler and persistence of the virtual server `service`, and mark those
     lines.
     """
-    scheduler = _word(service, "wlc", *_SCHEDULER)
+    scheduler = _last_value(service, "wlc", *_SCHEDULER)
     with_port = service.all("sh-port", "mh-port", "flag-2")
     by_source = scheduler in _BY_SOURCE and not with_port
     for statement in filter(None, (service.last(*_SCHEDULER), *with_port)):
         if by_source:
-            statement.claim(Carried.SOURCE_HASH)
+            statement.mark_claimed(Carried.SOURCE_HASH)
         elif scheduler in _BY_LOAD:
-            statement.differ(
+            statement.mark_differing(
                 'balance = "load": a node that is clearly slower gets fewer clients; connections are not counted'
             )
         else:
-            statement.differ("a hash places each connection, so the shares are right on average")
+            statement.mark_differing("a hash places each connection, so the shares are right on average")
     for statement in service.all("ops"):
-        statement.differ('datagrams of one client port stay together; see affinity = "packet-id"')
+        statement.mark_differing('datagrams of one client port stay together; see affinity = "packet-id"')
     timeout = service.last("persistence_timeout")
     mask = service.last("persistence_granularity")
     is_persistent = mask is not None or (timeout is not None and timeout.words[1:] != ["0"])
     for statement in filter(None, (timeout, mask)):
         stays = 'affinity = "client-ip": a client stays on its node until the nodes or their shares change'
-        statement.differ(stays if is_persistent else "left out: 0 means no persistence")
+        statement.mark_differing(stays if is_persistent else "left out: 0 means no persistence")
     if mask and mask.value not in ("255.255.255.255", "128"):
-        mask.differ('affinity = "client-network": each /24 of IPv4 or /64 of IPv6 stays together')
+        mask.mark_differing('affinity = "client-network": each /24 of IPv4 or /64 of IPv6 stays together')
         return Affinity.CLIENT_NETWORK
     return Affinity.CLIENT_IP if by_source or is_persistent else Affinity.CLIENT_IP_PORT
 

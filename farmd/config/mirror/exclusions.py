@@ -14,7 +14,7 @@ MAX_PATTERNS = 256
 MAX_BYTES = 1024
 
 
-def fault(pattern: str) -> str | None:
+def pattern_fault(pattern: str) -> str | None:
     """Return why the exclusion `pattern` is invalid, or None if it is valid."""
     parts = pattern.removeprefix("/").split("/")
     if len(pattern.encode(errors="surrogateescape")) > MAX_BYTES:
@@ -29,14 +29,14 @@ def fault(pattern: str) -> str | None:
         return "'**' is not known: a pattern without a slash is looked for at any depth"
     if all(set(part) <= {"*"} for part in parts) and len(parts) == 1:
         return "it would exclude everything"
-    if any(_open_bracket(part) for part in parts):
+    if any(_has_unclosed_bracket(part) for part in parts):
         return "a '[' has no ']' (write '\\[' for the character itself)"
     if (len(pattern) - len(pattern.rstrip("\\"))) % 2:
         return "it ends with a backslash that escapes nothing"
     return None
 
 
-def _open_bracket(part: str) -> bool:
+def _has_unclosed_bracket(part: str) -> bool:
     """Return whether the pattern component `part` has an unescaped `[` without its `]`."""
     position = 0
     while position < len(part):

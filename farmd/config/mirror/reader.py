@@ -217,7 +217,7 @@ class MirrorConfig:
         return path
 
 
-def address(text: str) -> tuple[str, int]:
+def parse_host_port(text: str) -> tuple[str, int]:
     """Split `HOST:PORT` into the host and the port. Raises BadRequest."""
     try:
         return host_port(text)
@@ -232,11 +232,11 @@ def voter_places(text: str) -> dict[NodeId, tuple[str, int]]:
         number, _, place = voter.partition("=")
         if not number.isdigit():
             raise NOT_VOTERS.error(text=text)
-        places[NodeId(int(number))] = address(place)
+        places[NodeId(int(number))] = parse_host_port(place)
     return places
 
 
-def size(text: str) -> int:
+def parse_size(text: str) -> int:
     """Convert `512M`, `20G`, `2T` or a plain number to bytes. Raises BadRequest."""
     parts = re.fullmatch(r"([0-9]+)([KMGT]?)(?:i?B)?", text.strip(), re.IGNORECASE)
     if not parts:
@@ -273,7 +273,7 @@ def _faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, ...], FarmE
     yield from _directory_faults(config)
     for key in ("listen", "peer", "arbiter"):
         try:
-            _arbiter(config.arbiter) if key == "arbiter" else address(getattr(config, key))
+            _validate_arbiter(config.arbiter) if key == "arbiter" else parse_host_port(getattr(config, key))
         except BadRequest as error:
             yield (key,), error
     if config.arbiter.startswith(("witness:", "voters:")) and config.keys is None:
@@ -312,7 +312,7 @@ def _directory_faults(config: MirrorConfig) -> Iterator[tuple[tuple[str | int, .
 def _exclude_faults(directory: Directory) -> Iterator[tuple[tuple[str | int, ...], FarmError]]:
     """Yield (path of the key, error) for each invalid exclusion of `directory`, and for exclusions in image mode."""
     for number, pattern in enumerate(directory.exclude):
-        cause = exclusions.fault(pattern)
+        cause = exclusions.pattern_fault(pattern)
         if cause is None and number >= exclusions.MAX_PATTERNS:
             cause = f"more than {exclusions.MAX_PATTERNS} patterns"
         if cause is not None:
@@ -329,11 +329,11 @@ def overlap(path: str, other: str) -> str | None:
     return "is below" if first in second.parents else "holds" if second in first.parents else None
 
 
-def _arbiter(text: str) -> None:
+def _validate_arbiter(text: str) -> None:
     """Raise BadRequest unless `text` is a valid `arbiter`: operator, a witness, voters, or the place of a store."""
     kind, _, where = text.partition(":")
     if kind == "witness":
-        address(where)
+        parse_host_port(where)
     elif kind == "voters":
         voter_places(where)
     elif text != "operator":
@@ -349,7 +349,7 @@ def load(folder: Path) -> MirrorConfig:
 
     A changed `path` is an error, too: farmd would hide the wrong directory, and leave the replica open to programs.
     """
-    path, last = folder / FILE, _recalled(folder)
+    path, last = folder / FILE, _last_started_config(folder)
     if last is None and (folder / FIRST_FILE).exists() and not path.exists():
         _migrate(folder / FIRST_FILE)
     if not path.exists():
@@ -374,7 +374,7 @@ def _migrate(old: Path) -> None:
         directories = (
             Directory(**table | {"exclude": tuple(table.get("exclude", ()))}) for table in values["directories"]
         )
-        config = MirrorConfig(**values | {"directories": named(tuple(directories))})
+        config = MirrorConfig(**values | {"directories": with_default_names(tuple(directories))})
         text = as_text(replace(config, peer_timeout_s=max(config.peer_timeout_s, 1.0)))  # That release allowed less.
         replace_file(old.with_name(FILE), text.encode())
         old.rename(old.with_name(f"{old.name}.migrated"))
@@ -387,7 +387,7 @@ def _migrate(old: Path) -> None:
             raise ConfigError.of_file(old, cause, step) from error
 
 
-def _recalled(folder: Path) -> MirrorConfig | None:
+def _last_started_config(folder: Path) -> MirrorConfig | None:
     """Return the settings with which the mirror's agent in `folder` last started; None if they cannot be read."""
     with contextlib.suppress(ConfigError):
         return parse(read_text(folder / STARTED_WITH), folder / STARTED_WITH)
@@ -401,7 +401,7 @@ def load_or_recall(folder: Path) -> MirrorConfig:
     try:
         return load(folder)
     except ConfigError:
-        if (last := _recalled(folder)) is None:
+        if (last := _last_started_config(folder)) is None:
             raise
         return last
 
@@ -411,7 +411,7 @@ def mirror_names(state: Path) -> list[str]:
     return sorted({path.parent.name for file in (FILE, STARTED_WITH, FIRST_FILE) for path in state.glob(f"*/{file}")})
 
 
-def remember(folder: Path, config: MirrorConfig) -> None:
+def save_started_config(folder: Path, config: MirrorConfig) -> None:
     """Store `config` in `folder` as the settings that the agent has started with, for `load_or_recall`."""
     path, text = folder / STARTED_WITH, as_text(config).encode()
     with contextlib.suppress(OSError):  # A full disk must not keep the mirror from starting.
@@ -428,7 +428,7 @@ def preload(folder: Path) -> None:
     def read() -> dict[str, MirrorConfig]:
         """Load the settings, and return the cache entries for the parent process."""
         config = load(folder)
-        return _parsed | {as_text(config): config}  # `remember` writes that.
+        return _parsed | {as_text(config): config}  # `save_started_config` writes that.
 
     with contextlib.suppress(FarmError):
         if (folder / FILE).exists():  # Else `load` may write it.
@@ -442,17 +442,19 @@ def parse(text: str, path: Path) -> MirrorConfig:
     if (config := _parsed.get(text)) is None:
         if len(_parsed) >= _MOST_PARSED:
             _parsed.clear()
-        config = _parsed[text] = _parse(text, path)
+        config = _parsed[text] = _parse_uncached(text, path)
     return config
 
 
-def _parse(text: str, path: Path) -> MirrorConfig:
+def _parse_uncached(text: str, path: Path) -> MirrorConfig:
     """Parse and validate `text`, the content of the mirror.toml `path`. Raises ConfigError."""
     from farmd.config.mirror.schema import MirrorFile
     from farmd.config.schema_errors import read_shape
 
     file = read_shape(MirrorFile, text, path).model_dump(exclude_unset=True)
-    config = MirrorConfig(directories=named(from_json(tuple[Directory, ...], file.pop("directory"))), **file)
+    config = MirrorConfig(
+        directories=with_default_names(from_json(tuple[Directory, ...], file.pop("directory"))), **file
+    )
     errors = [
         ValidationError(place, f"{error.subject}: {error.cause}", f"{error.next_step}.")
         for place, error in _faults(config)
@@ -462,7 +464,7 @@ def _parse(text: str, path: Path) -> MirrorConfig:
     return config
 
 
-def named(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
+def with_default_names(directories: tuple[Directory, ...]) -> tuple[Directory, ...]:
     """Return `directories` with names: each of several defaults to the last part of its path, and a
     sole one has none.
     """
@@ -480,13 +482,13 @@ def as_data(config: MirrorConfig) -> dict[str, Any]:
 
 def as_text(config: MirrorConfig) -> str:
     """Serialize `config` as mirror.toml. Default values are left out, except for `arbiter`, which people edit."""
-    lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_lines(config)]
+    lines = ["# Written by farmd, for `farmctl mirror create` or for a module.", *_toml_lines(config)]
     for directory in config.directories:
-        lines += ["", "[[directory]]", *_lines(directory)]
+        lines += ["", "[[directory]]", *_toml_lines(directory)]
     return "\n".join([*lines, ""])
 
 
-def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
+def _toml_lines(values: MirrorConfig | Directory) -> Iterator[str]:
     """Yield a `key = value` line for `arbiter` and for each field of `values` that is not at its default."""
     for field in fields(values):
         value = getattr(values, field.name)
@@ -495,7 +497,7 @@ def _lines(values: MirrorConfig | Directory) -> Iterator[str]:
             yield f"{field.name} = {json.dumps(value, ensure_ascii=False)}"
 
 
-def clash(config: MirrorConfig, state: Path) -> FarmError | None:
+def overlap_error(config: MirrorConfig, state: Path) -> FarmError | None:
     """Return an error if a directory of `config` overlaps one of another mirror in the folder `state`; else None."""
     for name in mirror_names(state):
         if name == config.name:

@@ -128,22 +128,22 @@ class _RuleParser:
         labels: set[str] = set()
         while self._next < len(self._tokens):
             offset = self._tokens[self._next][1]
-            label = self._word("a rule's name")
+            label = self._expect_word("a rule's name")
             if label in labels:
                 raise RuleError(offset, f'two rules are named "{label}"', "Give each a name of its own")
             labels.add(label)
-            self._take(":")
-            self._take("if")
-            self._take("(")
-            condition = self._any(0)
-            self._take(")")
-            self._take("then")
-            yield FailoverRule(label, condition, self._action())
+            self._expect(":")
+            self._expect("if")
+            self._expect("(")
+            condition = self._parse_expression(0)
+            self._expect(")")
+            self._expect("then")
+            yield FailoverRule(label, condition, self._parse_action())
 
-    def _action(self) -> ModuleAction:
+    def _parse_action(self) -> ModuleAction:
         """Parse `ACTION();`, and return the action. Raise RuleError for an unknown one."""
-        offset = self._place()
-        word = self._word("an action")
+        offset = self._next_offset()
+        word = self._expect_word("an action")
         if "." in word:
             raise RuleError(
                 offset,
@@ -156,59 +156,59 @@ class _RuleParser:
                 offset, f'there is no action "{word}"', f"Use one of {', '.join(f'{name}()' for name in known)}"
             )
         for symbol in "();":
-            self._take(symbol)
+            self._expect(symbol)
         return ModuleAction(word)
 
-    def _any(self, depth: int) -> Expression:
+    def _parse_expression(self, depth: int) -> Expression:
         """Parse a whole expression, in which `&&` binds tighter than `||`. `depth` is the level of nesting."""
-        return self._joined("||", partial(self._joined, "&&", self._one), depth)
+        return self._parse_chain("||", partial(self._parse_chain, "&&", self._parse_operand), depth)
 
-    def _joined(self, operator: str, inner: Callable[[int], Expression], depth: int) -> Expression:
+    def _parse_chain(self, operator: str, inner: Callable[[int], Expression], depth: int) -> Expression:
         """Parse one or more operands with `inner`, separated by `operator`. A single operand is returned as it is."""
         parts = [inner(depth)]
         while self._peek() == operator:
-            self._take(operator)
+            self._expect(operator)
             parts.append(inner(depth))
         return parts[0] if len(parts) == 1 else Combination(operator, tuple(parts))
 
-    def _one(self, depth: int) -> Expression:
+    def _parse_operand(self, depth: int) -> Expression:
         """Parse a negation, an expression in parentheses, or a comparison. Raise RuleError if it is
         nested too deeply.
         """
         if depth > MAX_DEPTH:
             raise RuleError(
-                self._place(), f"more than {MAX_DEPTH} parentheses within each other", "Write it as several rules"
+                self._next_offset(), f"more than {MAX_DEPTH} parentheses within each other", "Write it as several rules"
             )
         if self._peek() == "!":
-            self._take("!")
-            return Combination("!", (self._one(depth + 1),))
+            self._expect("!")
+            return Combination("!", (self._parse_operand(depth + 1),))
         if self._peek() == "(":
-            self._take("(")
-            inner = self._any(depth + 1)
-            self._take(")")
+            self._expect("(")
+            inner = self._parse_expression(depth + 1)
+            self._expect(")")
             return inner
-        return self._comparison()
+        return self._parse_comparison()
 
-    def _comparison(self) -> Comparison:
+    def _parse_comparison(self) -> Comparison:
         """Parse `RESOURCE == STATE` or `RESOURCE != STATE`. Raises RuleError."""
-        offset = self._place()
-        name = self._word("a resource such as tcp.web")
+        offset = self._next_offset()
+        name = self._expect_word("a resource such as tcp.web")
         if name.startswith(REMOTE) and not self._has_peer:
             cause = f'"{name}" is about the other one of two nodes, which only modules of mode mirror have'
             raise RuleError(offset, cause, "Leave the rule out, or name a resource of this node")
         name = name.removeprefix("local.")
         if name == "cluster":
-            self._take("(")
-            self._take(")")
+            self._expect("(")
+            self._expect(")")
             name = CLUSTER
         elif name.removeprefix(REMOTE).count(".") < 1 or name.endswith("."):
             raise RuleError(offset, f'"{name}" is not a resource', "Write class.id, such as tcp.web, ip.* or module.?")
-        operator, place = self._peek(), self._place()
+        operator, place = self._peek(), self._next_offset()
         if operator not in ("==", "!="):
             raise RuleError(place, f'after "{name}" there is no == or !=', f"Write ({name} == down)")
-        self._take(operator)
-        place = self._place()
-        word = self._word("a state")
+        self._expect(operator)
+        place = self._next_offset()
+        word = self._expect_word("a state")
         if word not in _STATES:
             raise RuleError(place, f'"{word}" is not a state', f"Use one of {', '.join(_STATES)}")
         return Comparison(name, ResourceState(word), operator == "==")
@@ -217,24 +217,24 @@ class _RuleParser:
         """Return the next token without consuming it, or "" at the end."""
         return self._tokens[self._next][0] if self._next < len(self._tokens) else ""
 
-    def _place(self) -> int:
+    def _next_offset(self) -> int:
         """Return the offset of the next token in the text, or the text's length at the end."""
         return self._tokens[self._next][1] if self._next < len(self._tokens) else self._end
 
-    def _take(self, expected: str) -> None:
+    def _expect(self, expected: str) -> None:
         """Consume the next token, and raise RuleError if it is not `expected`."""
         if self._peek() != expected:
             actual = f'"{self._peek()}"' if self._peek() else "the end"
-            raise RuleError(self._place(), f'expected "{expected}", but found {actual}', _EXAMPLE)
+            raise RuleError(self._next_offset(), f'expected "{expected}", but found {actual}', _EXAMPLE)
         self._next += 1
 
-    def _word(self, what: str) -> str:
+    def _expect_word(self, what: str) -> str:
         """Consume and return the next token if it is a word. Otherwise raise a RuleError that says
         `what` is missing.
         """
         word = self._peek()
         if not re.match(r"[A-Za-z_]", word):
-            raise RuleError(self._place(), f"{what} is missing", _EXAMPLE)
+            raise RuleError(self._next_offset(), f"{what} is missing", _EXAMPLE)
         self._next += 1
         return word
 

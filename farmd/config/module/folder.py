@@ -91,7 +91,7 @@ def name_problem(name: str) -> tuple[str, str] | None:
     return None
 
 
-def circles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
+def dependency_cycles(modules: Sequence[ModuleConfig]) -> Iterator[Problem]:
     """Yield a problem for the first cycle of `modules` that wait for each other, since none of them
     would ever start.
     """
@@ -138,9 +138,9 @@ class Merge:
                 known.add(address)
                 self._homes["vip"].append(module)
             if module.has_group:
-                groups.append(_group(module, file))
+                groups.append(_group_table(module, file))
                 self._homes["group"].append(module)
-            for rule in _rules(module):
+            for rule in _rule_tables(module):
                 rules.append(rule)
                 self._homes["rule"].append(module)
         if file.farm.delivery is Delivery.EXTERNAL:  # A provider's packets have the VIP as their destination.
@@ -177,7 +177,7 @@ def without_replaced_rules(text: str, modules: Sequence[ModuleConfig], removed: 
     return edit(text, *reversed(edits))
 
 
-def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
+def _group_table(module: ModuleConfig, file: FarmFile) -> GroupTable:
     """Return the `[[group]]` table for `module`. If one node serves it at a time, all weights start at 0."""
     from farmd.config.farm.schema import GroupTable
 
@@ -188,7 +188,7 @@ def _group(module: ModuleConfig, file: FarmFile) -> GroupTable:
     return GroupTable.model_construct(name=module.name, weights=weights)
 
 
-def _rules(module: ModuleConfig) -> Iterator[RuleTable]:
+def _rule_tables(module: ModuleConfig) -> Iterator[RuleTable]:
     """Yield a `[[rule]]` table in the module's group for each rule of `module`."""
     from farmd.config.farm.schema import LimitsTable, RuleTable
 

@@ -17,7 +17,7 @@ from farmd.base.errors import reason
 from farmd.base.packages import install_advice
 from farmd.base.phrases import last_line, listed, suggestion
 from farmd.base.privacy import private
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 from farmd.config.module.values import ModuleConfig, OcfAgent
 from farmd.config.positions import EntryPart, ValidationError
 from farmd.findings.catalogue import ocf as ocf_findings
@@ -99,16 +99,16 @@ def _is_required(parameter: ElementTree.Element) -> bool:
 def _seconds(text: str) -> float:
     """Parse a duration from an agent's meta-data, such as `20s` or `2min`, into seconds; 0 if it is malformed."""
     with suppress(ValueError):
-        return seconds(text.replace("min", "m").replace("sec", "s"))
+        return parse_seconds(text.replace("min", "m").replace("sec", "s"))
     return 0.0
 
 
-def _root(module: ModuleConfig) -> Path:
+def _ocf_root(module: ModuleConfig) -> Path:
     """Return the `OCF_ROOT` of `module`'s environment, by default /usr/lib/ocf."""
     return Path(module.environment.get("OCF_ROOT", "/usr/lib/ocf"))
 
 
-def _provider(agent: OcfAgent) -> tuple[str, str]:
+def _provider_and_type(agent: OcfAgent) -> tuple[str, str]:
     """Split the name of `agent` into its provider and its type. A file of the module itself has the provider `bin`."""
     provider, kind = re.split("[:/]", agent.agent, maxsplit=1)
     return provider, kind
@@ -116,10 +116,10 @@ def _provider(agent: OcfAgent) -> tuple[str, str]:
 
 def agent_path(module: ModuleConfig, agent: OcfAgent) -> Path:
     """Return the path at which the executable of `module`'s OCF `agent` is expected."""
-    provider, kind = _provider(agent)
+    provider, kind = _provider_and_type(agent)
     if agent.agent.startswith("bin/"):
         return module.scripts / kind
-    return (SHIPPED if provider == "farmd" else _root(module) / "resource.d" / provider) / kind
+    return (SHIPPED if provider == "farmd" else _ocf_root(module) / "resource.d" / provider) / kind
 
 
 def agent_environment(module: ModuleConfig, agent: OcfAgent) -> dict[str, str]:
@@ -127,9 +127,9 @@ def agent_environment(module: ModuleConfig, agent: OcfAgent) -> dict[str, str]:
 
     `HA_LOGFACILITY` and `HA_LOGFILE` are left out, so that agents log to standard error.
     """
-    provider, kind = _provider(agent)
+    provider, kind = _provider_and_type(agent)
     return {
-        "OCF_ROOT": str(_root(module)),
+        "OCF_ROOT": str(_ocf_root(module)),
         "OCF_RA_VERSION_MAJOR": "1",
         "OCF_RA_VERSION_MINOR": "1",
         "OCF_RESOURCE_INSTANCE": f"{module.name}-{agent.name}",
@@ -161,7 +161,7 @@ def agent_errors(module: ModuleConfig, warn: Callable[[Finding], None]) -> Itera
             yield ValidationError(("ocf", i, "agent"), cause, suggestion(path.name, known, f"{step}."))
             continue
         try:
-            meta = _ask(module, agent, path)
+            meta = _query_meta_data(module, agent, path)
             tool = _PACEMAKER.search(path.read_bytes())
         except (OSError, ValueError) as error:
             warn(
@@ -196,7 +196,7 @@ def _parameter_errors(i: int, agent: OcfAgent, meta: AgentMetaData) -> Iterator[
             )
 
 
-def _ask(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:
+def _query_meta_data(module: ModuleConfig, agent: OcfAgent, path: Path) -> AgentMetaData:
     """Run the `meta-data` action of the agent at `path`, and parse its output. Raises OSError and ValueError."""
     usual = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "FARMD_PYTHON": sys.executable}
     environment = {**usual, **module.environment, **agent_environment(module, agent)}

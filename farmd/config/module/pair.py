@@ -82,7 +82,7 @@ def mirror_of(config: FarmConfig, module: ModuleConfig, keys: Path) -> MirrorCon
     return replace(usual, standby_timeout_s=pair.standby_timeout_s, disk_timeout_s=disk_timeout_s)
 
 
-def check_contents(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
+def refuse_fixed_changes(module: str, old: PairConfig | None, new: PairConfig | None) -> None:
     """Raise Refused if `new` changes what a mirror cannot: its first directory, port or image mode, or shrinks its
     image.
     """

@@ -69,11 +69,11 @@ def behind_proxies(modules: Sequence[ModuleConfig]) -> list[ModuleConfig]:
     by_name = {module.name: module for module in modules}
     for module in modules:
         if module.proxy:
-            by_name[module.proxy.module] = _behind(by_name[module.proxy.module], module.proxy.port, module)
+            by_name[module.proxy.module] = _behind_proxy(by_name[module.proxy.module], module.proxy.port, module)
     return list(by_name.values())
 
 
-def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> ModuleConfig:
+def _behind_proxy(application: ModuleConfig, port: int, proxy: ModuleConfig) -> ModuleConfig:
     """Return `application` as it runs behind `proxy`, which sends requests to its `port`.
 
     It loses its TCP rules for that port and for the proxy's ports, and its checks ask it directly.
@@ -91,7 +91,7 @@ def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> Module
     for check in application.checks:
         # Through the proxy, another node would answer for a broken one. A certificate is the proxy's, though.
         is_in_front = check.endpoint() in fronts and check.certificate_s is None
-        moved = _asking(check, port) if is_in_front else check
+        moved = _direct_check(check, port) if is_in_front else check
         asks_application = moved.endpoint() in own_endpoints and moved.target.startswith("http://")
         checks.append(replace(moved, entry=public_entry(proxy)) if asks_application else moved)
     if all(check.endpoint()[1] != port for check in checks):
@@ -100,7 +100,7 @@ def _behind(application: ModuleConfig, port: int, proxy: ModuleConfig) -> Module
     return replace(application, rules=tuple(rules), checks=tuple(checks), proxied_ports=ports)
 
 
-def _asking(check: ModuleCheck, port: int) -> ModuleCheck:
+def _direct_check(check: ModuleCheck, port: int) -> ModuleCheck:
     """Return `check` redirected past the proxy to the application's `port`. An HTTP check asks the same page without
     TLS.
     """

@@ -14,7 +14,7 @@ from farmd.base.errors import BadRequest, ConfigError, Problem, reason_and_file
 from farmd.base.phrases import listed, suggestion
 from farmd.config.module.check_targets import target_fault
 from farmd.config.module.failover_rules import CLUSTER, REMOTE, parse_rules, resources_of
-from farmd.config.module.folder import MOST_BYTES, Merge, circles, load_any
+from farmd.config.module.folder import MOST_BYTES, Merge, dependency_cycles, load_any
 from farmd.config.module.ocf import agent_errors
 from farmd.config.module.pair import check_directories
 from farmd.config.module.reader import MODULE_FILE
@@ -41,7 +41,12 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
         if script := windows_script(folder):  # Its other errors would only distract.
             raise _refusal([file_findings.FOR_WINDOWS(file=f"bin/{script}")], folder)
         module = load_any(folder)
-        findings = [*_about_values(module), *_about_checks(module), *_about_package(folder), *script_findings(module)]
+        findings = [
+            *_value_findings(module),
+            *_check_findings(module),
+            *_package_findings(folder),
+            *script_findings(module),
+        ]
     except OSError as error:
         cause = f"it cannot be read: {reason_and_file(error)}"
         raise ConfigError.of_file(folder, cause, "Check the permissions of its files.") from error
@@ -52,7 +57,7 @@ def review(folder: Path, warn: Warn) -> ModuleConfig:
         raise _refusal(refusals, folder)
     if validation_errors := list(agent_errors(module, warn)):
         raise config_error(validation_errors, read_text(module.file), module.file)
-    if problems := (*circles([module]), *_traffic_problems(module)):
+    if problems := (*dependency_cycles([module]), *_traffic_problems(module)):
         raise ConfigError(problems)
     check_rules(module)
     return module
@@ -93,7 +98,7 @@ def check_rules(module: ModuleConfig) -> None:
                 )
 
 
-def _about_values(module: ModuleConfig) -> Iterator[Finding]:
+def _value_findings(module: ModuleConfig) -> Iterator[Finding]:
     """Yield findings about a module that does nothing, is too large, or has odd values, variables or directories."""
     file = module.source
     if not (module.pair or module.vips or module.checks or module.hooks or called_scripts(module)):
@@ -115,7 +120,7 @@ def _about_values(module: ModuleConfig) -> Iterator[Finding]:
         yield file_findings.BAD_DIRECTORIES(file=file, cause=f"{error.subject}: {error.cause}")
 
 
-def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
+def _check_findings(module: ModuleConfig) -> Iterator[Finding]:
     """Yield a finding for each check of `module` with a bad target, bad arguments or typographic characters."""
     for check in module.checks:
         if fault := build_fault(check):
@@ -126,7 +131,7 @@ def _about_checks(module: ModuleConfig) -> Iterator[Finding]:
             yield file_findings.TYPOGRAPHIC_ARGUMENTS(check=check.resource, odd=odd)
 
 
-def _about_package(folder: Path) -> Iterator[Finding]:
+def _package_findings(folder: Path) -> Iterator[Finding]:
     """Yield findings about the SafeKit package in `folder`: a module.toml beside it, unknown phases, nameless
     processes.
     """

@@ -41,7 +41,7 @@ def convert_scripts(folder: Path) -> Iterator[Finding]:
     """
     for path in _entries(folder / "bin"):
         path.chmod(0o755)  # Editors make files that nobody may run.
-        if not path.is_file() or not (flaws := _flaws(head := _head(path))):
+        if not path.is_file() or not (flaws := _windows_flaws(head := _head(path))):
             continue
         if decode_anyhow(head).startswith("#!") or path.name in _ANY_MODE or path.suffix == ".sh":
             data = path.read_bytes()
@@ -81,23 +81,23 @@ def script_findings(module: ModuleConfig) -> Iterator[Finding]:
             step = f'Name "{close[0]}", if that is the one' if close else "Put the script there"
             yield kind(file=module.source, check=check.resource, value=check.target[:80], suggestion=step)
     for path in called:
-        yield from _refusals(path, module)
-    for path in _unnamed(module, called, present):
-        yield _why_never(path, module)
+        yield from _script_faults(path, module)
+    for path in _unreferenced_files(module, called, present):
+        yield _unused_script_finding(path, module)
 
 
-def _refusals(path: Path, module: ModuleConfig) -> Iterator[Finding]:
+def _script_faults(path: Path, module: ModuleConfig) -> Iterator[Finding]:
     """Yield why the script `path` cannot run: saved for Windows, not executable, no interpreter, or a shell error."""
     head = _head(path)
     file = str(path.relative_to(module.folder) if path.is_relative_to(module.folder) else path)
-    if flaws := _flaws(head):
+    if flaws := _windows_flaws(head):
         yield file_findings.SAVED_FOR_WINDOWS(file=file, flaws=flaws)
     elif not path.stat().st_mode & 0o111:
         yield file_findings.NOT_EXECUTABLE(file=file)
     elif interpreter := _missing_interpreter(head, module):
         yield file_findings.NO_INTERPRETER(file=file, interpreter=interpreter[:80])
     else:
-        yield from _shell_faults(path, file, *_first_line(head))
+        yield from _shell_faults(path, file, *_parse_shebang(head))
 
 
 def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Iterator[Finding]:
@@ -114,7 +114,7 @@ def _shell_faults(path: Path, file: str, interpreter: str, argument: str) -> Ite
         yield file_findings.SHELL_SYNTAX(file=file, shell=shell, cause=cause)
 
 
-def _first_line(head: bytes) -> tuple[str, str]:
+def _parse_shebang(head: bytes) -> tuple[str, str]:
     """Return the interpreter and its argument from the `#!` line that begins `head`; both are "" without such a line.
 
     Linux passes the whole rest of the line as one argument.
@@ -141,7 +141,7 @@ def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
 
     A file without `#!` needs none: it is a program, or `sh` reads it.
     """
-    interpreter, argument = _first_line(head)
+    interpreter, argument = _parse_shebang(head)
     if not interpreter:
         return ""
     if not os.path.isfile(module.scripts / interpreter):
@@ -154,7 +154,7 @@ def _missing_interpreter(head: bytes, module: ModuleConfig) -> str:
     return "" if "\0" not in program and shutil.which(program, path=module.environment.get("PATH", usual)) else program
 
 
-def _flaws(head: bytes) -> list[str]:
+def _windows_flaws(head: bytes) -> list[str]:
     """List what keeps a script that begins with `head` from running on Linux: encoding, byte order mark, line ends."""
     if head.startswith(b"\x7fELF"):
         return []
@@ -167,7 +167,7 @@ def _flaws(head: bytes) -> list[str]:
     return [flaw for flaw, is_there in flaws.items() if is_there]
 
 
-def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> list[Path]:
+def _unreferenced_files(module: ModuleConfig, called: list[Path], present: list[Path]) -> list[Path]:
     """Return the files in `present` that are not `called`, and that no setting or reachable script of `module` names.
 
     A name in a comment line does not count.
@@ -175,7 +175,7 @@ def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> l
     settings = [value for unit in module.unit_settings.values() for value in unit.values()]
     settings += [*module.environment.values(), *(f"{check.target} {check.arguments}" for check in module.checks)]
     settings += [hook.command for hook in module.hooks]
-    texts = [" ".join(settings), *map(_code, called)]
+    texts = [" ".join(settings), *map(_text_without_comments, called)]
     rest = [path for path in present if path not in called]
     while texts:
         words = set(re.findall(r"[\w.+-]+", text := texts.pop()))
@@ -185,11 +185,11 @@ def _unnamed(module: ModuleConfig, called: list[Path], present: list[Path]) -> l
             if path.name.removesuffix(".py") in words or path.name in words or (" " in path.name and path.name in text)
         ]
         rest = [path for path in rest if path not in named]
-        texts += [_code(path) for path in named if path.is_file()]
+        texts += [_text_without_comments(path) for path in named if path.is_file()]
     return rest
 
 
-def _why_never(path: Path, module: ModuleConfig) -> Finding:
+def _unused_script_finding(path: Path, module: ModuleConfig) -> Finding:
     """Return the finding that explains why the file `path` in the `bin` folder of `module` never runs."""
     file, known = f"bin/{path.name}", CALLED[module.mode]
     if path.name in known:
@@ -202,7 +202,7 @@ def _why_never(path: Path, module: ModuleConfig) -> Finding:
     return file_findings.NEVER_RUNS(file=file, known=known)
 
 
-def _code(path: Path) -> str:
+def _text_without_comments(path: Path) -> str:
     """Return the beginning of the script `path` as text, without its comment lines."""
     return re.sub(r"(?m)^[ \t]*#.*", "", _head(path).decode(errors="replace"))
 

@@ -31,7 +31,9 @@ _RELOADS = {
 """By template: the command that reloads a unit. It succeeds on a node where the unit is stopped."""
 
 
-def proposed(ready: str, unit: str, site_reloads: Sequence[str], roots: Sequence[str] = ()) -> list[SharedPath]:
+def proposed_shared_paths(
+    ready: str, unit: str, site_reloads: Sequence[str], roots: Sequence[str] = ()
+) -> list[SharedPath]:
     """Return candidate shared paths for the web server template `ready`: its settings, /var/www and the sites' `roots`.
 
     The directories need not exist. A change of settings reloads `unit`, and a change of a site runs `site_reloads`.

@@ -46,7 +46,7 @@ def name_of(source: Path) -> str:
     return path.name.removesuffix(PACKAGE_SUFFIX) if path.is_dir() else path.stem
 
 
-def shown_as(source: Path, inside: str) -> Path:
+def original_path(source: Path, inside: str) -> Path:
     """Return the user's own path for the file `inside`, a relative path in farmd's copy of `source`."""
     if inside == _OWN_FILES.get(source.suffix.lower()) and source.is_file():
         return source
@@ -68,7 +68,7 @@ def stage(source: Path, target: Path, macros: Mapping[str, str], warn: Warn = la
         raise file_findings.NO_MODULE.error(path=source, is_missing=not os.path.lexists(source))
     for finding in convert_scripts(target):
         warn(finding)
-    _convert_own_file(target, warn)
+    _normalize_config_file(target, warn)
     if not macros:
         return
     if not is_package(target):
@@ -131,7 +131,7 @@ def _copy_file(source: Path, target: Path, warn: Warn) -> None:
     destination.write_bytes(data)
 
 
-def _convert_own_file(target: Path, warn: Warn) -> None:
+def _normalize_config_file(target: Path, warn: Warn) -> None:
     """Rewrite the module.toml or userconfig.xml in `target` in the encoding and spellings that every release reads."""
     name = USERCONFIG if is_package(target) else MODULE_FILE
     if not (path := target / name).is_file():

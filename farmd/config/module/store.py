@@ -17,11 +17,11 @@ from farmd.config.edit import Set, edit
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES, check_name, load_any, load_modules, without_replaced_rules
-from farmd.config.module.pair import check_contents
+from farmd.config.module.pair import refuse_fixed_changes
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.review import Warn, review
 from farmd.config.module.source import PACKAGE_SUFFIX as PACKAGE_SUFFIX
-from farmd.config.module.source import name_of, shown_as, stage
+from farmd.config.module.source import name_of, original_path, stage
 from farmd.config.module.values import MIRROR_PORT
 from farmd.config.safekit.document import PORT_MACRO
 from farmd.config.safekit.package import is_package, read_macros, write_macros
@@ -85,7 +85,7 @@ def prepared(
             with named_as(source, staged):
                 stage(source, staged, macros, warn)
                 review(staged, warn)
-                fit(farm_toml, staged, macros)
+                fit_into_cluster(farm_toml, staged, macros)
             yield staged
 
 
@@ -101,12 +101,12 @@ def copied(source: Path, macros: Mapping[str, str], warn: Warn, name: str = "") 
             yield staged
 
 
-def fit(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
+def fit_into_cluster(farm_toml: Path, staged: Path, macros: Mapping[str, str]) -> None:
     """Give the module in `staged` a free mirror port, and check that it fits the cluster of `farm_toml`.
 
     Raises ConfigError, BadRequest or Refused if it does not.
     """
-    _settle_port(staged, farm_toml, is_given=PORT_MACRO in macros)
+    _assign_mirror_port(staged, farm_toml, is_given=PORT_MACRO in macros)
     config = reader.load_with(farm_toml, staged)
     check_beside_others(config, staged)
     _check_data(config, staged.name, farm_toml.absolute().parent / MODULES / staged.name)
@@ -142,7 +142,7 @@ def undone_if_refused(farm_toml: Path, name: str, kept_as: str = _REFUSED) -> It
                 shutil.rmtree(refused, ignore_errors=True)
                 os.rename(current, refused)
             if before:
-                os.rename(earlier(farm_toml, name), current)
+                os.rename(previous_version(farm_toml, name), current)
             sync_folder(folder)
         kept = f"; what was refused is in {refused}" if after else ""
         result = "is as it was before" if before else "is not added"
@@ -176,7 +176,7 @@ def dropping_replaced_rules(farm_toml: Path, name: str) -> Iterator[bool]:
         raise
 
 
-def _settle_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
+def _assign_mirror_port(staged: Path, farm_toml: Path, *, is_given: bool) -> None:
     """Give a mirror a port that no other module has, unless its module.toml or a person (`is_given`) names one."""
     pair, is_safekit = load_any(staged).pair, is_package(staged)
     if pair is None or is_given or (not is_safekit and "mirror_port" in tables(read_text(staged / MODULE_FILE))):
@@ -224,7 +224,7 @@ def _check_data(config: FarmConfig, name: str, current: Path) -> None:
     """
     pair = next(module.pair for module in config.modules if module.name == name)
     with suppress(ConfigError):  # What is wrong with the current version may be fixed just now.
-        check_contents(name, load_any(current).pair, pair)
+        refuse_fixed_changes(name, load_any(current).pair, pair)
     if pair is None or config.me.name not in pair.nodes:
         return
     for path in pair.directories:
@@ -238,7 +238,7 @@ def named_as(source: Path, staged: Path) -> Iterator[None]:
 
     def original_name(file: Path) -> str:
         """Return the user's own path for `file` if it lies in the staged copy; else `file` itself."""
-        return str(shown_as(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
+        return str(original_path(source, str(file.relative_to(staged))) if file.is_relative_to(staged) else file)
 
     try:
         yield
@@ -253,14 +253,14 @@ def named_as(source: Path, staged: Path) -> Iterator[None]:
 def remove(farm_toml: Path, name: str) -> Path:
     """Move the module `name` out of the configuration, and return the folder that keeps its files. Raises NotFound."""
     folder = farm_toml.absolute().parent / MODULES
-    kept = keep(folder, name)
+    kept = archive_module(folder, name)
     if kept is None:
         raise NO_MODULE_IN_FOLDER.error(module=name, folder=folder)
     sync_folder(folder)
     return kept
 
 
-def earlier(farm_toml: Path, name: str) -> Path:
+def previous_version(farm_toml: Path, name: str) -> Path:
     """Return the folder with the files that the module `name` had before its last change. Raises NotFound."""
     old = farm_toml.absolute().parent / MODULES / _OLD / name
     versions = sorted((version for version in old.glob("*") if version.name.isdigit()), key=lambda path: int(path.name))
@@ -279,7 +279,7 @@ def was_mirrored(farm_toml: Path, directories: Sequence[str]) -> bool:
     return any(old.is_relative_to(new) or old in Path(new).parents for old in mirrored for new in directories)
 
 
-def keep(folder: Path, name: str) -> Path | None:
+def archive_module(folder: Path, name: str) -> Path | None:
     """Move the module `name` in `folder` among its earlier versions, and return its new path; None if it does not
     exist.
     """

@@ -108,7 +108,7 @@ def _pair_errors(file: ModuleFile) -> Iterator[ValidationError]:
     if file.image and file.exclude:
         yield ValidationError(("exclude",), "nothing can be excluded from an image", 'Remove "exclude" or "image".')
     for i, pattern in enumerate(file.exclude):
-        if (fault := exclusions.fault(pattern)) is not None:
+        if (fault := exclusions.pattern_fault(pattern)) is not None:
             yield ValidationError(("exclude", i), fault, 'Write one such as "*.tmp" or "/cache".')
 
 

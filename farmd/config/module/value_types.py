@@ -12,13 +12,13 @@ from pydantic import Field, PlainValidator
 
 from farmd.base.errors import BadRequest
 from farmd.config import spellings
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 from farmd.config.farm.schema import (
     refuse,
     shown,
     trimmed,
 )
-from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_IMAGE_BYTES, size
+from farmd.config.mirror.reader import MAX_TIMEOUT_S, MIN_IMAGE_BYTES, parse_size
 from farmd.config.module.values import (
     CertificateSource,
 )
@@ -27,14 +27,14 @@ MAX_ACCESS_LOGS = 16
 TIME_OF_DAY = r"([01]\d|2[0-3]):[0-5]\d"
 
 
-def _duration(value: object) -> float:
+def _parse_duration(value: object) -> float:
     """Parse a duration such as "10s", or a number of seconds, into seconds, or raise a validation error."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         value = f"{value:g}s"
     if not isinstance(value, str):
         raise refuse(f"is {shown(value)}, not a duration", 'Write one such as "10s" or "500ms".')
     try:
-        return seconds(value, "ms") if value[-1:] == "s" else seconds(value)
+        return parse_seconds(value, "ms") if value[-1:] == "s" else parse_seconds(value)
     except ValueError as error:
         raise refuse(str(error), 'Write one such as "10s", "500ms" or "24h".', spellings.duration(value)) from None
 
@@ -44,14 +44,14 @@ def timeout_from(least_s: int) -> PlainValidator:
 
     def check(value: object) -> float:
         """Parse the duration `value` into seconds, and raise a validation error if it is out of bounds."""
-        if not least_s <= (timeout_s := _duration(value)) <= MAX_TIMEOUT_S:
+        if not least_s <= (timeout_s := _parse_duration(value)) <= MAX_TIMEOUT_S:
             raise refuse(f"is {shown(value)}", f'Write a duration from "{least_s}s" to "{MAX_TIMEOUT_S}s".')
         return timeout_s
 
     return PlainValidator(check)
 
 
-def _unit(value: object) -> str:
+def _validate_unit(value: object) -> str:
     """Return `value` if it can name a systemd unit, and otherwise raise a validation error."""
     if (
         not isinstance(value, str)
@@ -64,10 +64,10 @@ def _unit(value: object) -> str:
     return value
 
 
-def _image(value: object) -> int:
+def _parse_image_size(value: object) -> int:
     """Parse an image's size such as "20G" into bytes. Raise a validation error if it is malformed or too small."""
     with suppress(BadRequest):
-        if (size_bytes := size(str(value))) >= MIN_IMAGE_BYTES:
+        if (size_bytes := parse_size(str(value))) >= MIN_IMAGE_BYTES:
             return size_bytes
     means = spaced[1] + spaced[2] if (spaced := re.fullmatch(r"([0-9]+)\s+([A-Za-z]+)", str(value).strip())) else None
     hint = 'Write one such as "20G".'
@@ -86,21 +86,21 @@ def _address_text(value: object) -> str:
     return value
 
 
-def _command(value: object) -> str:
+def _validate_command(value: object) -> str:
     """Return `value` if it is a non-blank command line without NUL, and otherwise raise a validation error."""
     if not isinstance(value, str) or not value.strip() or "\0" in value:
         raise refuse(f"is {shown(value)}, not a command line", 'Write one such as "pidof haproxy".')
     return value
 
 
-def _user(value: object) -> str:
+def _validate_user(value: object) -> str:
     """Return `value` if it has the form `NAME` or `NAME:GROUP`, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"\w[\w.@$-]*(:\w[\w.@-]*)?", value):
         raise refuse(f"is {shown(value)}, not a user", 'Write "NAME" or "NAME:GROUP".', trimmed(value))
     return value
 
 
-def _host(value: object) -> str:
+def _parse_site_name(value: object) -> str:
     """Return the host name `value` in lower-case IDNA form without a final dot, or raise a validation error."""
     with suppress(UnicodeError):
         if isinstance(value, str) and re.fullmatch(r"[\w.-]{1,253}", name := value.encode("idna").decode()):
@@ -109,7 +109,7 @@ def _host(value: object) -> str:
     raise refuse(f"is {shown(value)}, not the name of a site", hint, trimmed(value))
 
 
-def _failback(value: object) -> bool | tuple[str, ...]:
+def _parse_failback(value: object) -> bool | tuple[str, ...]:
     """Parse `failback`: a boolean, or a list of nodes, where an empty list is False. Else raise a validation error."""
     if isinstance(value, list) and all(isinstance(node, str) for node in value):
         return tuple(value) or False
@@ -118,7 +118,7 @@ def _failback(value: object) -> bool | tuple[str, ...]:
     return value
 
 
-def _agent(value: object) -> str:
+def _validate_agent(value: object) -> str:
     """Return `value` if it names an OCF agent as `PROVIDER:TYPE` or `bin/NAME`.
 
     Otherwise raise a validation error, which has the canonical form of Pacemaker's spellings.
@@ -137,7 +137,7 @@ def _agent(value: object) -> str:
     raise refuse(f"is {shown(value)}, not the name of an OCF agent", hint, means)
 
 
-def _parameter(value: object) -> str:
+def _parse_agent_parameter(value: object) -> str:
     """Convert an OCF agent's parameter (a string, number or boolean) to text, or raise a validation error."""
     if isinstance(value, int | float):
         return shown(value)
@@ -146,7 +146,7 @@ def _parameter(value: object) -> str:
     return value
 
 
-def _secret_file(value: object) -> str:
+def _validate_secret_file(value: object) -> str:
     """Return `value` if it is an absolute path, and otherwise raise a validation error."""
     # The value is not repeated: it may be the secret itself.
     if not isinstance(value, str) or not value.startswith("/") or "\0" in value or value != value.strip():
@@ -155,7 +155,7 @@ def _secret_file(value: object) -> str:
     return value
 
 
-def _access_logs(value: object) -> tuple[Path, ...]:
+def _parse_access_logs(value: object) -> tuple[Path, ...]:
     """Parse one absolute path, or a list of them, into distinct paths. Raise a validation error for patterns or too
     many.
     """
@@ -172,7 +172,7 @@ def _access_logs(value: object) -> tuple[Path, ...]:
     return tuple(dict.fromkeys(Path(str(path).strip()) for path in paths))
 
 
-def _ip_words(value: object) -> str:
+def _parse_ip_arguments(value: object) -> str:
     """Return the arguments for `ip route add` or `ip rule add` in `value`, single-spaced, or raise
     a validation error.
     """
@@ -184,28 +184,28 @@ def _ip_words(value: object) -> str:
     return " ".join(words)
 
 
-def _backup_command(value: object) -> str:
+def _validate_backup_command(value: object) -> str:
     """Return `value` if it is a non-blank backup command without NUL, and otherwise raise a validation error."""
     if not isinstance(value, str) or not value.strip() or "\0" in value:
         raise refuse(f"is {shown(value)}, not a command", """Write one such as 'restic backup "$@"'.""")
     return value
 
 
-def _backup_interval(value: object) -> float:
+def _parse_backup_interval(value: object) -> float:
     """Parse the time between two backups into seconds. Raise a validation error if it is less than a minute."""
-    if (every_s := _duration(value)) < 60:
+    if (every_s := _parse_duration(value)) < 60:
         raise refuse(f"is {shown(value)}, less than a minute", 'Write one such as "1h" or "24h".')
     return every_s
 
 
-def _time_of_day(value: object) -> str:
+def _validate_time_of_day(value: object) -> str:
     """Return `value` if it is a time of day as `HH:MM`, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(TIME_OF_DAY, value, re.ASCII):
         raise refuse(f"is {shown(value)}, not a time of day", 'Write one such as "03:30", with the quotes.')
     return value
 
 
-def _proxy_target(value: object) -> tuple[str, int]:
+def _parse_proxy_target(value: object) -> tuple[str, int]:
     """Parse `MODULE:PORT` into the module's name and the port, or raise a validation error."""
     match = re.fullmatch(r"([\w-]+):([0-9]{1,5})", value, re.ASCII) if isinstance(value, str) else None
     if match is None or not 0 < int(match[2]) < 65536:
@@ -213,7 +213,7 @@ def _proxy_target(value: object) -> tuple[str, int]:
     return match[1], int(match[2])
 
 
-def _certificate_path(value: object) -> str:
+def _validate_certificate_path(value: object) -> str:
     """Return `value` if it is a printable absolute path, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"/.*[^/\s]/?", value) or not value.isprintable():
         hint = 'Write one such as "/etc/ssl/shop.pem" or "/etc/letsencrypt/live/example.com".'
@@ -221,19 +221,19 @@ def _certificate_path(value: object) -> str:
     return value
 
 
-def _certificate_source(value: object) -> CertificateSource:
+def _parse_certificate_source(value: object) -> CertificateSource:
     """Parse an entry of `certificates`: a path, or a table with `certificate` and `key`. Else raise
     a validation error.
     """
     if not isinstance(value, dict):
-        return CertificateSource(_certificate_path(value))
+        return CertificateSource(_validate_certificate_path(value))
     if value.keys() != {"certificate", "key"}:
         hint = 'Write { certificate = "/etc/ssl/shop.crt", key = "/etc/ssl/private/shop.key" }, or one path.'
         raise refuse('needs exactly the keys "certificate" and "key"', hint)
-    return CertificateSource(_certificate_path(value["certificate"]), _certificate_path(value["key"]))
+    return CertificateSource(_validate_certificate_path(value["certificate"]), _validate_certificate_path(value["key"]))
 
 
-def _path_prefix(value: object) -> str:
+def _parse_path_prefix(value: object) -> str:
     """Return the trimmed `value` if it is the beginning of a URL path, without query or wildcard.
 
     Otherwise raise a validation error.
@@ -244,31 +244,31 @@ def _path_prefix(value: object) -> str:
     return value.strip()
 
 
-def _cookie(value: object) -> str:
+def _validate_cookie_name(value: object) -> str:
     """Return `value` if it is empty or can name a cookie, and otherwise raise a validation error."""
     if not isinstance(value, str) or not re.fullmatch(r"[\w-]{0,64}", value, re.ASCII):
         raise refuse(f"is {shown(value)}, not the name of a cookie", 'Write one such as "node".', trimmed(value))
     return value
 
 
-CommandLine = Annotated[str, PlainValidator(_command)]
-UserName = Annotated[str, PlainValidator(_user)]
+CommandLine = Annotated[str, PlainValidator(_validate_command)]
+UserName = Annotated[str, PlainValidator(_validate_user)]
 AddressText = Annotated[str, PlainValidator(_address_text)]
-Duration = Annotated[float, PlainValidator(_duration)]
-Unit = Annotated[str, PlainValidator(_unit)]
-ImageSize = Annotated[int, PlainValidator(_image)]
-SiteName = Annotated[str, PlainValidator(_host)]
-Failback = Annotated[bool | tuple[str, ...], PlainValidator(_failback)]
-AgentName = Annotated[str, PlainValidator(_agent)]
-AgentParameter = Annotated[str, PlainValidator(_parameter)]
-SecretFile = Annotated[str, PlainValidator(_secret_file)]
-AccessLogs = Annotated[tuple[Path, ...], PlainValidator(_access_logs)]
-IpArguments = Annotated[str, PlainValidator(_ip_words)]
-BackupCommand = Annotated[str, PlainValidator(_backup_command)]
-BackupInterval = Annotated[float, PlainValidator(_backup_interval)]
-TimeOfDay = Annotated[str, PlainValidator(_time_of_day)]
-ProxyTarget = Annotated[tuple[str, int], PlainValidator(_proxy_target)]
-CertificateEntry = Annotated[CertificateSource, PlainValidator(_certificate_source)]
-PathPrefix = Annotated[str, PlainValidator(_path_prefix)]
-CookieName = Annotated[str, PlainValidator(_cookie)]
+Duration = Annotated[float, PlainValidator(_parse_duration)]
+Unit = Annotated[str, PlainValidator(_validate_unit)]
+ImageSize = Annotated[int, PlainValidator(_parse_image_size)]
+SiteName = Annotated[str, PlainValidator(_parse_site_name)]
+Failback = Annotated[bool | tuple[str, ...], PlainValidator(_parse_failback)]
+AgentName = Annotated[str, PlainValidator(_validate_agent)]
+AgentParameter = Annotated[str, PlainValidator(_parse_agent_parameter)]
+SecretFile = Annotated[str, PlainValidator(_validate_secret_file)]
+AccessLogs = Annotated[tuple[Path, ...], PlainValidator(_parse_access_logs)]
+IpArguments = Annotated[str, PlainValidator(_parse_ip_arguments)]
+BackupCommand = Annotated[str, PlainValidator(_validate_backup_command)]
+BackupInterval = Annotated[float, PlainValidator(_parse_backup_interval)]
+TimeOfDay = Annotated[str, PlainValidator(_validate_time_of_day)]
+ProxyTarget = Annotated[tuple[str, int], PlainValidator(_parse_proxy_target)]
+CertificateEntry = Annotated[CertificateSource, PlainValidator(_parse_certificate_source)]
+PathPrefix = Annotated[str, PlainValidator(_parse_path_prefix)]
+CookieName = Annotated[str, PlainValidator(_validate_cookie_name)]
 OwnerId = Annotated[int, Field(ge=1, lt=(1 << 32) - 1)]

@@ -97,7 +97,7 @@ def render_module(module: ModuleConfig) -> str:
     return with_shared("\n".join(lines).strip() + "\n", module.shared)
 
 
-def as_plain(module: ModuleConfig) -> ModuleConfig:
+def with_macro_services(module: ModuleConfig) -> ModuleConfig:
     """Return a SafeKit `module` with the units of its variable SERVICES as its `services`; unchanged if it has none."""
     services = tuple(re.split(r"[,\s]+", module.environment.get("SERVICES", "").strip(", ")))
     if not any(services):

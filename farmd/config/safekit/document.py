@@ -64,13 +64,13 @@ class SafeElement:
         """Return an error at this element's place."""
         return XmlError(self.line, self.column, cause, next_step)
 
-    def every(self, name: str) -> list[SafeElement]:
+    def children_named(self, name: str) -> list[SafeElement]:
         """Return this element's direct children with the tag `name`."""
         return [child for child in self.children if child.name == name]
 
     def first(self, name: str) -> SafeElement | None:
         """Return this element's first direct child with the tag `name`, or None."""
-        return next(iter(self.every(name)), None)
+        return next(iter(self.children_named(name)), None)
 
     def walk(self) -> Iterator[SafeElement]:
         """Yield this element and all its descendants, in the file's order."""
@@ -103,28 +103,28 @@ class _TreeReader:
         self._open: list[SafeElement] = []
         self._count = 0
         self.parser = parser = expat.ParserCreate("utf-8")
-        parser.StartDoctypeDeclHandler = self._doctype
-        parser.EntityDeclHandler = self._entity
-        parser.StartElementHandler = self._start
-        parser.EndElementHandler = self._end
-        parser.CharacterDataHandler = self._characters
+        parser.StartDoctypeDeclHandler = self._on_doctype
+        parser.EntityDeclHandler = self._on_entity
+        parser.StartElementHandler = self._on_start_tag
+        parser.EndElementHandler = self._on_end_tag
+        parser.CharacterDataHandler = self._on_text
 
     def _validation_error(self, cause: str, next_step: str) -> XmlError:
         """Return an XmlError at the parser's current position."""
         return XmlError(self.parser.CurrentLineNumber, self.parser.CurrentColumnNumber + 1, cause, next_step)
 
-    def _doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
+    def _on_doctype(self, name: str, system: str | None, public: str | None, subset: bool) -> None:
         """Refuse a document type that has an internal subset or refers to an external one."""
         if subset or system or public:
             raise self._validation_error(
                 "the document type has definitions of its own", "Write <!DOCTYPE safe>, or nothing."
             )
 
-    def _entity(self, *_: object) -> None:
+    def _on_entity(self, *_: object) -> None:
         """Refuse any entity declaration, which could expand without bound or read files."""
         raise self._validation_error("entities are not allowed", "Write the text itself, or a <macro>.")
 
-    def _start(self, name: str, attributes: dict[str, str]) -> None:
+    def _on_start_tag(self, name: str, attributes: dict[str, str]) -> None:
         """Open a new element below the current one. Raise XmlError if there are too many, or they nest too deeply."""
         self._count += 1
         if self._count > MAX_ELEMENTS or len(self._open) >= MAX_DEPTH:
@@ -139,11 +139,11 @@ class _TreeReader:
             self.root = element
         self._open.append(element)
 
-    def _end(self, _: str) -> None:
+    def _on_end_tag(self, _: str) -> None:
         """Close the innermost open element."""
         self._open.pop()
 
-    def _characters(self, text: str) -> None:
+    def _on_text(self, text: str) -> None:
         """Append `text` to the innermost open element, and record the line on which its text begins."""
         element = self._open[-1]
         if not element.text:
@@ -156,8 +156,8 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
 
     The values in `given` override the file's, and those override `environment`. Raises XmlError for an undefined macro.
     """
-    lacking = _lacking(root)
-    _complete(root, [name for name in lacking if given.get(name)])
+    lacking = _macros_for_missing_elements(root)
+    _add_missing_elements(root, [name for name in lacking if given.get(name)])
     macros = _file_macros(root)
     given = {name: value for name, value in given.items() if value or name not in lacking}
     if unknown := [name for name in given if name not in macros]:
@@ -184,33 +184,33 @@ def fill_macros(root: SafeElement, given: Mapping[str, str], environment: Mappin
 
 def own_macros(root: SafeElement) -> dict[str, str]:
     """Return all macros that `--set` can give the tree `root`, with the values that the file has for them."""
-    return _lacking(root) | _file_macros(root)
+    return _macros_for_missing_elements(root) | _file_macros(root)
 
 
-def _lacking(root: SafeElement) -> dict[str, str]:
+def _macros_for_missing_elements(root: SafeElement) -> dict[str, str]:
     """Return an empty macro for each of VIP, directory and port whose element the tree `root` needs but lacks.
 
     Generic packages leave those out, for their users to add in SafeKit's console.
     """
     names = {element.name for element in root.walk()}
-    modes = {_mode(service) for service in root.every("service")}
+    modes = {_mode(service) for service in root.children_named("service")}
     lacks = {
         _VIP: "virtual_addr" not in names,
         _DIRECTORY: "replicated" not in names and "mirror" in modes,
         _PORT: "rule" not in names and "farm" in modes,
     }
-    defined = {macro.attributes.get("name") for macro in root.every("macro")}
+    defined = {macro.attributes.get("name") for macro in root.children_named("macro")}
     return {name: "" for name, is_lacking in lacks.items() if is_lacking and name not in defined}
 
 
-def _complete(root: SafeElement, macros: Sequence[str]) -> None:
+def _add_missing_elements(root: SafeElement, macros: Sequence[str]) -> None:
     """Add to each `<service>` in `root` the VIP, directory or rule element that each of `macros` stands for."""
     elements = {
         _VIP: ("vip/interface_list/interface/real_interface/virtual_addr", {"addr": ""}),
         _DIRECTORY: ("rfs/replicated", {"dir": ""}),
         _PORT: ("vip/loadbalancing_list/group/rule", {"port": "", "proto": "tcp", "filter": "on_addr"}),
     }
-    for service in root.every("service"):
+    for service in root.children_named("service"):
         for path, attributes in map(elements.__getitem__, macros):
             element = service
             for name in path.split("/"):
@@ -231,7 +231,9 @@ def _file_macros(root: SafeElement) -> dict[str, str]:
     Attributes that packages leave open (VIP, port, only directory, a mirror's nodes) become macros, too: the tree is
     changed to refer to them.
     """
-    macros = {macro.attributes.get("name", ""): macro.attributes.get("value", "") for macro in root.every("macro")}
+    macros = {
+        macro.attributes.get("name", ""): macro.attributes.get("value", "") for macro in root.children_named("macro")
+    }
     for element in root.walk():
         if element.name == "virtual_addr" and not element.attributes.get("addr"):
             element.attributes["addr"] = f"%{_VIP}%"
@@ -243,7 +245,7 @@ def _file_macros(root: SafeElement) -> dict[str, str]:
     if len(replicated) == 1 and _DIRECTORY not in macros:
         macros[_DIRECTORY] = replicated[0].attributes.get("dir", "")
         replicated[0].attributes["dir"] = f"%{_DIRECTORY}%"
-    for service in (candidate for candidate in root.every("service") if _mode(candidate) == "mirror"):
+    for service in (candidate for candidate in root.children_named("service") if _mode(candidate) == "mirror"):
         macros = {_NODES: "", PORT_MACRO: str(MIRROR_PORT)} | macros
         service.attributes |= {"nodes": f"%{_NODES}%", "port": f"%{PORT_MACRO}%"}
     return macros

@@ -44,14 +44,16 @@ def pair_of(service: SafeElement, wrong: Wrong) -> PairConfig:
     return PairConfig(
         nodes=tuple(nodes),
         directories=directories,
-        exclude=tuple(_pattern(element, wrong) for element in service.walk() if element.name == "notreplicated"),
+        exclude=tuple(
+            _exclusion_pattern(element, wrong) for element in service.walk() if element.name == "notreplicated"
+        ),
         port=int(port),
         by_itself=service.attributes.get("failover", "on").strip().lower() != "off",
         default_primary="" if primary in _NOBODY else primary,
     )
 
 
-def _pattern(element: SafeElement, wrong: Wrong) -> str:
+def _exclusion_pattern(element: SafeElement, wrong: Wrong) -> str:
     """Convert a `<notreplicated>` element to farmd's exclusion pattern. Report to `wrong` if that is impossible."""
     expression = element.attributes.get("regexpath")
     if expression is None:
@@ -62,6 +64,6 @@ def _pattern(element: SafeElement, wrong: Wrong) -> str:
         step = 'Write path="..." for each, or a module.toml with `exclude`.'
         wrong(element, f'regexpath="{expression[:60]}" is more than an ending such as .*\\.tmp$', step)
         return "*.tmp"
-    if (fault := exclusions.fault(pattern)) is not None:
+    if (fault := exclusions.pattern_fault(pattern)) is not None:
         wrong(element, f'"{pattern[:60]}": {fault}', "Correct it.")
     return pattern

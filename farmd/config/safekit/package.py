@@ -91,7 +91,7 @@ def unpack(package: Path, target: Path) -> None:
     """
     content = read_bytes(package, "Name a .safe package, or a folder.", _MOST_BYTES)
     if content.count(b"PK\x01\x02") > 20 * _MOST_FILES:  # zipfile would first read all these entries.
-        raise _refused(package, f"it has more than {_MOST_FILES} files")
+        raise _package_error(package, f"it has more than {_MOST_FILES} files")
     try:
         with zipfile.ZipFile(io.BytesIO(content)) as archive:
             left = _MOST_BYTES
@@ -101,13 +101,13 @@ def unpack(package: Path, target: Path) -> None:
                 with archive.open(entry) as source, path.open("wb") as file:
                     while chunk := source.read(4096):  # What the entry says of its size may be a lie.
                         if (left := left - file.write(chunk)) < 0:
-                            raise _refused(package, f"it has more than {_MOST_BYTES >> 20} MiB unpacked")
+                            raise _package_error(package, f"it has more than {_MOST_BYTES >> 20} MiB unpacked")
                 path.chmod(0o755 if path.parent == target / "bin" else 0o644)
     except _DAMAGE as error:
         step = f"Name a zip such as a .safe package, a module's folder, or its {MODULE_FILE}."
         raise ConfigError.of_file(package, f"it is not a zip file: {error}", step) from None
     except OSError as error:  # Such as a name that is a file and a folder at once.
-        raise _refused(package, f"it cannot be unpacked: {reason(error)}") from None
+        raise _package_error(package, f"it cannot be unpacked: {reason(error)}") from None
 
 
 def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath, zipfile.ZipInfo]:
@@ -116,15 +116,19 @@ def _module_files(package: Path, archive: zipfile.ZipFile) -> dict[PurePosixPath
     Raises ConfigError unless `archive` holds exactly one module.
     """
     entries = [entry for entry in archive.infolist() if not entry.filename.endswith(("/", "\\"))]
-    named = {_inside(package, entry.filename): entry for entry in entries}
+    named = {_safe_entry_path(package, entry.filename): entry for entry in entries}
     files = {path: entry for path, entry in named.items() if not any(map(_LITTER.fullmatch, path.parts))}
     _check_entries(package, list(files.values()))
     tops = {path.parents[own.count("/")] for path in files for own in (USERCONFIG, MODULE_FILE) if path.match(own)}
     if not tops:
-        raise _refused(package, f"it has neither {USERCONFIG} nor {MODULE_FILE}", "Name a zip of a module's folder.")
+        raise _package_error(
+            package, f"it has neither {USERCONFIG} nor {MODULE_FILE}", "Name a zip of a module's folder."
+        )
     top = min(tops, key=lambda path: len(path.parts))
     if not all(other_top.is_relative_to(top) for other_top in tops):
-        raise _refused(package, f"it has several modules: {some_of(sorted(map(str, tops)))}", "Pack each by itself.")
+        raise _package_error(
+            package, f"it has several modules: {some_of(sorted(map(str, tops)))}", "Pack each by itself."
+        )
     return {path.relative_to(top): entry for path, entry in files.items() if path.is_relative_to(top)}
 
 
@@ -153,25 +157,27 @@ def _check_entries(package: Path, entries: list[zipfile.ZipInfo]) -> None:
     compression.
     """
     if len(entries) > _MOST_FILES:
-        raise _refused(package, f"it has {len(entries)} files, more than {_MOST_FILES}")
+        raise _package_error(package, f"it has {len(entries)} files, more than {_MOST_FILES}")
     for entry in entries:
         if stat.S_ISLNK(entry.external_attr >> 16):
-            raise _refused(package, f'"{entry.filename[:80]}" is a link')
+            raise _package_error(package, f'"{entry.filename[:80]}" is a link')
         if entry.flag_bits & 1:
-            raise _refused(package, "it is encrypted")
+            raise _package_error(package, "it is encrypted")
         if entry.compress_type not in _METHODS:
             cause = f"it is compressed by method {entry.compress_type}, which farmd does not unpack"
-            raise _refused(package, cause, "Unpack it with `unzip`, and name the folder.")
+            raise _package_error(package, cause, "Unpack it with `unzip`, and name the folder.")
 
 
-def _inside(package: Path, name: str) -> PurePosixPath:
+def _safe_entry_path(package: Path, name: str) -> PurePosixPath:
     """Return the zip entry's `name` as a relative path. Raise ConfigError if it could lead outside of the module."""
     path = PurePosixPath(name.replace("\\", "/"))
     if path.is_absolute() or ".." in path.parts or ":" in name or not path.parts or "\0" in name:
-        raise _refused(package, f'"{name[:80]}" would be written outside of the module')
+        raise _package_error(package, f'"{name[:80]}" would be written outside of the module')
     return path
 
 
-def _refused(package: Path, cause: str, step: str = "Get the package again from where it came from.") -> ConfigError:
+def _package_error(
+    package: Path, cause: str, step: str = "Get the package again from where it came from."
+) -> ConfigError:
     """Return a ConfigError about the file `package`."""
     return ConfigError.of_file(package, cause, step)

@@ -14,7 +14,7 @@ from typing import TypeVar
 from farmd.base.errors import ConfigError, Problem
 from farmd.base.phrases import suggestion
 from farmd.config import spellings
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 from farmd.config.module.failover_rules import RuleError, parse_rules
 from farmd.config.module.values import (
     BootPolicy,
@@ -72,7 +72,7 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
     problems: list[XmlError] = []
     try:
         tree = parse_xml(text)
-        problems += _vocabulary(tree)
+        problems += _vocabulary_errors(tree)
         if not problems:
             values = fill_macros(tree, macros, os.environ)
             config = _UserconfigReader(tree, folder, problems).module()
@@ -86,7 +86,7 @@ def parse_userconfig(text: str, path: Path, folder: Path, macros: Mapping[str, s
     raise ConfigError(tuple(naming_characters(problem, text) for problem in placed))
 
 
-def _vocabulary(tree: SafeElement) -> list[XmlError]:
+def _vocabulary_errors(tree: SafeElement) -> list[XmlError]:
     """Return errors for the elements and attributes in `tree` that SafeKit does not know, or farmd does not support."""
     errors = []
     if tree.name != "safe":
@@ -95,7 +95,9 @@ def _vocabulary(tree: SafeElement) -> list[XmlError]:
         tag = TAGS[element.name]
         for child in element.children:
             if child.name not in TAGS or child.name not in tag.children:
-                errors.append(_unknown(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>"))
+                errors.append(
+                    _unknown_word_error(child, child.name, tag.children, f"<{element.name}> cannot have <{child.name}>")
+                )
                 return errors  # What is below it has no meaning.
         if tag.effect is WordEffect.NOT_HERE:
             errors.append(element.validation_error(f"<{element.name}> does not work here: {tag.says}", "Remove it."))
@@ -104,7 +106,7 @@ def _vocabulary(tree: SafeElement) -> list[XmlError]:
             word = tag.attributes.get(name)
             if word is None:
                 cause = f'<{element.name}> has no attribute "{name[:60]}"'
-                errors.append(_unknown(element, name, tuple(tag.attributes), cause))
+                errors.append(_unknown_word_error(element, name, tuple(tag.attributes), cause))
             elif word.effect is WordEffect.NOT_HERE and value.lower() not in word.harmless:
                 errors.append(
                     element.validation_error(f'{name}="{value}" does not work here: {word.says}', "Remove it.")
@@ -112,7 +114,7 @@ def _vocabulary(tree: SafeElement) -> list[XmlError]:
     return errors
 
 
-def _unknown(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlError:
+def _unknown_word_error(element: SafeElement, word: str, known: tuple[str, ...], cause: str) -> XmlError:
     """Return the error for an unknown tag or attribute `word` at `element`, with a suggestion from `known`."""
     otherwise = f"It can have {', '.join(known)}." if known else "Remove it."
     older = " Remove it if it is of an older version of SafeKit." * bool(known)
@@ -133,11 +135,11 @@ class _UserconfigReader:
         self._validation_errors = validation_errors
         self._empty: set[str] = set()
         """Macros without a value that needs one."""
-        services = tree.every("service")
+        services = tree.children_named("service")
         if len(services) != 1:
             raise tree.validation_error(f"there are {len(services)} <service> elements", "Write exactly one.")
         self._service = services[0]
-        self._mode = self._choice(self._service, "mode", {mode.value: mode for mode in ModuleMode}, "")
+        self._mode = self._choice_attribute(self._service, "mode", {mode.value: mode for mode in ModuleMode}, "")
 
     def module(self) -> ModuleConfig:
         """Build the module from the `<service>`. Invalid values are recorded as errors, and
@@ -153,20 +155,20 @@ class _UserconfigReader:
             vips=vips,
             rules=tuple(self._rules(vips)),
             weights=self._weights(),
-            checks=tuple(self._unique([*self._processes(), *self._checks()])),
+            checks=tuple(self._unique([*self._process_checks(), *self._checks()])),
             failover="" if failover is None else failover.text,
             default_rules=failover is None or self._is_on(failover, "extends", default=True),
-            boot=self._choice(service, "boot", _BOOTS, "ignore"),
-            boot_delay_s=self._seconds(service, "boot_delay", "0s"),
+            boot=self._choice_attribute(service, "boot", _BOOTS, "ignore"),
+            boot_delay_s=self._duration_attribute(service, "boot_delay", "0s"),
             guard=Safeguards(
-                max_loop=self._number(service, "maxloop", 3, 0, 1000),
-                loop_interval_s=self._seconds(service, "loop_interval", "24h", "h"),
-                script_s=300.0 if user is None else self._seconds(user, "nicestoptimeout", "300s"),
+                max_loop=self._integer_attribute(service, "maxloop", 3, 0, 1000),
+                loop_interval_s=self._duration_attribute(service, "loop_interval", "24h", "h"),
+                script_s=300.0 if user is None else self._duration_attribute(user, "nicestoptimeout", "300s"),
             ),
             environment=dict(self._variables(user)),
             strict_scripts=False,
             runs_scripts=user is not None,
-            pair=pair_of(service, self._wrong) if mode is ModuleMode.MIRROR else None,
+            pair=pair_of(service, self._add_error) if mode is ModuleMode.MIRROR else None,
             source="conf/userconfig.xml",
         )
         self._check_failover(failover)
@@ -174,9 +176,9 @@ class _UserconfigReader:
 
     def _variables(self, user: SafeElement | None) -> Iterator[tuple[str, str]]:
         """Yield the name and value of each `<var>` in the `<user>` element, for the scripts' environment."""
-        for variable in () if user is None else user.every("var"):
+        for variable in () if user is None else user.children_named("var"):
             if not variable.attributes.get("name"):
-                self._wrong(variable, "a <var> has no name", 'Write <var name="..." value="..."/>.')
+                self._add_error(variable, "a <var> has no name", 'Write <var name="..." value="..."/>.')
             yield variable.attributes.get("name", ""), variable.attributes.get("value", "")
 
     # -- who gets which client --------------------------------------------------------------------------------------
@@ -185,7 +187,7 @@ class _UserconfigReader:
         """Yield the valid address of each `<virtual_addr>`."""
         for element in self._service.walk():
             if element.name == "virtual_addr":
-                address = self._address(element, "addr")
+                address = self._address_attribute(element, "addr")
                 if address is not None:
                     yield address
 
@@ -201,22 +203,22 @@ class _UserconfigReader:
         for element in rule_elements:
             if element.attributes.get("proto", "").lower() == "arp":
                 continue
-            protocol = self._choice(element, "proto", {member.value: member for member in Protocol}, "")
-            affinity = self._choice(element, "filter", _FILTERS, "")
+            protocol = self._choice_attribute(element, "proto", {member.value: member for member in Protocol}, "")
+            affinity = self._choice_attribute(element, "filter", _FILTERS, "")
             port = element.attributes.get("port", "*")
             ports = ALL_PORTS if port == "*" else self._ports(element)
             wanted = element.attributes.get("virtual_addr", "*")
             wanted = spellings.address(wanted) or wanted
             rule_vips = vips if wanted == "*" else tuple(vip for vip in vips if str(vip) == wanted)
             if not rule_vips and not self._empty:
-                self._wrong(element, f'there is no VIP "{wanted}"', _ONE_VIP if vips else _FIRST_VIP)
+                self._add_error(element, f'there is no VIP "{wanted}"', _ONE_VIP if vips else _FIRST_VIP)
             yield from (
                 ModuleRule(f"{ports_text(ports)}-{protocol}", vip, protocol, ports, affinity) for vip in rule_vips
             )
 
     def _ports(self, element: SafeElement) -> range:
         """Return the `port` attribute of the `<rule>` `element` as a range of one port."""
-        port = self._number(element, "port", 0, 1, ALL_PORTS[-1])
+        port = self._integer_attribute(element, "port", 0, 1, ALL_PORTS[-1])
         return range(port, port + 1)
 
     def _weights(self) -> dict[str, int]:
@@ -224,20 +226,20 @@ class _UserconfigReader:
         groups = [element for element in self._service.walk() if element.name == "group"]
         weights = [
             {
-                host.attributes.get("name", ""): self._number(host, "power", 1, 0, MAX_WEIGHT, _CHAIN)
-                for host in cluster.every("host")
+                host.attributes.get("name", ""): self._integer_attribute(host, "power", 1, 0, MAX_WEIGHT, _CHAIN)
+                for host in cluster.children_named("host")
             }
             for group in groups
-            for cluster in group.every("cluster") or [SafeElement("cluster", {}, 0, 0)]
+            for cluster in group.children_named("cluster") or [SafeElement("cluster", {}, 0, 0)]
         ]
         if any(group_weights != weights[0] for group_weights in weights):
             step = "Make a module of each group, with the same VIP."
-            self._wrong(groups[1], "its groups have different weights, and a module has one group", step)
+            self._add_error(groups[1], "its groups have different weights, and a module has one group", step)
         return weights[0] if weights else {}
 
     # -- checks -----------------------------------------------------------------------------------------------------
 
-    def _processes(self) -> Iterator[ModuleCheck]:
+    def _process_checks(self) -> Iterator[ModuleCheck]:
         """Yield a process check for each `<proc>`, or a service check for each unit that it names."""
         for element in self._service.walk():
             if element.name != "proc":
@@ -246,28 +248,28 @@ class _UserconfigReader:
             if phase is None:
                 continue
             name = element.attributes.get("name", "")
-            names = _words(name) if self._is_on(element, "service", default=False) else ()
-            most = self._number(element, "atmax", -1, -1, 100000)
+            names = _split_list(name) if self._is_on(element, "service", default=False) else ()
+            most = self._integer_attribute(element, "atmax", -1, -1, 100000)
             check = ModuleCheck(
                 kind=CheckKind.SERVICE if names else CheckKind.PROCESS,
-                name=_ident(name),
-                target=self._pattern(element, "nameregex") or re.escape(name),
+                name=_check_name(name),
+                target=self._regex_attribute(element, "nameregex") or re.escape(name),
                 phase=phase,
                 action=self._action(element, "stopstart", phase),
                 interval_s=10.0,
                 timeout_s=10.0,
                 fall=1,
-                at_least=self._number(element, "atleast", 1, 0, 100000),
+                at_least=self._integer_attribute(element, "atleast", 1, 0, 100000),
                 at_most=None if most < 0 else most,
-                arguments=self._pattern(element, "argregex"),
-                services=_words(element.attributes.get("restart_services", "")),
+                arguments=self._regex_attribute(element, "argregex"),
+                services=_split_list(element.attributes.get("restart_services", "")),
                 family="proc",
             )
-            yield from (replace(check, name=_ident(unit), target=unit) for unit in names) if names else (check,)
+            yield from (replace(check, name=_check_name(unit), target=unit) for unit in names) if names else (check,)
 
     def _checks(self) -> Iterator[ModuleCheck]:
         """Yield a check for each element in `<check>`, and an address check for each VIP that does not turn it off."""
-        for group in self._service.every("check"):
+        for group in self._service.children_named("check"):
             for element in group.children:
                 if element.name == "splitbrain":
                     continue
@@ -275,25 +277,28 @@ class _UserconfigReader:
                 usual = "pre" if kind in (CheckKind.PING, CheckKind.INTERFACE, CheckKind.MODULE) else "both"
                 phase = self._phase(element, "when", usual)
                 if phase is not None:
-                    yield self._one_check(element, kind, phase)
+                    yield self._build_check(element, kind, phase)
         for address in (candidate for candidate in self._service.walk() if candidate.name == "virtual_addr"):
-            if self._is_on(address, "check", default=True) and (vip := self._address(address, "addr")) is not None:
+            if (
+                self._is_on(address, "check", default=True)
+                and (vip := self._address_attribute(address, "addr")) is not None
+            ):
                 action = ModuleAction.STOPSTART
                 yield ModuleCheck(CheckKind.ADDRESS, str(vip), str(vip), action=action, interval_s=10.0, timeout_s=5.0)
 
-    def _one_check(self, element: SafeElement, kind: CheckKind, phase: CheckPhase) -> ModuleCheck:
+    def _build_check(self, element: SafeElement, kind: CheckKind, phase: CheckPhase) -> ModuleCheck:
         """Convert one `element` of `<check>`, such as `<tcp>` or `<custom>`, to a check with SafeKit's defaults."""
         to = element.first("to") or SafeElement("to", {}, element.line, element.column)
         usual = {CheckKind.SCRIPT: "noaction", CheckKind.ADDRESS: "stopstart"}.get(kind, "restart")
         target = self._target(element, kind, to)
         return ModuleCheck(
             kind=kind,
-            name=_ident(element.attributes.get("ident") or target),
+            name=_check_name(element.attributes.get("ident") or target),
             target=target,
             phase=phase,
             action=self._action(element, "wait" if phase is CheckPhase.BEFORE and usual == "restart" else usual, phase),
-            interval_s=self._seconds(to, "interval", "10s"),
-            timeout_s=self._seconds(to, "timeout", "5s"),
+            interval_s=self._duration_attribute(to, "interval", "10s"),
+            timeout_s=self._duration_attribute(to, "timeout", "5s"),
             fall=2,
             arguments=element.attributes.get("arg"),
             goes_on=kind is CheckKind.SCRIPT,
@@ -305,10 +310,10 @@ class _UserconfigReader:
             return element.attributes.get("exec", "")
         if kind is CheckKind.MODULE:
             return element.attributes.get("name", "")
-        address = self._address(to, "local_addr" if kind is CheckKind.INTERFACE else "addr")
+        address = self._address_attribute(to, "local_addr" if kind is CheckKind.INTERFACE else "addr")
         if kind is not CheckKind.TCP:
             return str(address)
-        port = self._number(to, "port", 0, 1, ALL_PORTS[-1])
+        port = self._integer_attribute(to, "port", 0, 1, ALL_PORTS[-1])
         return at_port(str(address), port)
 
     def _phase(self, element: SafeElement, name: str, usual: str) -> CheckPhase | None:
@@ -324,10 +329,12 @@ class _UserconfigReader:
         """Return the `action` of the check `element`, by default `usual`. Record an error if it
         does not fit `phase`.
         """
-        action = self._choice(element, "action", _ACTIONS, usual, _HANDLER)
+        action = self._choice_attribute(element, "action", _ACTIONS, usual, _HANDLER)
         if (phase is CheckPhase.BEFORE) != (action is ModuleAction.WAIT) and action is not ModuleAction.NONE:
             step = "A check that runs before the application starts needs action wait. A later check cannot have it."
-            self._wrong(element, f'action="{element.attributes.get("action", usual)}" does not fit this check', step)
+            self._add_error(
+                element, f'action="{element.attributes.get("action", usual)}" does not fit this check', step
+            )
         return action
 
     def _unique(self, checks: list[ModuleCheck]) -> Iterator[ModuleCheck]:
@@ -347,7 +354,7 @@ class _UserconfigReader:
 
     # -- values -----------------------------------------------------------------------------------------------------
 
-    def _wrong(self, element: SafeElement, cause: str, next_step: str) -> None:
+    def _add_error(self, element: SafeElement, cause: str, next_step: str) -> None:
         """Record an error at the place of `element`."""
         self._validation_errors.append(element.validation_error(cause, next_step))
 
@@ -358,10 +365,12 @@ class _UserconfigReader:
             return False
         if macro not in self._empty:
             self._empty.add(macro)
-            self._wrong(element, f"the macro {macro} is empty", f"Give it a value: `--set {macro}=...`.")
+            self._add_error(element, f"the macro {macro} is empty", f"Give it a value: `--set {macro}=...`.")
         return True
 
-    def _choice(self, element: SafeElement, name: str, known: Mapping[str, _T], usual: str, otherwise: str = "") -> _T:
+    def _choice_attribute(
+        self, element: SafeElement, name: str, known: Mapping[str, _T], usual: str, otherwise: str = ""
+    ) -> _T:
         """Return the value in `known` for the attribute `name`, by default `usual`.
 
         For an unknown word, record an error that ends with `otherwise`, and return the first value.
@@ -369,7 +378,7 @@ class _UserconfigReader:
         word = element.attributes.get(name, usual)
         if (plain := word.strip().lower()) not in known:
             step = suggestion(word, tuple(known), f"It is one of {', '.join(known)}.")
-            self._wrong(
+            self._add_error(
                 element, f'{name}="{word[:60]}" in <{element.name}> is not known', f"{step} {otherwise}".strip()
             )
             return next(iter(known.values()))
@@ -378,9 +387,9 @@ class _UserconfigReader:
     def _is_on(self, element: SafeElement, name: str, *, default: bool) -> bool:
         """Return the attribute `name` of `element` as a boolean: on, yes, off or no."""
         words = {"on": True, "yes": True, "off": False, "no": False}
-        return self._choice(element, name, words, "on" if default else "off")
+        return self._choice_attribute(element, name, words, "on" if default else "off")
 
-    def _number(
+    def _integer_attribute(
         self, element: SafeElement, name: str, usual: int, low: int, high: int, step: str = "Correct it."
     ) -> int:
         """Return the attribute `name`, by default `usual`, as an integer. Outside `low` to `high`, record an error;
@@ -390,23 +399,25 @@ class _UserconfigReader:
             return low
         text = element.attributes.get(name, str(usual)).strip()
         if not re.fullmatch(r"-?\d{1,9}", text) or not low <= int(text) <= high:
-            self._wrong(element, f'{name}="{text[:40]}" in <{element.name}> is not a number from {low} to {high}', step)
+            self._add_error(
+                element, f'{name}="{text[:40]}" in <{element.name}> is not a number from {low} to {high}', step
+            )
             return low
         return int(text)
 
-    def _seconds(self, element: SafeElement, name: str, usual: str, unit: str = "s") -> float:
+    def _duration_attribute(self, element: SafeElement, name: str, usual: str, unit: str = "s") -> float:
         """Return the attribute `name`, by default `usual`, in seconds. A bare number counts in `unit`.
 
         For an invalid duration, record an error and return 1.
         """
         text = element.attributes.get(name, usual)
         try:
-            return seconds(spellings.duration(text) or text, unit)
+            return parse_seconds(spellings.duration(text) or text, unit)
         except ValueError as error:
-            self._wrong(element, f"{name} in <{element.name}> {error}", 'Write one such as "10s".')
+            self._add_error(element, f"{name} in <{element.name}> {error}", 'Write one such as "10s".')
             return 1.0
 
-    def _address(self, element: SafeElement, name: str) -> Address | None:
+    def _address_attribute(self, element: SafeElement, name: str) -> Address | None:
         """Return the attribute `name` of `element` as an IP address. If it is none, record an error and return None."""
         if self._is_empty(element, name):
             return None
@@ -416,25 +427,25 @@ class _UserconfigReader:
             return ip_address("127.0.0.1" if is_here else spellings.address(text) or text)
         except ValueError:
             cause = f'{name}="{text[:60]}" in <{element.name}> is not an IP address'
-            self._wrong(element, cause, "Write an address, not a name.")
+            self._add_error(element, cause, "Write an address, not a name.")
             return None
 
-    def _pattern(self, element: SafeElement, name: str) -> str | None:
+    def _regex_attribute(self, element: SafeElement, name: str) -> str | None:
         """Return the regular expression in the attribute `name`; None if it is unset, or invalid, which is recorded."""
         text = element.attributes.get(name)
         try:
             re.compile(text or "")
         except (re.error, RecursionError, OverflowError) as error:
-            self._wrong(element, f'{name}="{str(text)[:60]}" is not a regular expression: {error}', "Correct it.")
+            self._add_error(element, f'{name}="{str(text)[:60]}" is not a regular expression: {error}', "Correct it.")
             return None
         return text or None
 
 
-def _words(text: str) -> tuple[str, ...]:
+def _split_list(text: str) -> tuple[str, ...]:
     """Split `text` at commas and white space."""
     return tuple(word for word in re.split(r"[,\s]+", text) if word)
 
 
-def _ident(text: str) -> str:
+def _check_name(text: str) -> str:
     """Turn `text` into a valid name for a check, by replacing other characters with hyphens."""
     return re.sub(r"[^A-Za-z0-9.:_-]+", "-", text).strip("-") or "check"

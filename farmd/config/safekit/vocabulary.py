@@ -41,45 +41,45 @@ class SafeTag:
     children: tuple[str, ...] = ()
 
 
-def _done(says: str) -> SafeWord:
+def _supported(says: str) -> SafeWord:
     """Describe an attribute that farmd carries out. `says` tells what it does."""
     return SafeWord(WordEffect.DONE, says)
 
 
-def _idle(says: str) -> SafeWord:
+def _ignored(says: str) -> SafeWord:
     """Describe an attribute that farmd accepts but ignores. `says` tells why."""
     return SafeWord(WordEffect.IDLE, says)
 
 
-def _not(says: str, *harmless: str) -> SafeWord:
+def _unsupported(says: str, *harmless: str) -> SafeWord:
     """Describe an attribute that farmd refuses unless its value is `harmless`. `says` tells the alternative."""
     return SafeWord(WordEffect.NOT_HERE, says, harmless)
 
 
 _DONE, _IDLE, _NOT = WordEffect.DONE, WordEffect.IDLE, WordEffect.NOT_HERE
-_MEMBERSHIP = _idle("the cluster's own heartbeats tell who is there")
-_ANNOUNCE = _idle("farmd announces VIPs by itself where that is needed")
-_COPY = _idle("the mirror paces, packs and repeats by itself")
+_MEMBERSHIP = _ignored("the cluster's own heartbeats tell who is there")
+_ANNOUNCE = _ignored("farmd announces VIPs by itself where that is needed")
+_COPY = _ignored("the mirror paces, packs and repeats by itself")
 _RFS = (
     *("mountoversuffix", "packetsize", "reipacketsize", "ruzone_blocksize", "locktimeout", "sendtimeout", "iotimeout"),
     *("nbrei", "nbremconn", "reitimeout", "reicommit", "reidetail", "reiallowedbw", "namespacepolicy", "checktime"),
     *("checkintv", "allocthreshold", "syncdelta", "roflags"),
 )
-_IDENT = _done("the resource's name")
-_WHEN = _done("pre: the application waits for it; both: checked while it runs")
-_ACTION = _done("what follows when it fails")
-_EVERY = _done("how often the check runs")
-_PATIENCE = _done("how long an answer may take")
+_IDENT = _supported("the resource's name")
+_WHEN = _supported("pre: the application waits for it; both: checked while it runs")
+_ACTION = _supported("what follows when it fails")
+_EVERY = _supported("how often the check runs")
+_PATIENCE = _supported("how long an answer may take")
 _TO = SafeTag(
     _DONE,
     "what is checked",
     {
-        "addr": _done("the address; a module is looked up on this node only, whatever is written here"),
-        "port": _done("the port"),
+        "addr": _supported("the address; a module is looked up on this node only, whatever is written here"),
+        "port": _supported("the port"),
         "interval": _EVERY,
         "timeout": _PATIENCE,
-        "local_addr": _done("an address of the interface"),
-        "secure": _idle("modules are asked on this node, not over the network"),
+        "local_addr": _supported("an address of the interface"),
+        "secure": _ignored("modules are asked on this node, not over the network"),
     },
 )
 
@@ -88,20 +88,22 @@ TAGS: dict[str, SafeTag] = {
     "macro": SafeTag(
         _DONE,
         "a value for %NAME%; `--set NAME=VALUE` replaces it",
-        {"name": _done("its name"), "value": _done("its value")},
+        {"name": _supported("its name"), "value": _supported("its value")},
     ),
     "service": SafeTag(
         _DONE,
         "one application",
         {
-            "mode": _done("farm: on every node; light: on one node at a time; mirror: on one of two nodes"),
-            "boot": _done("whether it starts with the node"),
-            "boot_delay": _done("how long it waits then"),
-            "failover": _done("off: only a person makes a new primary"),
-            "defaultprim": _done("the node that gets the module back when both replicas are in sync"),
-            "maxloop": _done("restarts because of failures before the module stops"),
-            "loop_interval": _done("the time in which they are counted"),
-            "automatic_reboot": _not("farmd never reboots a node; systemd can: see FailureAction= of the unit", "off"),
+            "mode": _supported("farm: on every node; light: on one node at a time; mirror: on one of two nodes"),
+            "boot": _supported("whether it starts with the node"),
+            "boot_delay": _supported("how long it waits then"),
+            "failover": _supported("off: only a person makes a new primary"),
+            "defaultprim": _supported("the node that gets the module back when both replicas are in sync"),
+            "maxloop": _supported("restarts because of failures before the module stops"),
+            "loop_interval": _supported("the time in which they are counted"),
+            "automatic_reboot": _unsupported(
+                "farmd never reboots a node; systemd can: see FailureAction= of the unit", "off"
+            ),
         },
         ("farm", "heart", "vip", "rfs", "user", "vhost", "errd", "check", "failover"),
     ),
@@ -128,11 +130,11 @@ TAGS: dict[str, SafeTag] = {
         "directories that both nodes have",
         {
             **dict.fromkeys(_RFS, _COPY),
-            "async": _idle("an fsync returns when both disks have it"),
-            "mountover": _idle("of older versions; the directory is always mounted in its place"),
-            "acl": _idle("ACLs are always replicated"),
-            "syncat": _not("every write is on both nodes at once, not at certain hours"),
-            "scripts": _not("there are no scripts around a resync", "off"),
+            "async": _ignored("an fsync returns when both disks have it"),
+            "mountover": _ignored("of older versions; the directory is always mounted in its place"),
+            "acl": _ignored("ACLs are always replicated"),
+            "syncat": _unsupported("every write is on both nodes at once, not at certain hours"),
+            "scripts": _unsupported("there are no scripts around a resync", "off"),
         },
         ("replicated", "flow"),
     ),
@@ -141,8 +143,8 @@ TAGS: dict[str, SafeTag] = {
         _DONE,
         "a directory",
         {
-            "dir": _done("its path; if it is the only one, `--set DIRECTORY=...` replaces it"),
-            "mode": _idle("it can be used on the primary only"),
+            "dir": _supported("its path; if it is the only one, `--set DIRECTORY=...` replaces it"),
+            "mode": _ignored("it can be used on the primary only"),
         },
         ("tocheck", "notreplicated"),
     ),
@@ -150,14 +152,14 @@ TAGS: dict[str, SafeTag] = {
     "notreplicated": SafeTag(
         _DONE,
         "what stays on its node",
-        {"path": _done("below the directory"), "regexpath": _done("an ending, such as .*\\.tmp$")},
+        {"path": _supported("below the directory"), "regexpath": _supported("an ending, such as .*\\.tmp$")},
     ),
     "vip": SafeTag(
         _DONE,
         "virtual IPs and who gets which client",
         {
-            "tcpreset": _idle("connections of a node that stops are kept until they end"),
-            "scriptcontrol": _idle("clients come only after the application is healthy, whatever scripts do"),
+            "tcpreset": _ignored("connections of a node that stops are kept until they end"),
+            "scriptcontrol": _ignored("clients come only after the application is healthy, whatever scripts do"),
         },
         ("interface_list", "loadbalancing_list"),
     ),
@@ -166,11 +168,11 @@ TAGS: dict[str, SafeTag] = {
         _DONE,
         "the interface that clients come by",
         {
-            "check": _idle("a node whose service network is down takes no new clients by itself"),
+            "check": _ignored("a node whose service network is down takes no new clients by itself"),
             "arpreroute": _ANNOUNCE,
             "arpinterval": _ANNOUNCE,
             "arpelapse": _ANNOUNCE,
-            "name": _idle("farm.toml names the interfaces"),
+            "name": _ignored("farm.toml names the interfaces"),
         },
         ("virtual_interface", "real_interface"),
     ),
@@ -178,8 +180,8 @@ TAGS: dict[str, SafeTag] = {
         _DONE,
         "VIPs that all nodes share",
         {
-            "type": _idle("`delivery` in farm.toml says how packets reach the nodes"),
-            "addr": _not("the virtual MAC is the cluster's: write virtual_mac in farm.toml"),
+            "type": _ignored("`delivery` in farm.toml says how packets reach the nodes"),
+            "addr": _unsupported("the virtual MAC is the cluster's: write virtual_mac in farm.toml"),
         },
         ("virtual_addr",),
     ),
@@ -190,63 +192,67 @@ TAGS: dict[str, SafeTag] = {
         _DONE,
         "a VIP",
         {
-            "addr": _done("its address; if it is empty, `--set VIRTUAL_IP=...`"),
-            "where": _idle("VIPs are on the loopback interface of every node, behind the filter"),
-            "check": _done("stopstart if this node loses the address"),
-            "connections": _idle("`farmctl status` counts connections anyway"),
-            "netmask": _idle("a VIP on the loopback interface needs none"),
+            "addr": _supported("its address; if it is empty, `--set VIRTUAL_IP=...`"),
+            "where": _ignored("VIPs are on the loopback interface of every node, behind the filter"),
+            "check": _supported("stopstart if this node loses the address"),
+            "connections": _ignored("`farmctl status` counts connections anyway"),
+            "netmask": _ignored("a VIP on the loopback interface needs none"),
         },
     ),
     "loadbalancing_list": SafeTag(_DONE, "who gets which client", children=("group",)),
     "group": SafeTag(
-        _DONE, "rules that share weights", {"name": _idle("the group is named like the module")}, ("cluster", "rule")
+        _DONE, "rules that share weights", {"name": _ignored("the group is named like the module")}, ("cluster", "rule")
     ),
     "cluster": SafeTag(_DONE, "weights", children=("host",)),
-    "host": SafeTag(_DONE, "a node's weight", {"name": _done("the node"), "power": _done("its weight; 0: no clients")}),
+    "host": SafeTag(
+        _DONE, "a node's weight", {"name": _supported("the node"), "power": _supported("its weight; 0: no clients")}
+    ),
     "rule": SafeTag(
         _DONE,
         "traffic that is shared out",
         {
-            "virtual_addr": _done("the VIP; *: all"),
-            "port": _done("the port; *: all"),
-            "proto": _done("tcp or udp; arp: the owner of a client answers its ARP requests anyway"),
-            "filter": _done("on_addr: by client; on_port: by connection; on_ipid: by packet"),
+            "virtual_addr": _supported("the VIP; *: all"),
+            "port": _supported("the port; *: all"),
+            "proto": _supported("tcp or udp; arp: the owner of a client answers its ARP requests anyway"),
+            "filter": _supported("on_addr: by client; on_port: by connection; on_ipid: by packet"),
         },
     ),
     "user": SafeTag(
         _DONE,
         "its scripts run",
         {
-            "nicestoptimeout": _done("how long a stop script may take"),
-            "forcestoptimeout": _idle("the second stop has as long as the first"),
-            "logging": _idle("the output of every script is kept"),
-            "userlogsize": _idle("logs are kept within bounds"),
+            "nicestoptimeout": _supported("how long a stop script may take"),
+            "forcestoptimeout": _ignored("the second stop has as long as the first"),
+            "logging": _ignored("the output of every script is kept"),
+            "userlogsize": _ignored("logs are kept within bounds"),
         },
         ("var",),
     ),
-    "var": SafeTag(_DONE, "a variable for scripts", {"name": _done("its name"), "value": _done("its value")}),
+    "var": SafeTag(_DONE, "a variable for scripts", {"name": _supported("its name"), "value": _supported("its value")}),
     "vhost": SafeTag(
         _NOT,
         "another host name for the application: write it into the application's configuration, "
         "and with the VIP into /etc/hosts",
         children=("virtualhostname",),
     ),
-    "virtualhostname": SafeTag(_IDLE, "see <vhost>", dict.fromkeys(("name", "envfile", "when"), _idle("see <vhost>"))),
-    "errd": SafeTag(_DONE, "processes that must run", {"polltimer": _idle("their end is known at once")}, ("proc",)),
+    "virtualhostname": SafeTag(
+        _IDLE, "see <vhost>", dict.fromkeys(("name", "envfile", "when"), _ignored("see <vhost>"))
+    ),
+    "errd": SafeTag(_DONE, "processes that must run", {"polltimer": _ignored("their end is known at once")}, ("proc",)),
     "proc": SafeTag(
         _DONE,
         "a process or service that must run",
         {
-            "name": _done("its name"),
-            "service": _done("yes: it is a systemd unit"),
-            "nameregex": _done("a regular expression for the name"),
-            "argregex": _done("a regular expression for the command line"),
-            "atleast": _done("how many there must be"),
-            "atmax": _done("how many there can be"),
+            "name": _supported("its name"),
+            "service": _supported("yes: it is a systemd unit"),
+            "nameregex": _supported("a regular expression for the name"),
+            "argregex": _supported("a regular expression for the command line"),
+            "atleast": _supported("how many there must be"),
+            "atmax": _supported("how many there can be"),
             "action": _ACTION,
-            "restart_services": _done("only these are restarted"),
-            "class": _done("both: while the application runs; pre: before it"),
-            "start_after": _idle("it is checked when the application has started"),
+            "restart_services": _supported("only these are restarted"),
+            "class": _supported("both: while the application runs; pre: before it"),
+            "start_after": _ignored("it is checked when the application has started"),
         },
     ),
     "check": SafeTag(_DONE, "checks", children=("tcp", "ping", "intf", "ip", "custom", "module", "splitbrain")),
@@ -259,22 +265,28 @@ TAGS: dict[str, SafeTag] = {
     "custom": SafeTag(
         _DONE,
         "a script that keeps running and sets its resource by `safekit set`",
-        {"ident": _IDENT, "when": _WHEN, "exec": _done("the script"), "arg": _done("its arguments"), "action": _ACTION},
+        {
+            "ident": _IDENT,
+            "when": _WHEN,
+            "exec": _supported("the script"),
+            "arg": _supported("its arguments"),
+            "action": _ACTION,
+        },
     ),
-    "module": SafeTag(_DONE, "another module on this node", {"name": _done("its name"), "ident": _IDENT}, ("to",)),
+    "module": SafeTag(_DONE, "another module on this node", {"name": _supported("its name"), "ident": _IDENT}, ("to",)),
     "splitbrain": SafeTag(
         _IDLE,
         "a majority of the cluster's voters decides who serves",
-        dict.fromkeys(("ident", "exec", "arg"), _idle("the cluster's voters are asked")),
+        dict.fromkeys(("ident", "exec", "arg"), _ignored("the cluster's voters are asked")),
     ),
     "to": _TO,
     "failover": SafeTag(
         _DONE,
         "failover rules",
         {
-            "extends": _done("no: without the default rules"),
-            "period": _idle("rules are evaluated whenever a check's state changes"),
-            "handle_time": _idle("a check already has to fail several times in a row"),
+            "extends": _supported("no: without the default rules"),
+            "period": _ignored("rules are evaluated whenever a check's state changes"),
+            "handle_time": _ignored("a check already has to fail several times in a row"),
         },
     ),
 }

@@ -8,7 +8,15 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path
 
-from farmd.config.webserver.outline import SiteListener, SiteLog, VirtualHost, WebOutline, absolute, included, unquoted
+from farmd.config.webserver.outline import (
+    SiteListener,
+    SiteLog,
+    VirtualHost,
+    WebOutline,
+    absolute,
+    read_included,
+    unquoted,
+)
 
 _WORD = re.compile(r""""(?:\\.|[^"\\])*"|'[^']*'|\S+""")
 _PASSES = ("sethandler", "addhandler", "proxypass", "proxypassmatch", "balancermember", "rewriterule")
@@ -39,7 +47,7 @@ def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = 
                 site = VirtualHost()
                 outline.sites.append(site)
                 for place in words:
-                    site.listen(place, 0)
+                    site.add_listener(place, 0)
             case "</virtualhost", _:
                 site = main
             case "<location", [path]:
@@ -47,7 +55,7 @@ def read_apache(file: Path, root: Path, environment: Mapping[str, str] | None = 
             case "</location", _:
                 location = "/"
             case "listen", [place, *_]:
-                main.listen(place, 0)
+                main.add_listener(place, 0)
             case "servername", [server_name]:
                 site.names.insert(0, re.sub(r"^\w+://|:\d+$", "", server_name).lower())
             case "serveralias", _:
@@ -120,9 +128,9 @@ class _ApacheFiles:
 
         Before the directives of included files comes `include`, with their absolute pattern.
         """
-        for path, text in included(self.root / pattern, parents):
+        for path, text in read_included(self.root / pattern, parents):
             for line in text.replace("\\\n", "").split("\n"):
-                match self._words(line.strip()):
+                match self._split_directive(line.strip()):
                     case ["include" | "includeoptional", inner]:
                         yield "include", [str(self.root / inner / ("*" if (self.root / inner).is_dir() else ""))]
                         yield from self.directives(Path(inner), (*parents, path))
@@ -133,7 +141,7 @@ class _ApacheFiles:
                     case [name, *words] if not name.startswith("#"):
                         yield name, words
 
-    def _words(self, line: str) -> list[str]:
+    def _split_directive(self, line: str) -> list[str]:
         """Split a `line` into the directive's lower-case name and its unquoted arguments, with `${NAME}` expanded."""
         line = re.sub(r"\$\{(\w+)\}", lambda variable: self._defined.get(variable[1], variable[0]), line)
         words = list(map(unquoted, _WORD.findall(line.rpartition(">")[0] if line.startswith("<") else line)))

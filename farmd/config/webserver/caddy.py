@@ -27,7 +27,7 @@ def read_caddy(config: _Table) -> WebOutline:
             site = VirtualHost([host.lower() for match in route.get("match", ()) for host in match.get("host", ())])
             for place in server.get("listen", ()):
                 place = place.rpartition("/")[2]
-                site.listen(place.removeprefix(":"), 80, needs_proxy_header="proxy_protocol" in wrappers)
+                site.add_listener(place.removeprefix(":"), 80, needs_proxy_header="proxy_protocol" in wrappers)
             for path, handler in _handlers([route]):
                 _add_handler(outline, site, path, handler)
             site.logs = _logs(config, server, site.name)

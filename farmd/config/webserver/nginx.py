@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from farmd.config.webserver.outline import SiteLog, VirtualHost, WebOutline, absolute, included, unquoted
+from farmd.config.webserver.outline import SiteLog, VirtualHost, WebOutline, absolute, read_included, unquoted
 
 _QUOTED = r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'"""
 _TOKEN = re.compile(rf"#[^\n]*|[;{{}}]|{_QUOTED}|(?:\\.|\$\{{|[^\s;{{])+", re.DOTALL)
@@ -44,71 +44,71 @@ _Block = list[_NginxDirective]
 def read_nginx(file: Path, build: NginxBuild | None = None) -> WebOutline:
     """Return the outline of the configuration that begins in `file`. Raises OSError."""
     build = build or NginxBuild()
-    main = list(_read(file, file.parent, ()))
+    main = list(_parse_files(file, file.parent, ()))
     http = [inner for outer in main if outer.name == "http" for inner in outer.block]
-    main_logs = _own(http, "access_log") or [[build.access_log]]
+    main_logs = _direct_arguments(http, "access_log") or [[build.access_log]]
     outline = WebOutline(logs=[log for log in _logs(main_logs, {}, build.prefix) if "$" not in log.target])
     for server in _blocks(http, "server"):
-        outline.sites.append(_site(server.block, main_logs, _own(http, "root"), build.prefix))
+        outline.sites.append(_site(server.block, main_logs, _direct_arguments(http, "root"), build.prefix))
         outline.sites[-1].tells_own_scheme = _tells_own_scheme(server.block, http)
     upstreams = {name: upstream.block for upstream in _blocks(http, "upstream") for name in upstream.words}
-    for target, *_ in _values(http, *_PASSES):
+    for target, *_ in _nested_arguments(http, *_PASSES):
         upstream = upstreams.get(re.split("[/$]", target.split("://", 1)[-1])[0], [])
-        for address, *_ in _values(upstream, "server") or [[target]]:
+        for address, *_ in _nested_arguments(upstream, "server") or [[target]]:
             outline.add_backend(address)
-    outline.certificates = [absolute(path, file.parent) for path, *_ in _values(http, "ssl_certificate")]
-    outline.caches_files = any(words != ["off"] for words in _values(http, "open_file_cache"))
-    outline.includes = [str(file), *dict.fromkeys(pattern for (pattern,) in _values(main, _INCLUDED))]
-    outline.common_includes = [pattern for (pattern,) in _own(http, _INCLUDED)]
-    outline.address_headers = [header for header, *_ in _values(http, "real_ip_header")]
+    outline.certificates = [absolute(path, file.parent) for path, *_ in _nested_arguments(http, "ssl_certificate")]
+    outline.caches_files = any(words != ["off"] for words in _nested_arguments(http, "open_file_cache"))
+    outline.includes = [str(file), *dict.fromkeys(pattern for (pattern,) in _nested_arguments(main, _INCLUDED))]
+    outline.common_includes = [pattern for (pattern,) in _direct_arguments(http, _INCLUDED)]
+    outline.address_headers = [header for header, *_ in _nested_arguments(http, "real_ip_header")]
     return outline
 
 
 def _tells_own_scheme(server: _Block, http: _Block) -> bool:
     """Return whether the `server` block passes its own scheme to its application, which is wrong behind a proxy."""
-    for header, *value in _values(server, "proxy_set_header") or _own(http, "proxy_set_header"):
+    for header, *value in _nested_arguments(server, "proxy_set_header") or _direct_arguments(http, "proxy_set_header"):
         if header.lower() == "x-forwarded-proto" and value == ["$scheme"]:
             return True
     for gateway in ("fastcgi", "uwsgi", "scgi"):
-        parameters = _values(server, f"{gateway}_param") or _own(http, f"{gateway}_param")
+        parameters = _nested_arguments(server, f"{gateway}_param") or _direct_arguments(http, f"{gateway}_param")
         is_told = any(name == "HTTPS" and value[:1] != ["$https"] for name, *value in parameters)
-        if _values(server, f"{gateway}_pass") and not is_told:
+        if _nested_arguments(server, f"{gateway}_pass") and not is_told:
             return True
     return False
 
 
 def _site(server: _Block, main_logs: list[list[str]], main_root: list[list[str]], prefix: Path) -> VirtualHost:
     """Convert an nginx `server` block to a site. `main_logs` and `main_root` are inherited from the `http` block."""
-    site = VirtualHost([name.lower() for words in _own(server, "server_name") for name in words])
-    for place, *options in _own(server, "listen") or [["80"]]:
+    site = VirtualHost([name.lower() for words in _direct_arguments(server, "server_name") for name in words])
+    for place, *options in _direct_arguments(server, "listen") or [["80"]]:
         if "quic" not in options:
-            site.listen(place, 80, needs_proxy_header="proxy_protocol" in options)
+            site.add_listener(place, 80, needs_proxy_header="proxy_protocol" in options)
     variables = {"server_name": site.names[0].lstrip(".")} if site.names else {}
-    for name, *value in _own(server, "set"):
-        variables[name.lstrip("$")] = _filled("".join(value), variables)
+    for name, *value in _direct_arguments(server, "set"):
+        variables[name.lstrip("$")] = _expand_variables("".join(value), variables)
     # With the client's name in a path, each name of the site has its own file.
     by_name = [variables | {"host": name, "http_host": name} for name in site.askable_names] or [variables]
-    logs = _own(server, "access_log") or main_logs
+    logs = _direct_arguments(server, "access_log") or main_logs
     site.logs = _logs(logs, by_name[0], prefix)
     locations = list(_locations(server))
-    logs = logs + [words for location in locations for words in _values(location.block, "access_log")]
+    logs = logs + [words for location in locations for words in _nested_arguments(location.block, "access_log")]
     all_logs = dict.fromkeys(log for known in by_name for log in _logs(logs, known, prefix))
     site.part_logs = [log for log in all_logs if log not in site.logs]
 
-    roots = _own(server, "root") or main_root
+    roots = _direct_arguments(server, "root") or main_root
     part_roots: list[list[str]] = []
     for location in locations:
-        folders = _own(location.block, "root", "alias")
+        folders = _direct_arguments(location.block, "root", "alias")
         if location.words[-1] == "/":
             roots = folders or roots
         elif location.words[0] != "=" and "well-known" not in location.words[-1]:  # Not error pages and tokens.
             part_roots += folders
-        if _values(location.block, *_PASSES):
+        if _nested_arguments(location.block, *_PASSES):
             is_prefix = location.words[-1].startswith("/") and not location.words[0].startswith("~")
             # `index` and `try_files` lead from / to named locations, regular expressions and /index.php.
             site.passed.append(location.words[-1] if is_prefix and "index" not in location.words[-1] else "/")
-    site.root = next((absolute(_filled(path, by_name[0]), prefix) for path, *_ in roots), "")
-    site.part_roots = [absolute(_filled(path, by_name[0]), prefix) for path, *_ in part_roots]
+    site.root = next((absolute(_expand_variables(path, by_name[0]), prefix) for path, *_ in roots), "")
+    site.part_roots = [absolute(_expand_variables(path, by_name[0]), prefix) for path, *_ in part_roots]
     return site
 
 
@@ -120,7 +120,7 @@ def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Pat
             continue
         options = {parameter.partition("=")[0] for parameter in parameters[1:]}  # The first is the format.
         log = SiteLog(
-            target if target.startswith(_NO_FILES) else absolute(_filled(target, variables), prefix),
+            target if target.startswith(_NO_FILES) else absolute(_expand_variables(target, variables), prefix),
             is_buffered="buffer" in options and "flush" not in options,
             is_compressed="gzip" in options,
             is_conditional="if" in options,
@@ -129,7 +129,7 @@ def _logs(directives: list[list[str]], variables: Mapping[str, str], prefix: Pat
     return logs
 
 
-def _filled(text: str, variables: Mapping[str, str]) -> str:
+def _expand_variables(text: str, variables: Mapping[str, str]) -> str:
     """Replace each `$name` in `text` that `variables` has by its value."""
     return _VARIABLE.sub(lambda match: variables.get(match[1], match[0]), text)
 
@@ -147,20 +147,22 @@ def _locations(block: _Block) -> Iterator[_NginxDirective]:
             yield from _locations(location.block)
 
 
-def _own(block: _Block, *names: str) -> list[list[str]]:
+def _direct_arguments(block: _Block, *names: str) -> list[list[str]]:
     """Return the arguments of each directive called one of `names` that stands directly in `block`."""
     return [directive.words for directive in block if directive.name in names and directive.words]
 
 
-def _values(block: _Block, *names: str) -> list[list[str]]:
+def _nested_arguments(block: _Block, *names: str) -> list[list[str]]:
     """Return the arguments of each directive called one of `names` in `block`, at any depth."""
-    return _own(block, *names) + [words for directive in block for words in _values(directive.block, *names)]
+    return _direct_arguments(block, *names) + [
+        words for directive in block for words in _nested_arguments(directive.block, *names)
+    ]
 
 
-def _read(pattern: Path, folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
+def _parse_files(pattern: Path, folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
     """Yield the directives of the files that match `pattern`, except `parents`. Relative includes start at `folder`."""
-    for path, text in included(pattern, parents):
-        yield from _block(_tokens(text), folder, (*parents, path))
+    for path, text in read_included(pattern, parents):
+        yield from _parse_block(_tokens(text), folder, (*parents, path))
 
 
 def _tokens(text: str) -> Iterator[str]:
@@ -188,7 +190,7 @@ def _end_of_lua(text: str, start: int) -> int:
     return len(text)
 
 
-def _block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
+def _parse_block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Iterator[_NginxDirective]:
     """Parse `tokens` up to the closing brace, and yield the directives, with those of included files in their place."""
     words: list[str] = []
     for token in tokens:
@@ -197,11 +199,11 @@ def _block(tokens: Iterator[str], folder: Path, parents: tuple[str, ...]) -> Ite
         if token not in (";", "{"):
             words.append(unquoted(token))
             continue
-        block = list(_block(tokens, folder, parents)) if token == "{" else []
+        block = list(_parse_block(tokens, folder, parents)) if token == "{" else []
         match words:
             case ["include", pattern]:
                 yield _NginxDirective(_INCLUDED, [str(folder / pattern)], [])
-                yield from _read(folder / pattern, folder, parents)
+                yield from _parse_files(folder / pattern, folder, parents)
             case [name, *rest]:
                 yield _NginxDirective(name, rest, block)
         words = []

@@ -83,7 +83,7 @@ class VirtualHost:
         """Return whether one of the site's names, such as `*.example.com` or `.example.com`, matches `host`."""
         return any(fnmatchcase(host, f"*{name}" if name.startswith(".") else name) for name in self.names)
 
-    def listen(self, place: str, usual_port: int, *, needs_proxy_header: bool = False) -> None:
+    def add_listener(self, place: str, usual_port: int, *, needs_proxy_header: bool = False) -> None:
         """Add a listener for `place`: an address, a port, or both. `usual_port` is the default; a Unix socket is
         skipped.
         """
@@ -121,13 +121,13 @@ class WebOutline:
             self.sockets.append(local[1])
 
 
-def included(pattern: Path, parents: Sequence[str]) -> Iterator[tuple[str, str]]:
+def read_included(pattern: Path, parents: Sequence[str]) -> Iterator[tuple[str, str]]:
     """Yield the real path and the text of each file that `pattern` names, except `parents`. Raises OSError."""
     for path in map(os.path.realpath, sorted(glob(str(pattern)))):
         if path in parents:
             continue
         if os.path.isdir(path):
-            yield from included(Path(path, "*"), (*parents, path))
+            yield from read_included(Path(path, "*"), (*parents, path))
         elif os.path.isfile(path):
             yield path, Path(path).read_text("utf-8-sig", "replace")
 

@@ -20,7 +20,7 @@ _KINDS = {"farm": ("serves", "serves", "serves"), "mirror": ("serves", "ready", 
 _OPTION = re.compile(r"--(service|port|with|directory|to\b)( (UNIT|NODE|PATH|\d+/tcp))?")
 
 
-def found(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:
+def unmanaged_services(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:
     """List the services on each node that a template fits, and that belong to no module yet."""
     return [
         {"name": name, "title": _title(name, catalogue)[0], "unit": unit, "node": node}
@@ -29,7 +29,7 @@ def found(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:
     ]
 
 
-def kinds(catalogue: CatalogueData) -> list[dict[str, Any]]:
+def templates_by_mode(catalogue: CatalogueData) -> list[dict[str, Any]]:
     """Group the templates in `catalogue` by their mode, each mode with the cells that illustrate it."""
     modes = catalogue.get("modes", {})
     return [
@@ -48,7 +48,7 @@ def _title(name: str, catalogue: CatalogueData) -> tuple[str, str]:
     return (title if title == name else title[:1].upper() + title[1:]), remark
 
 
-def in_fields(error: FarmError) -> FarmError:
+def with_field_names(error: FarmError) -> FarmError:
     """Return `error` with the farmctl options that it names replaced by the labels of the form's fields."""
 
     def field(text: str) -> str:
@@ -63,7 +63,7 @@ def name_of(file: str) -> str:
     return re.sub(r"[^A-Za-z0-9_-]+", "-", file.removesuffix(".safe")).strip("-_")[:31]
 
 
-def packed(form: Mapping[str, str]) -> dict[str, Any]:
+def package_request(form: Mapping[str, str]) -> dict[str, Any]:
     """Return the API's request body for the package and macros in `form`. Raise BadRequest if it has no package."""
     if not form.get("package"):
         raise PACKAGE_NOT_ARRIVED.error()

@@ -24,7 +24,7 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
     address = _canonical(vip.strip())
     if not address:
         raise TYPED_VIP_INVALID.error(text=vip.strip())
-    wanted_ports = _ports(ports)
+    wanted_ports = _parse_ports(ports)
     file = values_of(farm_toml)
     rules = file.get("rule", [])
     names = {*taken, *(table.get("name") for table in (*rules, *file.get("group", [])))}
@@ -40,17 +40,17 @@ def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()
         None,
     )
     if group is None:
-        group = _unused("vip-" + re.sub(r"\W+", "-", address).strip("-"), names)
+        group = _unused_name("vip-" + re.sub(r"\W+", "-", address).strip("-"), names)
         added.append(Append(("group",), {"name": group}))
     for port, protocol in wanted_ports:
-        names.add(name := _unused(f"{protocol}-{port}", names))
+        names.add(name := _unused_name(f"{protocol}-{port}", names))
         value = int(port) if port.isdecimal() else port
         rule = {"name": name, "vip": address, "protocol": protocol, "port": value, "group": group}
         added.append(Append(("rule",), rule))
     return edit(farm_toml, *added)
 
 
-def _ports(text: str) -> Sequence[tuple[str, str]]:
+def _parse_ports(text: str) -> Sequence[tuple[str, str]]:
     """Parse a list such as `80, 53/udp 8000-8099` into distinct (ports, protocol) pairs. Raise FarmError if invalid."""
     ports = []
     for word in text.lower().replace(",", " ").split() or [""]:
@@ -70,7 +70,7 @@ def _canonical(text: object) -> str:
     return ""
 
 
-def _unused(name: str, taken: Collection[object]) -> str:
+def _unused_name(name: str, taken: Collection[object]) -> str:
     """Return `name`, or if it is `taken`, the first of `name-2`, `name-3`, ... that is not."""
     return next(
         candidate for candidate in chain([name], (f"{name}-{number}" for number in count(2))) if candidate not in taken

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from urllib.parse import quote
 
-from farmd.console.seen import Seen, share
+from farmd.console.seen import Seen, group_share
 from farmd.console.texts import count, moment, say
-from farmd.console.views.replicas import ReplicaPair, mirrors, pair
+from farmd.console.views.replicas import ReplicaPair, mirrors, replica_pair
 from farmd.diagnosis import NodeRow, NodeStanding, ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
 from farmd.model.nodes import SILENT, MemberState
@@ -72,11 +72,11 @@ class Service:
 def services(seen: Seen) -> list[Service]:
     """List the cluster's services: modules, then groups of rules without a module, then mirrors without one."""
     modules = seen.module_names()
-    all_services = [Service(ServiceKind.MODULE, name, name, reach(seen.rules(name))) for name in modules]
+    all_services = [Service(ServiceKind.MODULE, name, name, describe_endpoints(seen.rules(name))) for name in modules]
     for group in seen.status["groups"]:
         if group not in modules and (rules := seen.rules(group)):
             title = rules[0]["name"] if len(rules) == 1 else rules[0]["vip"]
-            what = _ports(rules) if {rule["vip"] for rule in rules} == {title} else reach(rules)
+            what = _ports(rules) if {rule["vip"] for rule in rules} == {title} else describe_endpoints(rules)
             all_services.append(Service(ServiceKind.RULES, group, title, what))
     for name in sorted({mirror["name"] for status in seen.everybody() for mirror in status.get("mirrors", [])}):
         if name not in modules:
@@ -85,7 +85,7 @@ def services(seen: Seen) -> list[Service]:
     return all_services
 
 
-def reach(rules: Sequence[RuleData]) -> str:
+def describe_endpoints(rules: Sequence[RuleData]) -> str:
     """Describe the VIPs and ports of `rules` for a page, with a line for each VIP."""
     by_vip: dict[str, list[RuleData]] = {}
     for rule in rules:
@@ -131,7 +131,7 @@ def _with_cause(slab: Slab, row: NodeRow) -> Slab:
 
 def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
     """Return the cell that shows what the node `member` does for `service`."""
-    replicas = None if service.kind is ServiceKind.RULES else pair(seen, service.name)
+    replicas = None if service.kind is ServiceKind.RULES else replica_pair(seen, service.name)
     if replicas is not None and member["name"] not in (*replicas.servers, *replicas.reports):
         return Slab("")
     if member["state"] in SILENT:
@@ -141,23 +141,23 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
         return Slab("gone", say("state.silent"), since)
     if service.kind is ServiceKind.MIRROR and replicas is not None:
         mirror = dict(mirrors(seen, service.name)).get(member["name"])
-        return Slab("") if mirror is None else _of_mirror(mirror, replicas)
+        return Slab("") if mirror is None else _mirror_slab(mirror, replicas)
     if service.kind is ServiceKind.MODULE:
         module = seen.module(service.name, member["name"])
         if module is None:
             # If it did not answer, its share is known from the view.
-            return Slab("") if seen.of(member["name"]) is not None else _of_share(member, service.name)
+            return Slab("") if seen.of(member["name"]) is not None else _share_slab(member, service.name)
         if module["wanted"] and not seen.has_lease(member["name"]):
             return Slab("waits", say("state.no_clients"), say("state.no_majority"))
         if replicas is not None and replicas.is_new:
             return Slab("waits", say("state.waits"), say("data.no_data_yet"))
-        if (module_cell := _of_module(module, replicas)) is not None:
+        if (module_cell := _module_slab(module, replicas)) is not None:
             return module_cell
-        if share(member, service.name) is None:  # It has no address for clients.
+        if group_share(member, service.name) is None:  # It has no address for clients.
             return Slab("serves", say("state.runs"))
     if not seen.has_lease(member["name"]):
         return Slab("waits", say("state.no_clients"), say("state.no_majority"))
-    return _of_share(member, service.name)
+    return _share_slab(member, service.name)
 
 
 def _is_light(seen: Seen, module: str) -> bool:
@@ -166,14 +166,14 @@ def _is_light(seen: Seen, module: str) -> bool:
     return any(data["name"] == module and data["mode"] == "light" for data in modules)
 
 
-def _of_share(member: MemberData, group: str) -> Slab:
+def _share_slab(member: MemberData, group: str) -> Slab:
     """Return the cell that shows the share of `member` in `group`, or that it drains or has no clients."""
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
         return Slab("busy", say("state.drains"), left)
     if member["state"] == MemberState.DRAINED:
         return Slab("waits", say("state.drained"))
-    part = share(member, group)
+    part = group_share(member, group)
     if part is None:
         return Slab("")
     if part["buckets"]:
@@ -181,7 +181,7 @@ def _of_share(member: MemberData, group: str) -> Slab:
     return Slab("waits", say("state.no_clients"), part.get("hindrance", "").replace("-", " "), is_by_view=True)
 
 
-def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
+def _module_slab(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
     """Return the cell for a module's state on one node; None if it is healthy and shares its
     clients with other nodes.
     """
@@ -204,7 +204,7 @@ def _of_module(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
     return Slab("serves", say("state.runs")) if state == "ALONE" else None
 
 
-def _of_mirror(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
+def _mirror_slab(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
     """Return the cell for one node's role in `mirror`, a mirror without a module."""
     role, in_sync = mirror["role"], mirror["in_sync"]
     if role == "primary":

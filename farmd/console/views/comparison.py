@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.console.texts import count, say
-from farmd.console.views.replicas import ReplicaPair, progress
+from farmd.console.views.replicas import ReplicaPair, progress_text
 
 _SHOWN = 20
 
@@ -36,7 +36,7 @@ def comparison(replicas: ReplicaPair) -> ReplicaComparison | None:
         return None
     if job["state"] == "running":
         work = report.get("resync") or {}
-        detail = progress(work) if work.get("share") else ""
+        detail = progress_text(work) if work.get("share") else ""
         return ReplicaComparison("warn", say("compare.running"), detail, work.get("share", 0.0))
     result = job["result"]
     if job["state"] == "failed":

@@ -82,10 +82,10 @@ def latest(seen: Seen, limit: int) -> list[EventLine]:
     events = {
         node: [event for event in log if not event["type"].startswith(_ROUTINE)] for node, log in seen.events.items()
     }
-    return lines(replace(seen, events=events), limit=limit)
+    return event_lines(replace(seen, events=events), limit=limit)
 
 
-def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[EventLine]:
+def event_lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[EventLine]:
     """Return the events of all nodes, newest first. An event that several nodes report becomes one line.
 
     `find` has words that a line must contain, and `only` names a filter in `KINDS`.
@@ -102,7 +102,7 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
         about = event["data"].get("mirror") or event["data"].get("module")
         # What runs on one node at a time may go to the other one soon after.
         node_key = node if about and about not in farms else ""
-        key = (event["type"], _what(event), node_key)
+        key = (event["type"], _merge_key(event), node_key)
         known = recent.get(key)
         if known is not None and (at - known[0]).total_seconds() <= _SAME_S and node not in known[1]:
             known[1].append(node)
@@ -118,7 +118,7 @@ def lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[
     return [line for line, _ in zip(wanted, range(limit), strict=False)]
 
 
-def _what(event: EventData) -> str:
+def _merge_key(event: EventData) -> str:
     """Return a text that is equal for the same `event` on different nodes: its content without measured numbers.
 
     That is its code and values, or its text if it has no code.
@@ -131,7 +131,7 @@ def _what(event: EventData) -> str:
     )
 
 
-def days(day_lines: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
+def grouped_by_day(day_lines: Iterable[EventLine]) -> list[tuple[str, list[EventLine]]]:
     """Group event lines by their date, and return each date as text with its lines."""
     grouped: dict[str, list[EventLine]] = {}
     for line in day_lines:

@@ -6,19 +6,19 @@ from __future__ import annotations
 from typing import Any
 
 from farmd.console.seen import Seen
-from farmd.console.texts import count, moment, say, some
+from farmd.console.texts import abbreviated_list, count, moment, say
 from farmd.console.views.board import Statement, services, slabs, state_of
 from farmd.console.views.overview import (
     after_a_loss,
     at_risk,
-    fate_text,
+    failure_outcome_text,
     no_spare_vote,
     node_href,
+    repair_statement,
     titles,
-    to_repair,
     without_quorum,
 )
-from farmd.console.views.replicas import pairs
+from farmd.console.views.replicas import replica_pairs
 from farmd.console.views.shared_paths import path_state
 from farmd.diagnosis import ServiceState
 from farmd.model.answers import MemberData
@@ -47,7 +47,7 @@ def answers(seen: Seen, member: MemberData) -> list[Statement]:
         first = Statement("served", "good", say("nodepage.fine", node=name), detail)
     else:
         first = Statement("ready", "warn", say("nodepage.not_serving", node=name), detail)
-    return [first, _if_it_fails(seen, member), _next(seen, member)]
+    return [first, _if_it_fails(seen, member), _next_step(seen, member)]
 
 
 def role(seen: Seen, member: MemberData) -> str:
@@ -69,8 +69,10 @@ def _taken_over(seen: Seen) -> Statement:
     if not others:
         return Statement("copies1", "bad", say("nodepage.not_taken"))
     if down := titles(seen, ServiceState.DOWN):
-        return Statement("down", "bad", say("nodepage.unserved", services=some(down)))
-    return Statement("copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=some(others)))
+        return Statement("down", "bad", say("nodepage.unserved", services=abbreviated_list(down)))
+    return Statement(
+        "copies2" if len(others) > 1 else "copies1", "", say("nodepage.taken", nodes=abbreviated_list(others))
+    )
 
 
 def _is_needed(seen: Seen, member: MemberData) -> bool:
@@ -88,7 +90,7 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
     if not others:
         return Statement("copies1", "warn", say("nodepage.if_fails_none"))
     if names := at_risk(seen, member["name"]):
-        says = say("nodepage.if_fails_some", services=some(names))
+        says = say("nodepage.if_fails_some", services=abbreviated_list(names))
         return Statement("copies1", "warn", says, say("nodepage.if_fails_some_detail"))
     if len(others) == 1:
         return Statement(
@@ -97,7 +99,7 @@ def _if_it_fails(seen: Seen, member: MemberData) -> Statement:
     return Statement("copies2", "good", say("nodepage.if_fails", n=len(others)), say("nodepage.if_fails_detail"))
 
 
-def _next(seen: Seen, member: MemberData) -> Statement:
+def _next_step(seen: Seen, member: MemberData) -> Statement:
     """Return the statement on what the user should do next about the node `member`."""
     name, state = member["name"], member["state"]
     status = seen.of(name)
@@ -109,10 +111,10 @@ def _next(seen: Seen, member: MemberData) -> Statement:
     for problem in status["problems"] or about:
         if seen.only_says_lost(problem):
             continue  # The lost node's own page reports that.
-        return to_repair(seen, name, problem, node_href(name))
+        return repair_statement(seen, name, problem, node_href(name))
     if _is_needed(seen, member):
         return Statement("next", "", say("nodepage.leave_on"), say("nodepage.leave_on_detail"))
-    primary_of = next((replicas.name for replicas in pairs(seen) if replicas.primary == name), "")
+    primary_of = next((replicas.name for replicas in replica_pairs(seen) if replicas.primary == name), "")
     if primary_of and state in (MemberState.DRAINED, MemberState.DRAINING):
         says = say("nodepage.still_primary", module=primary_of)
         return Statement("next", "", says, say("nodepage.still_primary_detail"))
@@ -124,11 +126,11 @@ def _next(seen: Seen, member: MemberData) -> Statement:
     return Statement("done", "", say("overview.nothing_to_do"), say("nodepage.before_off"))
 
 
-def runs(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
+def service_roles(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
     """List each service that the node `member` takes part in, with its cell and the effect of that node's failure."""
     name = member["name"]
     return [
-        {"service": service, "slab": slab, "fails": fate_text(seen.health.of(service.name), name)}
+        {"service": service, "slab": slab, "fails": failure_outcome_text(seen.health.of(service.name), name)}
         for service in services(seen)
         if (slab := slabs(seen, service).get(name)) and slab.word
     ]
@@ -149,7 +151,7 @@ def _ago(seconds: float | None) -> str:
     return say("nodepage.never") if seconds is None else say("nodepage.ago", s=f"{seconds:.1f}")
 
 
-def _used(used: float, whole: float) -> str:
+def _usage_text(used: float, whole: float) -> str:
     """Describe `used` of `whole` bytes in gigabytes and percent."""
     return say("nodepage.used", used=f"{used / 1e9:.1f}", all=f"{whole / 1e9:.1f}", share=f"{100 * used / whole:.0f}")
 
@@ -165,8 +167,11 @@ def facts(seen: Seen, member: MemberData) -> list[tuple[str, str]]:
         rows += [
             (say("nodepage.up"), moment(machine["up_since"], seen.at)),
             (say("nodepage.load"), say("nodepage.load_of", load=f"{machine['load']:.1f}", cores=machine["cores"])),
-            (say("nodepage.memory"), _used(machine["memory_used_bytes"], machine["memory_bytes"])),
-            (say("nodepage.disk"), _used(machine["disk_used_share"] * machine["disk_bytes"], machine["disk_bytes"])),
+            (say("nodepage.memory"), _usage_text(machine["memory_used_bytes"], machine["memory_bytes"])),
+            (
+                say("nodepage.disk"),
+                _usage_text(machine["disk_used_share"] * machine["disk_bytes"], machine["disk_bytes"]),
+            ),
             (say("nodepage.version"), say("nodepage.versions", farmd=machine["version"], kernel=machine["kernel"])),
         ]
     if status is None or member["role"] == Role.WITNESS:

@@ -9,9 +9,9 @@ from urllib.parse import quote
 
 from farmd.base.phrases import with_node_name
 from farmd.console.seen import LOST, Seen
-from farmd.console.texts import count, ended, say, some
+from farmd.console.texts import abbreviated_list, count, ended, say
 from farmd.console.views.board import ServiceKind, Statement, services, slabs, state_of
-from farmd.console.views.replicas import ReplicaPair, pairs
+from farmd.console.views.replicas import ReplicaPair, replica_pairs
 from farmd.diagnosis import Impact, NodeStanding, ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
 from farmd.model.nodes import SILENT, MemberState, Role
@@ -61,7 +61,7 @@ def at_risk(seen: Seen, node: str) -> list[str]:
     return [title for title, outcome in outcomes if outcome and not outcome.goes_on]
 
 
-def fate_text(health: ServiceVerdict, node: str) -> str:
+def failure_outcome_text(health: ServiceVerdict, node: str) -> str:
     """Describe what the failure of `node` does to the service `health`; "" if it neither serves it nor is ready to."""
     other = next((name for name in health.if_fails if name != node), "")
     return say(f"nodepage.{health.if_fails[node]}", node=other) if node in health.if_fails else ""
@@ -79,21 +79,23 @@ def _who_serves(seen: Seen) -> Statement:
     running = count("service", len(services(seen)) - len(stopped))
     detail = say("overview.running_detail", services=running, servers=count("server", len(seen.living)))
     if stopped:
-        says = say("overview.stopped" if len(stopped) == 1 else "overview.stopped_many", names=some(stopped))
+        says = say(
+            "overview.stopped" if len(stopped) == 1 else "overview.stopped_many", names=abbreviated_list(stopped)
+        )
         return Statement("ready", "", says, say("overview.stopped_detail", running=detail))
     if lost:
         detail = say("overview.lost_detail", node=_names(lost), state=state_of(lost[0], seen.at))
         return Statement("served", "warn", say("overview.still_running"), detail)
     risky = titles(seen, ServiceState.AT_RISK)
     if not seen.health.is_healthy:
-        says = say("overview.risky", names=some(risky)) if risky else say("overview.running")
+        says = say("overview.risky", names=abbreviated_list(risky)) if risky else say("overview.running")
         return Statement("served", "warn", says, say("overview.unhealthy", why=seen.health.summary))
     if risky:
-        detail += f" {say('overview.risky', names=some(risky))}."
+        detail += f" {say('overview.risky', names=abbreviated_list(risky))}."
     if slow := {
         node_row.node for row in seen.rows.values() for node_row in row.nodes if node_row.state is NodeStanding.SLOW
     }:
-        return Statement("served", "warn", say("overview.slow", nodes=some(sorted(slow))), detail)
+        return Statement("served", "warn", say("overview.slow", nodes=abbreviated_list(sorted(slow))), detail)
     return Statement("served", "warn" if risky else "good", say("overview.running"), detail)
 
 
@@ -108,9 +110,11 @@ def _is_data_safe(seen: Seen) -> Statement:
     """Return the overview's second statement: whether all mirrors are in sync, or without any,
     whether a node may fail.
     """
-    replicas = [mirror for mirror in pairs(seen) if not mirror.is_new]
+    replicas = [mirror for mirror in replica_pairs(seen) if not mirror.is_new]
     if doubts := [
-        statement for mirror in replicas if (statement := doubt(seen, mirror) or _missing(mirror)) is not None
+        statement
+        for mirror in replicas
+        if (statement := data_warning(seen, mirror) or _missing_replica(mirror)) is not None
     ]:
         return min(doubts, key=lambda candidate: candidate.tone != "bad")
     if not replicas:
@@ -125,14 +129,14 @@ def _is_data_safe(seen: Seen) -> Statement:
     )
 
 
-def doubt(seen: Seen, replicas: ReplicaPair) -> Statement | None:
+def data_warning(seen: Seen, replicas: ReplicaPair) -> Statement | None:
     """Return a warning if the data in `replicas` are unreachable, in doubt, differ or are on a failing disk; else None.
 
     A second replica that is merely missing is no reason.
     """
     name = replicas.name
     if not replicas.reports:
-        detail = say("data.no_answer_detail", nodes=some(replicas.servers))
+        detail = say("data.no_answer_detail", nodes=abbreviated_list(replicas.servers))
         return Statement("down", "bad", say("data.no_answer", name=name), detail)
     if newest := replicas.newest_away:
         detail = say("overview.newest_away_detail", name=name, node=newest)
@@ -162,7 +166,7 @@ def lagging(replicas: ReplicaPair) -> Statement:
     return Statement("copies2", "", say("data.lags", name=replicas.name), detail)
 
 
-def _missing(replicas: ReplicaPair) -> Statement | None:
+def _missing_replica(replicas: ReplicaPair) -> Statement | None:
     """Return the warning that a mirror's `replicas` are not in sync, or None if they are."""
     if replicas.in_sync:
         return None
@@ -197,7 +201,7 @@ def _may_one_fail(seen: Seen) -> Statement:
     if seen.may_lose_one:
         for node in (member["name"] for member in living):
             if names := at_risk(seen, node):
-                says = say("overview.at_risk", node=node, services=some(names))
+                says = say("overview.at_risk", node=node, services=abbreviated_list(names))
                 return Statement("copies1", "warn", says, say("overview.at_risk_detail"))
         if cause := next((verdict.why for verdict in seen.health.services if verdict.why), ""):
             return Statement("copies1", "warn", say("overview.no_promise"), ended(seen.sentence(cause)))
@@ -229,7 +233,7 @@ def after_a_loss(seen: Seen) -> Statement | None:
 def _loss_comes_first(seen: Seen) -> bool:
     """Return whether a node is lost, and no service is down for another reason."""
     outages = [cause.problem for cause in seen.causes if cause.impact is Impact.DOWN]
-    has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent(seen))
+    has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent_problems(seen))
     return bool(seen.lost) and not has_other
 
 
@@ -237,12 +241,12 @@ def _what_next(seen: Seen) -> Statement:
     """Return the overview's third statement: the most urgent thing for the user to do, or that there is nothing."""
     if _loss_comes_first(seen) and (loss := after_a_loss(seen)) is not None:
         return loss
-    if new := next((mirror for mirror in pairs(seen) if mirror.is_new), None):
+    if new := next((mirror for mirror in replica_pairs(seen) if mirror.is_new), None):
         service = next(candidate for candidate in services(seen) if candidate.name == new.name)
         act = (say("overview.look_node", node=new.name), service.href)
         return Statement("next", "", say("data.whose", name=new.name), say("data.whose_detail"), act)
-    if problems := urgent(seen):
-        return to_repair(seen, *problems[0])
+    if problems := urgent_problems(seen):
+        return repair_statement(seen, *problems[0])
     if len(seen.nodes) == 1:
         detail = say("overview.add_second_detail", node=seen.asked)
         act = (say("overview.add_server"), "/add/server")
@@ -250,12 +254,12 @@ def _what_next(seen: Seen) -> Statement:
     return Statement("done", "", say("overview.nothing_to_do"), say("overview.nothing_detail"))
 
 
-def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
+def urgent_problems(seen: Seen) -> list[tuple[str, ProblemData]]:
     """Return the problems that need a person, each with the node that reports it.
 
     Lost nodes and warnings about a replica that catches up are left out, since the headline statements cover them.
     """
-    busy = {mirror.name for mirror in pairs(seen) if mirror.catches_up}
+    busy = {mirror.name for mirror in replica_pairs(seen) if mirror.catches_up}
     return [
         (node, problem)
         for node, problem in seen.problems()
@@ -263,17 +267,19 @@ def urgent(seen: Seen) -> list[tuple[str, ProblemData]]:
     ]
 
 
-def to_repair(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
+def repair_statement(seen: Seen, node: str, problem: ProblemData, here: str = "") -> Statement:
     """Return the statement for a `problem` that `node` reports, with a button to its remedy.
 
     The button is left out if it would lead to the current page `here`.
     """
     act = remedy_link(seen, node, problem)
     text = seen.sentence(with_node_name(node, problem["text"]), problem.get("module", ""))
-    return Statement("next", "", text, _how(problem), None if act[1] == here else act, problem.get("runbook", ""))
+    return Statement(
+        "next", "", text, _remedy_text(problem), None if act[1] == here else act, problem.get("runbook", "")
+    )
 
 
-def _how(problem: ProblemData) -> str:
+def _remedy_text(problem: ProblemData) -> str:
     """Return the next step for `problem` in the console's words, where a button replaces the farmctl command."""
     if problem.get("order") in _CLICKS:
         return say(f"remedy.{problem['order']}")
@@ -297,11 +303,12 @@ def remedy_link(seen: Seen, node: str, problem: ProblemData) -> tuple[str, str]:
 
 def other_problems(seen: Seen) -> list[Statement]:
     """Return a statement for each urgent problem that the overview's third headline statement does not show."""
-    new = {mirror.name for mirror in pairs(seen) if mirror.is_new}
-    problems = [reported for reported in urgent(seen) if reported[1].get("module") not in new]
+    new = {mirror.name for mirror in replica_pairs(seen) if mirror.is_new}
+    problems = [reported for reported in urgent_problems(seen) if reported[1].get("module") not in new]
     tones = {"error": "bad", "warning": "warn"}
     statements = [
-        replace(to_repair(seen, *reported), mark="down", tone=tones[reported[1]["severity"]]) for reported in problems
+        replace(repair_statement(seen, *reported), mark="down", tone=tones[reported[1]["severity"]])
+        for reported in problems
     ]
     return statements if _loss_comes_first(seen) or new else statements[1:]
 
@@ -354,4 +361,4 @@ def node_href(name: str) -> str:
 
 def _names(members: list[MemberData]) -> str:
     """Return the names of `members` as one text, abbreviated if there are many."""
-    return some([member["name"] for member in members])
+    return abbreviated_list([member["name"] for member in members])

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 from farmd.base.phrases import with_node_name
 from farmd.console.seen import Seen
-from farmd.console.texts import say, some
+from farmd.console.texts import abbreviated_list, say
 from farmd.model.answers import MirrorData
 from farmd.model.nodes import SILENT
 
@@ -28,7 +28,7 @@ class ReplicaPair:
     @property
     def silent(self) -> str:
         """The names of the mirror's silent nodes as one text; empty if there are none."""
-        return some(self.away)
+        return abbreviated_list(self.away)
 
     @property
     def primary(self) -> str:
@@ -115,13 +115,13 @@ class ReplicaPair:
     def why(self) -> str:
         """Why the replicas are not in sync: a resync's progress, a silent node, or the mirror's own reason."""
         if (resync := self.resync) is not None:
-            return progress(resync)
+            return progress_text(resync)
         if self.silent:
             return say("data.silent", node=self.silent)
         return self.speaker and with_node_name(self.speaker, str(self.reports[self.speaker]["why"]))
 
 
-def progress(resync: Mapping[str, Any]) -> str:
+def progress_text(resync: Mapping[str, Any]) -> str:
     """Describe the progress of `resync`, such as `71 %, about 2 min left`."""
     done = f"{100 * resync['share']:.0f} %"
     left_s = resync.get("eta_s")
@@ -135,7 +135,7 @@ def mirrors(seen: Seen, name: str) -> Iterator[tuple[str, MirrorData]]:
             yield from ((member["name"], mirror) for mirror in status.get("mirrors", []) if mirror["name"] == name)
 
 
-def pair(seen: Seen, name: str) -> ReplicaPair | None:
+def replica_pair(seen: Seen, name: str) -> ReplicaPair | None:
     """Return the two replicas of the mirror `name`, or None if no node knows such a mirror."""
     reports = {node: cast(Mapping[str, Any], replica) for node, replica in mirrors(seen, name)}
     servers = seen.status.get("pairs", {}).get(name)
@@ -149,8 +149,8 @@ def pair(seen: Seen, name: str) -> ReplicaPair | None:
     return ReplicaPair(name, reports, tuple(servers), tuple(away)) if servers else None
 
 
-def pairs(seen: Seen) -> list[ReplicaPair]:
+def replica_pairs(seen: Seen) -> list[ReplicaPair]:
     """Return the replicas of all mirrors in the cluster, sorted by name."""
     reported = {mirror["name"] for status in seen.everybody() for mirror in status.get("mirrors", [])}
     names = sorted(reported.union(seen.status.get("pairs", ())))
-    return [replicas for name in names if (replicas := pair(seen, name)) is not None]
+    return [replicas for name in names if (replicas := replica_pair(seen, name)) is not None]

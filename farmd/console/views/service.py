@@ -7,13 +7,20 @@ from collections.abc import Iterator
 from typing import Any
 
 from farmd.base.phrases import state_word
-from farmd.console.seen import Seen, share
-from farmd.console.texts import ended, moment, say, some
+from farmd.console.seen import Seen, group_share
+from farmd.console.texts import abbreviated_list, ended, moment, say
 from farmd.console.views import story
 from farmd.console.views.board import Service, ServiceKind, Slab, Statement, slabs
 from farmd.console.views.charts import Curve, curve
-from farmd.console.views.overview import doubt, fate_text, lagging, no_spare_vote, to_repair, urgent
-from farmd.console.views.replicas import ReplicaPair, mirrors, pair, progress
+from farmd.console.views.overview import (
+    data_warning,
+    failure_outcome_text,
+    lagging,
+    no_spare_vote,
+    repair_statement,
+    urgent_problems,
+)
+from farmd.console.views.replicas import ReplicaPair, mirrors, progress_text, replica_pair
 from farmd.console.views.shared_paths import files_statement
 from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.diagnosis.serving import is_about_rule
@@ -29,15 +36,15 @@ _TAKEOVERS = 5
 
 def answers(seen: Seen, service: Service) -> list[Statement]:
     """Return the headline statements of a service's page: who serves it, whether its data are safe, what to do next."""
-    if (replicas := pair(seen, service.name)) is not None and replicas.is_new:
+    if (replicas := replica_pair(seen, service.name)) is not None and replicas.is_new:
         first = Statement("ready", "warn", say("data.nobody_yet"), say("data.nobody_yet_detail"))
         return [first, Statement("next", "", say("data.whose", name=service.title), say("data.whose_detail"))]
     cells = slabs(seen, service)
     health = seen.health.of(service.name)
-    return [_who(seen, health, cells), _data(seen, service), _next(seen, service, health)]
+    return [_serving_statement(seen, health, cells), _data_statement(seen, service), _next_step(seen, service, health)]
 
 
-def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
+def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
     """Return the statement on which nodes serve the service `health`, or why none does. `cells` is its row of the
     board.
     """
@@ -57,15 +64,15 @@ def _who(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statemen
     if health.state is ServiceState.AT_RISK:
         return Statement("served", "warn", says, say("module.serving_at_risk", why=health.why))
     if slow := [row.node for row in seen.rows[health.name].nodes if row.state is NodeStanding.SLOW]:
-        return Statement("served", "warn", says, say("module.serving_slowly", nodes=some(slow)))
+        return Statement("served", "warn", says, say("module.serving_slowly", nodes=abbreviated_list(slow)))
     return Statement("served", "good", says, detail)
 
 
-def _data(seen: Seen, service: Service) -> Statement:
+def _data_statement(seen: Seen, service: Service) -> Statement:
     """Return the statement on whether the data of `service` are safe: its mirror, or else the shared paths."""
-    if (replicas := pair(seen, service.name)) is None:
+    if (replicas := replica_pair(seen, service.name)) is None:
         return files_statement(seen)
-    if (warning := doubt(seen, replicas)) is not None:
+    if (warning := data_warning(seen, replicas)) is not None:
         return warning
     if replicas.in_sync:
         if replicas.ack == "async":
@@ -76,7 +83,7 @@ def _data(seen: Seen, service: Service) -> Statement:
         return Statement("copies2", "good", say("module.data_mirrored" if has_problem else "module.data_safe"), detail)
     if replicas.resync is not None and replicas.primary:
         return Statement(
-            "copies1", "warn", say("data.catches_up", node=replicas.second), f"{progress(replicas.resync)}."
+            "copies1", "warn", say("data.catches_up", node=replicas.second), f"{progress_text(replicas.resync)}."
         )
     detail = say("module.data_alone_detail", node=replicas.holder, module=service.title)
     if replicas.why:
@@ -84,28 +91,28 @@ def _data(seen: Seen, service: Service) -> Statement:
     return Statement("copies1", "warn", say("module.data_alone"), detail)
 
 
-def _next(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
+def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statement:
     """Return the statement on what the user should do next about `service`, or that there is nothing to do."""
-    if (replicas := pair(seen, service.name)) is not None and replicas.silent:
+    if (replicas := replica_pair(seen, service.name)) is not None and replicas.silent:
         detail = say("module.starts_by_itself" if replicas.newest_away else "nodepage.switch_on_detail")
         if service.kind is ServiceKind.MIRROR and not replicas.primary:
             detail = say("module.by_hand")
         return Statement("next", "", say("nodepage.switch_on", node=replicas.silent), detail)
-    for node, problem in urgent(seen):
+    for node, problem in urgent_problems(seen):
         if problem.get("module") == service.name or any(
             is_about_rule(problem, rule) for rule in seen.rules(service.name)
         ):
-            return to_repair(seen, node, problem, service.href)
+            return repair_statement(seen, node, problem, service.href)
     lost = [name for name, cell in slabs(seen, service).items() if cell.state == "gone"]
     is_tight = service.kind is not ServiceKind.MIRROR and len(seen.living) > 1 and not seen.may_lose_one
     if lost := lost or [member["name"] for member in seen.status["members"] if is_tight and member["state"] in SILENT]:
         detail = no_spare_vote(seen) if is_tight else say("nodepage.switch_on_detail")
         if len(seen.living) == 1:
             detail = say("overview.one_left_detail", node=seen.living[0]["name"])
-        return Statement("next", "", say("nodepage.switch_on", node=some(lost)), detail)
+        return Statement("next", "", say("nodepage.switch_on", node=abbreviated_list(lost)), detail)
     for node, problem in seen.problems():
         if health.code and problem.get("code") == health.code and problem.get("module", service.name) == service.name:
-            return to_repair(seen, node, problem, service.href)
+            return repair_statement(seen, node, problem, service.href)
     detail = no_spare_vote(seen) if is_tight else _outlook(seen, service, replicas)
     return Statement("done", "", say("overview.nothing_to_do"), detail)
 
@@ -119,7 +126,7 @@ def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
     health = seen.health.of(service.name)
     for node, outcome in health.if_fails.items():
         if not outcome.goes_on:
-            return say("module.at_risk", node=node, fate=fate_text(health, node))
+            return say("module.at_risk", node=node, fate=failure_outcome_text(health, node))
     if not (serving := health.nodes):
         return ""
     if replicas is not None:
@@ -127,7 +134,7 @@ def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
     return say("module.moves", node=serving[0]) if len(serving) == 1 else say("module.nothing_detail")
 
 
-def halves(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any]:
+def replica_diagram(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any]:
     """Return the data for the diagram of a mirror: its two replicas, the primary first, and the link between them."""
     cells = slabs(seen, service)
     names = sorted({*replicas.reports, *replicas.away}, key=lambda name: (name != replicas.primary, name))
@@ -136,7 +143,7 @@ def halves(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any
         state = "data.not_the_same" if replicas.differences else "data.in_sync" if replicas.ack == "strict" else ""
         link = {"state": "ok", "top": say(f"data.link_{replicas.ack}"), "bottom": state and say(state)}
     elif resync is not None:
-        link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress(resync)}
+        link = {"state": "busy", "top": say("data.catches_up", node=other), "bottom": progress_text(resync)}
     else:
         is_met = any(replica.get("peer", {}).get("connected") for replica in replicas.reports.values())
         key = "data.no_data_yet" if replicas.is_new else "data.not_equal" if is_met else "data.no_contact"
@@ -162,26 +169,26 @@ def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tupl
     return [*facts, (say("data.generation"), report["generation"])] if "generation" in report else facts
 
 
-def rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
+def node_rows(seen: Seen, service: Service, role: AccessRole) -> list[dict[str, Any]]:
     """Return a table row for each node that has `service`, with the commands that `role` may give there."""
     least = AccessRole.ADMIN if service.kind is ServiceKind.MIRROR else AccessRole.CONTROL
     return [
         {
             "name": member["name"],
             "slab": slab,
-            "share": part["share"] if (part := share(member, service.name)) else None,
+            "share": part["share"] if (part := group_share(member, service.name)) else None,
             "connections": None if member["state"] in SILENT else member["connections"],
-            "checks": _checks(seen, service, member["name"]),
+            "checks": _checks_summary(seen, service, member["name"]),
             "remarks": list(_remarks(seen, service, member["name"])),
             "commands": list(_commands(seen, service, member["name"], role)) if role.may(least) else [],
-            "more": list(_switches(seen, service, member["name"])) if role.may(least) else [],
+            "more": list(_toggle_commands(seen, service, member["name"])) if role.may(least) else [],
         }
         for member, slab in zip(seen.nodes, slabs(seen, service).values(), strict=True)
         if slab.word
     ]
 
 
-def _checks(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
+def _checks_summary(seen: Seen, service: Service, node: str) -> dict[str, Any] | None:
     """Return how many checks of the module `service` pass on `node`, and whether all do; None if it has none there."""
     module = seen.module(service.name, node)
     if module is None or not module["checks"]:
@@ -198,7 +205,11 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
     if (mirror := dict(mirrors(seen, service.name)).get(node)) is not None and service.kind is ServiceKind.MIRROR:
         if mirror["role"] == "primary" and mirror["in_sync"]:
             yield say("command.swap"), "swap"
-        elif role is AccessRole.ADMIN and (replicas := pair(seen, service.name)) is not None and not replicas.primary:
+        elif (
+            role is AccessRole.ADMIN
+            and (replicas := replica_pair(seen, service.name)) is not None
+            and not replicas.primary
+        ):
             what = "first" if replicas.is_new else "prim"
             yield say(f"command.{what}"), what
     elif (module := seen.module(service.name, node)) is not None:
@@ -206,7 +217,11 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
             if module["state"] == "PRIM":
                 yield say("command.swap"), "swap"
             if module["mode"] == "mirror" and module["state"] == "WAIT" and role is AccessRole.ADMIN:
-                what = "first" if (replicas := pair(seen, service.name)) is not None and replicas.is_new else "prim"
+                what = (
+                    "first"
+                    if (replicas := replica_pair(seen, service.name)) is not None and replicas.is_new
+                    else "prim"
+                )
                 yield say(f"command.{what}"), what
             yield say("command.restart"), "restart"
             yield say("command.stop"), "stop"
@@ -214,7 +229,7 @@ def _commands(seen: Seen, service: Service, node: str, role: AccessRole) -> Iter
             yield say("command.start"), "start"
 
 
-def _switches(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
+def _toggle_commands(seen: Seen, service: Service, node: str) -> Iterator[tuple[str, str]]:
     """Yield (label, command name) for a module's two toggles on `node`: pause or resume, and start at boot or not."""
     if (module := seen.module(service.name, node)) is not None and "paused" in module:
         what = "resume" if module["paused"] else "pause"

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from farmd.console.seen import Seen
-from farmd.console.texts import say, some
+from farmd.console.texts import abbreviated_list, say
 from farmd.console.views.board import Statement
 from farmd.model.sync import FIT_STATES, SharedPathData
 
@@ -24,7 +24,9 @@ def path_facts(seen: Seen) -> list[tuple[str, str]]:
         nodes.setdefault(path["path"], {}).setdefault(path_state(path), []).append(node)
     facts = []
     for name, by_state in nodes.items():
-        states = (say("module.files_on", state=state, nodes=some(names)) for state, names in by_state.items())
+        states = (
+            say("module.files_on", state=state, nodes=abbreviated_list(names)) for state, names in by_state.items()
+        )
         facts.append((name, "; ".join(states)))
     return facts
 
@@ -34,7 +36,7 @@ def files_statement(seen: Seen) -> Statement:
     paths = [path for _, path in _copies(seen)]
     if not paths:
         return Statement("copies2", "", say("module.no_data"), say("module.no_data_detail"))
-    detail = say("module.files_detail", paths=some(sorted({path["path"] for path in paths})))
+    detail = say("module.files_detail", paths=abbreviated_list(sorted({path["path"] for path in paths})))
     if not any(path["version"] for path in paths):
         return Statement("copies1", "warn", say("module.files_unpublished"), detail)
     if all(path["state"] == "current" and not path["change_count"] for path in paths):

@@ -8,7 +8,7 @@ from datetime import datetime
 from typing import Any
 from urllib.parse import quote
 
-from farmd.console.texts import say, some
+from farmd.console.texts import abbreviated_list, say
 from farmd.console.views.board import Statement
 from farmd.model.storydata import WHOLE_CLUSTER
 
@@ -36,7 +36,7 @@ def answers(story: Mapping[str, Any]) -> list[Statement]:
     return [Statement("moved", "", story["cause"] or story["text"], story["cause"] and story["text"]), waited, after]
 
 
-def folded(story: Mapping[str, Any]) -> Mapping[str, Any]:
+def with_merged_columns(story: Mapping[str, Any]) -> Mapping[str, Any]:
     """Return `story` with the columns of nodes that had the same outcome merged, if it has too many columns."""
     columns, rows = story["columns"], story["rows"]
     if len(columns) <= _MOST_COLUMNS:
@@ -44,12 +44,21 @@ def folded(story: Mapping[str, Any]) -> Mapping[str, Any]:
     alike: dict[tuple[str, ...], list[int]] = {}
     for i in range(len(columns)):
         alike.setdefault(tuple(row["cells"][i]["word"] for row in rows if row["cells"][i]), []).append(i)
-    heads = [some([columns[i] for i in same]) for same in alike.values()]
+    heads = [abbreviated_list([columns[i] for i in same]) for same in alike.values()]
     shown = [
-        {**row, "who": some(row["who"].split(", ")), "cells": [row["cells"][same[0]] for same in alike.values()]}
+        {
+            **row,
+            "who": abbreviated_list(row["who"].split(", ")),
+            "cells": [row["cells"][same[0]] for same in alike.values()],
+        }
         for row in rows
     ]
-    return {**story, "columns": heads, "rows": shown, "silent": [some(story["silent"])] if story["silent"] else []}
+    return {
+        **story,
+        "columns": heads,
+        "rows": shown,
+        "silent": [abbreviated_list(story["silent"])] if story["silent"] else [],
+    }
 
 
 def budget(parts: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:

@@ -115,7 +115,7 @@ def chart(
     newest = sorted(stories, key=lambda story: story["at"], reverse=True)
     dated = (((end - datetime.fromisoformat(story["at"])).total_seconds(), story) for story in newest)
     failovers = (
-        ChartMark(x_percent(max(age_s, 0)), clock(age_s), _what(story), storypage.href(story["id"]))
+        ChartMark(x_percent(max(age_s, 0)), clock(age_s), _story_label(story), storypage.href(story["id"]))
         for age_s, story in dated
         if age_s <= history.span_s
     )
@@ -142,7 +142,7 @@ def chart(
     )
 
 
-def _what(story: StoryData) -> str:
+def _story_label(story: StoryData) -> str:
     """Return the label of a story's mark on a chart: a switchover, a failover, or an incident that may have moved
     nothing.
     """

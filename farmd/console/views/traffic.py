@@ -45,9 +45,13 @@ def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
     lines = []
     for service in services(seen):
         if (row := seen.rows.get(service.name)) and row.traffic:
-            total = _whole(seen, history.of(service.name))
-            tones = _tones(row.traffic, is_slow=any(node_row.state is NodeStanding.SLOW for node_row in row.nodes))
-            lines.append(TrafficLine(service.title, service.href, _figures(row.traffic), tones, _spark(total, [total])))
+            total = _total_series(seen, history.of(service.name))
+            tones = _column_tones(
+                row.traffic, is_slow=any(node_row.state is NodeStanding.SLOW for node_row in row.nodes)
+            )
+            lines.append(
+                TrafficLine(service.title, service.href, _format_rates(row.traffic), tones, _sparkline(total, [total]))
+            )
     return lines
 
 
@@ -62,14 +66,14 @@ def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[Traff
             "assigned": percent_text(node_row.assigned_share, " "),
             "measured": percent_text(node_row.measured_share, " "),
         }
-        tones = _tones(node_row.traffic, is_slow=node_row.state is NodeStanding.SLOW)
-        spark = _spark(series.get(node_row.node, ()), list(series.values()))
+        tones = _column_tones(node_row.traffic, is_slow=node_row.state is NodeStanding.SLOW)
+        spark = _sparkline(series.get(node_row.node, ()), list(series.values()))
         lines.append(
-            TrafficLine(node_row.node, node_href(node_row.node), shares | _figures(node_row.traffic), tones, spark)
+            TrafficLine(node_row.node, node_href(node_row.node), shares | _format_rates(node_row.traffic), tones, spark)
         )
-    total = _whole(seen, series)
-    tones = _tones(row.traffic, is_slow=False)
-    return [*lines, TrafficLine(say("traffic.all"), "", _figures(row.traffic), tones, _spark(total, [total]))]
+    total = _total_series(seen, series)
+    tones = _column_tones(row.traffic, is_slow=False)
+    return [*lines, TrafficLine(say("traffic.all"), "", _format_rates(row.traffic), tones, _sparkline(total, [total]))]
 
 
 def chart_history(seen: Seen, series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
@@ -100,14 +104,14 @@ def _unknown_ages(seen: Seen, series: Mapping[str, TrafficSeries], step_s: float
     return unknown
 
 
-def _whole(seen: Seen, series: Mapping[str, TrafficSeries]) -> TrafficSeries:
+def _total_series(seen: Seen, series: Mapping[str, TrafficSeries]) -> TrafficSeries:
     """Return the sum of the nodes' series, with a gap wherever a node's traffic is unknown."""
     unknown = set().union(*_unknown_ages(seen, series, STEPS_S[0]).values())
     newest_first = sum_of_series(series.values())[::-1]
     return [None if age in unknown else point for age, point in enumerate(newest_first)][::-1]
 
 
-def _figures(rates: TrafficRates | None) -> dict[str, str]:
+def _format_rates(rates: TrafficRates | None) -> dict[str, str]:
     """Format `rates` as the texts of a table row, by column. Empty if nothing was measured."""
     if rates is None:
         return {}
@@ -122,13 +126,13 @@ def _figures(rates: TrafficRates | None) -> dict[str, str]:
     }
 
 
-def _tones(rates: TrafficRates | None, *, is_slow: bool) -> dict[str, str]:
+def _column_tones(rates: TrafficRates | None, *, is_slow: bool) -> dict[str, str]:
     """Return the highlight colours of a row by column: "bad" for errors, "warn" for slow response times."""
     tones = {"errors": "bad"} if rates and rates.errors_per_second else {}
     return tones | dict.fromkeys(("mean", "p95") if is_slow else (), "warn")
 
 
-def _spark(series: TrafficSeries, scale: Sequence[TrafficSeries]) -> str:
+def _sparkline(series: TrafficSeries, scale: Sequence[TrafficSeries]) -> str:
     """Return the SVG path of a sparkline of the requests in `series`, scaled to the maximum in `scale`.
 
     A service without requests, as with UDP, gets a sparkline of its bytes.

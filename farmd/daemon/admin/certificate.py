@@ -42,14 +42,14 @@ class ServerCertificate(Controller):
         # Renew before the API answers: once it reports new keys as "in force", joining servers trust only the new
         # authority.
         with suppress(OSError, ValueError):  # The first step tries again, and reports it.
-            self._report(is_renewed=self._renew(self._address))
+            self._log_renewal(is_renewed=self._renew_if_needed(self._address))
 
     async def step(self) -> StepResult:
         """Renew this node's certificate if it is invalid or expires soon."""
-        self._report(is_renewed=await asyncio.to_thread(self._renew, self._address))
+        self._log_renewal(is_renewed=await asyncio.to_thread(self._renew_if_needed, self._address))
         return StepResult()
 
-    def _report(self, *, is_renewed: bool) -> None:
+    def _log_renewal(self, *, is_renewed: bool) -> None:
         """Emit the event `certificate.renewed` if `is_renewed`."""
         if is_renewed:
             self._emit("certificate.renewed", f"this node has a new certificate for {self._address}")
@@ -75,10 +75,10 @@ class ServerCertificate(Controller):
         if not key_matches:
             raise CERTIFICATE_KEY_DIFFERS.error()
         with writing(self._folder, "Make room there"):
-            await asyncio.to_thread(founding.show, self._folder, {NAMED_KEY: key, NAMED: chain})
+            await asyncio.to_thread(founding.write_for_web, self._folder, {NAMED_KEY: key, NAMED: chain})
         return Operation(accepted=True, text="the console shows this certificate to browsers that use a host name")
 
-    def _renew(self, address: str) -> bool:
+    def _renew_if_needed(self, address: str) -> bool:
         """Issue this node a new certificate for `address` unless its present one is good. Return whether it did.
 
         Does nothing in a cluster without a certificate authority.

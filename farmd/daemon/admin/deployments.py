@@ -23,7 +23,7 @@ from farmd.model.answers import DeploymentData, Operation
 from farmd.model.callers import AccessRole
 from farmd.model.rolling import RELEASE_ACTIONS, ReleaseOrder
 from farmd.operations.attach import LATEST
-from farmd.operations.record import OperationRecord, cancel_file, is_written, steps_file
+from farmd.operations.record import OperationRecord, cancel_file, is_operation_running, steps_file
 
 _PROGRAM = LastingProcess("farm-deploy", "farmd.operations", ())
 _KEPT = 20
@@ -32,7 +32,7 @@ _EXIT_S = 5.0
 _POLL_S = 0.05
 
 
-async def begin(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
+async def start_operation(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
     """Start `python -m farmd.operations` with the arguments `words`, detached in `unit`.
 
     `OperationRecord.read(output)` returns the operation's progress.
@@ -65,34 +65,34 @@ class DeploymentRoutes:
         if not 0 <= body.canary_percent <= 50:
             raise OUT_OF_RANGE.error(name="canary_percent", text=body.canary_percent, span="whole number from 0 to 50")
         async with self._beginning:
-            await self._refuse_second()
-            output = await asyncio.to_thread(self._new_output)
+            await self._refuse_if_running()
+            output = await asyncio.to_thread(self._create_output)
             words = ["release", f"--by={request.state.caller.account}", json.dumps(asdict(body))]
-            await begin(self._launcher, _PROGRAM.unit, self._config.api_socket, output, words)
+            await start_operation(self._launcher, _PROGRAM.unit, self._config.api_socket, output, words)
         return DeploymentData(deployment=output.stem, steps=[], is_running=True)
 
-    async def _refuse_second(self) -> None:
+    async def _refuse_if_running(self) -> None:
         """Raise `DEPLOYMENT_RUNS` if the previous deployment is still running.
 
         Its process needs a moment to exit after it has written its result, so wait up to `_EXIT_S` for that.
         """
         until_s = time.monotonic() + _EXIT_S
         for output in (await asyncio.to_thread(self._outputs))[-1:]:
-            while await self._runs(output):
+            while await self._is_running(output):
                 record = await asyncio.to_thread(OperationRecord.read, output)
                 if record.end is None or time.monotonic() > until_s:
                     raise DEPLOYMENT_RUNS.error(me=self._config.me.name)
                 await asyncio.sleep(_POLL_S)
 
-    async def _runs(self, output: Path) -> bool:
+    async def _is_running(self, output: Path) -> bool:
         """Return whether a process still writes to `output`, or the deployment's unit is running."""
-        return await asyncio.to_thread(is_written, output) or await self._launcher.runs(_PROGRAM)
+        return await asyncio.to_thread(is_operation_running, output) or await self._launcher.runs(_PROGRAM)
 
     def _outputs(self) -> list[Path]:
         """Return the output files of the stored deployments, oldest first."""
         return sorted(self._folder.glob("*.txt"))
 
-    def _new_output(self) -> Path:
+    def _create_output(self) -> Path:
         """Create and return the output file of a new deployment, and delete the files of all but the last `_KEPT`."""
         with writing(self._folder, "Make room there"):
             self._folder.mkdir(0o700, exist_ok=True)
@@ -104,7 +104,7 @@ class DeploymentRoutes:
             (output := self._folder / f"{begun_ms:015}.txt").touch()
         return output
 
-    def _output(self, name: str) -> Path:
+    def _find_output(self, name: str) -> Path:
         """Return the output file of the deployment `name`, which may be `LATEST`. Raises FarmError if there is none."""
         for output in reversed(self._outputs()):
             if name in (LATEST, output.stem):
@@ -117,11 +117,11 @@ class DeploymentRoutes:
         Waits up to a second for a new step.
         """
         after = Query(request, {"after"}).number("after", int, 0, low=0)
-        output = await asyncio.to_thread(self._output, deployment)
+        output = await asyncio.to_thread(self._find_output, deployment)
         until_s = time.monotonic() + _WAIT_S
         while not (steps := (await asyncio.to_thread(OperationRecord.read, output)).steps[after:]):
             if time.monotonic() > until_s:
-                is_running = await self._runs(output)
+                is_running = await self._is_running(output)
                 steps = (await asyncio.to_thread(OperationRecord.read, output)).steps[after:]  # It may just have ended.
                 return DeploymentData(deployment=output.stem, steps=steps, is_running=is_running)
             await asyncio.sleep(2 * _POLL_S)
@@ -129,7 +129,7 @@ class DeploymentRoutes:
 
     async def _cancel(self, deployment: str, body: NoBody) -> Operation:
         """Cancel and undo a deployment, unless it is being published already."""
-        output = await asyncio.to_thread(self._output, deployment)
+        output = await asyncio.to_thread(self._find_output, deployment)
         with writing(self._folder, "Make room there"):
             await asyncio.to_thread(cancel_file(output).touch)
         return Operation(accepted=True, text="the deployment is cancelled")

@@ -45,7 +45,7 @@ from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
 from farmd.model.callers import AccessRole, Caller
 from farmd.model.events import ModuleEventType
-from farmd.modules.as_client import clients_check, why_unanswered
+from farmd.modules.as_client import vip_check, why_unanswered
 from farmd.modules.machine import ModuleState, Readiness
 
 _POLL_S = 0.1
@@ -99,13 +99,13 @@ class Drills(Controller):
             return StepResult()
         module, primary, standby, only_standby, by = self._asked
         try:
-            await (self._try if only_standby else self._drill)(module, primary, standby, by)
+            await (self._run_standby_drill if only_standby else self._run_failover_drill)(module, primary, standby, by)
         except FarmError as error:
-            states = _states(await self._modules(module))
-            situation = _said(states)
+            states = _states(await self._module_statuses(module))
+            situation = _describe_states(states)
             if states.get(standby, ("", ""))[0] in ("PRIM", "ALONE"):
                 situation += f". To move it back, run `farmctl switchover {module}` on {standby}"
-            self._end(module, [], f"{module} did not complete its drill: {error.cause}. Now {situation}")
+            self._record_result(module, [], f"{module} did not complete its drill: {error.cause}. Now {situation}")
         finally:
             self._asked = None
         return StepResult()
@@ -115,19 +115,19 @@ class Drills(Controller):
 
         With `standby`, only start the application on a clone of the standby's replica.
         """
-        self._refuse_second(module)
-        primary, standby_node = await self._pair(module)
+        self._refuse_if_running(module)
+        primary, standby_node = await self._find_ready_pair(module)
         if standby:
             await self._refuse_known_errors(module, standby_node)
         by = Caller(f"a drill by {request.state.caller.name}", AccessRole.CONTROL)  # Events and stories name it.
-        self._refuse_second(module)  # Another request may have come while the nodes were asked.
+        self._refuse_if_running(module)  # Another request may have come while the nodes were asked.
         self._asked = _Drill(module, primary, standby_node, standby, by)
         self.wake()
         if standby:
             return Operation(accepted=True, text=f"{module} starts on a clone of the replica of {standby_node}")
         return Operation(accepted=True, text=f"{module} goes from {primary} to {standby_node} and back")
 
-    def _refuse_second(self, module: str) -> None:
+    def _refuse_if_running(self, module: str) -> None:
         """Refuse a drill of `module` if another drill is running already."""
         if self._asked is not None:
             raise DRILL_RUNNING.error(module=module, running=self._asked.module)
@@ -141,35 +141,35 @@ class Drills(Controller):
             if is_error and not STANDBY_TEST_FAILED.matches(problem):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
-    async def _drill(self, module: str, first: str, second: str, by: Caller) -> None:
+    async def _run_failover_drill(self, module: str, first: str, second: str, by: Caller) -> None:
         """Switch `module` over from the node `first` to `second` and back, and record how long clients waited."""
         # A switchover refuses only for errors, and the application would answer without its data, too.
         if lacks := await self._standby_lacks(module, first, "unreplicated"):
-            self._end(module, [], f"{module} cannot pass a drill, and stays on {first}: {lacks}")
+            self._record_result(module, [], f"{module} cannot pass a drill, and stays on {first}: {lacks}")
             return
-        await self._swap(module, first, second, by)
+        await self._switch_over(module, first, second, by)
         try:
-            outbound = await self._timed(module, first, second)
+            outbound = await self._await_timing(module, first, second)
         except FarmError as error:
             back = f"The drill has moved it back to {first}"
             try:
-                await self._swap(module, second, first, by)
+                await self._switch_over(module, second, first, by)
             except FarmError as failure:
                 back = f"The drill could not move it back: {failure.cause}"
             raise DRILL_FAILED.error(module=module, cause=error.cause, back=back) from error
-        await self._swap(module, second, first, by)
-        swaps = (outbound, await self._timed(module, second, first))
+        await self._switch_over(module, second, first, by)
+        swaps = (outbound, await self._await_timing(module, second, first))
         pauses_ms = [swap["pause_ms"] for swap in swaps]
         waited, target = listed([f"{pause} ms" for pause in pauses_ms]), swaps[0]["asked"]
         outcome = f"clients waited {waited} for an answer at {target}" if target else f"no node served it for {waited}"
         text = f"{module} went from {first} to {second} and back in a drill: {outcome}"
-        self._end(module, pauses_ms, text)
+        self._record_result(module, pauses_ms, text)
 
     async def show(self) -> ControllerStatus:
         """Return the result of each module's last drill, for the status."""
         return ControllerStatus(tuple(self._last.values()))
 
-    def _end(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
+    def _record_result(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
         """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
         good = bool(pauses_ms)
         kind = ModuleEventType.DRILLED if good else ModuleEventType.DRILL_FAILED
@@ -177,12 +177,12 @@ class Drills(Controller):
         self._last[module] = DrillData(module=module, at=utc_text(), good=good, text=text)
         self._file.try_write(self._last)  # The event has the result, even if the file lacks it.
 
-    async def _swap(self, module: str, source: str, target: str, by: Caller) -> None:
+    async def _switch_over(self, module: str, source: str, target: str, by: Caller) -> None:
         """Start a timed switchover of `module` on `source`, and wait until `target` is primary and both are ready."""
         await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)
-        await self._wait(module, {target: _SERVES, source: _FOLLOWS})
+        await self._wait_for_states(module, {target: _SERVES, source: _FOLLOWS})
 
-    async def _timed(self, module: str, node: str, primary: str) -> TimedSwapData:
+    async def _await_timing(self, module: str, node: str, primary: str) -> TimedSwapData:
         """Wait for the timing of a switchover from `node`, the old primary, and return it.
 
         The new `primary` is ready before it answers clients. Raises FarmError if it never answers them.
@@ -201,7 +201,7 @@ class Drills(Controller):
             raise DRILL_NO_ANSWER.error(node=node, trouble=swap["trouble"] or f"no answer came within {_ANSWER_S:g} s")
         return swap
 
-    async def _try(self, module: str, primary: str, node: str, by: Caller) -> None:
+    async def _run_standby_drill(self, module: str, primary: str, node: str, by: Caller) -> None:
         """Have the standby `node` start `module` on a clone of its replica, wait for the result, and log it."""
         # The application would start, but with other data.
         if lacks := await self._standby_lacks(module, primary, "problems", "unreplicated"):
@@ -229,23 +229,23 @@ class Drills(Controller):
                     return f"{problem['text']}. {problem['next_step']}"
         return ""
 
-    async def _pair(self, module: str) -> tuple[str, str]:
+    async def _find_ready_pair(self, module: str) -> tuple[str, str]:
         """Return the names of `module`'s primary and standby. Raises Refused unless both are Ready and it serves."""
-        modules = await self._modules(module)
+        modules = await self._module_statuses(module)
         states = _states(modules)
         node_by_state = {state: name for name, state in states.items()}
         if node_by_state.keys() >= {_SERVES, _FOLLOWS}:
             if not modules[node_by_state[_SERVES]]["serving"]:
                 raise DRILL_NOT_SERVING.error(module=module, primary=node_by_state[_SERVES])
             return node_by_state[_SERVES], node_by_state[_FOLLOWS]
-        raise DRILL_NO_STANDBY.error(module=module, states=_said(states))
+        raise DRILL_NO_STANDBY.error(module=module, states=_describe_states(states))
 
-    async def _modules(self, module: str) -> dict[str, ModuleData]:
+    async def _module_statuses(self, module: str) -> dict[str, ModuleData]:
         """Return the status of `module` on each node that answers, by node name."""
         answers = await self._nodes.call_all("GET", module_path(module))
         return {node: answer.data for node, answer in answers.items() if not isinstance(answer, FarmError)}
 
-    async def _wait(self, module: str, wanted: Mapping[str, tuple[str, str]]) -> None:
+    async def _wait_for_states(self, module: str, wanted: Mapping[str, tuple[str, str]]) -> None:
         """Wait until `module` has the `wanted` state and readiness on each node.
 
         Raises FarmError if the module fails on a node, or after `_LONGEST_S`.
@@ -254,7 +254,7 @@ class Drills(Controller):
         try:
             async with asyncio.timeout(_LONGEST_S):
                 while True:
-                    statuses = await self._modules(module)
+                    statuses = await self._module_statuses(module)
                     if (states := _states(statuses)) == wanted:
                         return
                     for node, data in statuses.items():
@@ -262,7 +262,7 @@ class Drills(Controller):
                             raise DRILL_MODULE_FAILED.error(module=module, node=node, trouble=data["trouble"])
                     await asyncio.sleep(_POLL_S)
         except TimeoutError as error:
-            raise DRILL_TIMED_OUT.error(module=module, within_s=_LONGEST_S, states=_said(states)) from error
+            raise DRILL_TIMED_OUT.error(module=module, within_s=_LONGEST_S, states=_describe_states(states)) from error
 
 
 def _swap_path(module: str) -> str:
@@ -275,7 +275,7 @@ def _states(statuses: Mapping[str, ModuleData]) -> dict[str, tuple[str, str]]:
     return {node: (data["state"], data["readiness"]) for node, data in statuses.items()}
 
 
-def _said(states: Mapping[str, tuple[str, str]]) -> str:
+def _describe_states(states: Mapping[str, tuple[str, str]]) -> str:
     """Describe a module's state and readiness on each node in words, for a message."""
     description = ", ".join(
         f"{name} is {state_word(state)} ({readiness})" for name, (state, readiness) in states.items()
@@ -324,12 +324,12 @@ class TimedSwaps(Controller):
         operation = await self._modules.command(module, "swap", "")
         config = next(candidate for candidate in self._config.modules if candidate.name == module)
         # Behind a balancer this node may not be able to reach the VIP as a client does.
-        check = clients_check(config) if self._config.filters else None
+        check = vip_check(config) if self._config.filters else None
         target = with_private_query(check.target) if check else ""
         self._last[module] = TimedSwapData(
             asked=target, running=True, pause_ms=0, trouble="the module has not left this node yet"
         )
-        self._tasks.start(self._time(config, check, self._last[module]))
+        self._tasks.start(self._measure_pause(config, check, self._last[module]))
         return operation
 
     async def _result(self, module: str) -> TimedSwapData:
@@ -338,7 +338,7 @@ class TimedSwaps(Controller):
             raise DRILL_NOT_TIMED.error(module=module)
         return self._last[module]
 
-    async def _ask(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
+    async def _why_no_answer(self, module: ModuleConfig, check: ModuleCheck | None, *, is_here: bool) -> str:
         """Try `module` once as a client would, and return why it does not answer, or "" if it does.
 
         Without a `check`, the module's state decides. `is_here` says that this node is still the primary.
@@ -353,7 +353,7 @@ class TimedSwaps(Controller):
             return error.cause
         return "" if is_serving else f"it is not healthy on {peer}"
 
-    async def _time(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
+    async def _measure_pause(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
         """Probe `module` during a switchover until the other node answers, and update `result` in place.
 
         The pause is the longest time between two answers.
@@ -371,7 +371,7 @@ class TimedSwaps(Controller):
                     if is_here and readiness is not Readiness.READY:
                         continue  # The application may still answer this node, but no other client gets in.
                     has_left = not is_here
-                    if cause := await self._ask(module, check, is_here=is_here):
+                    if cause := await self._why_no_answer(module, check, is_here=is_here):
                         in_a_row, result["trouble"] = 0, cause
                         continue
                     before_s, answered_s = answered_s, time.monotonic()

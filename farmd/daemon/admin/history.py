@@ -43,7 +43,7 @@ class NodeSeries:
         self._fine.append(now)
         self._count += 1
         if self._count % _STEP == 0:
-            self._coarse.append(_greatest(list(self._fine)[-_STEP:]))
+            self._coarse.append(_max_by_node(list(self._fine)[-_STEP:]))
 
     def points(self, seconds: int, count: int) -> tuple[list[NodeNumbers], int]:
         """Return the last `seconds` as at most `count` points, oldest first, and the seconds per point.
@@ -53,7 +53,7 @@ class NodeSeries:
         is_fine = seconds <= FINE_S
         samples = list(self._fine if is_fine else self._coarse)[-(seconds if is_fine else seconds // _STEP) :]
         width = max(1, -(-len(samples) // count))
-        points = [_greatest(samples[at : at + width]) for at in range(0, len(samples), width)]
+        points = [_max_by_node(samples[at : at + width]) for at in range(0, len(samples), width)]
         return points, width if is_fine else width * _STEP
 
     def packed(self) -> list[list[tuple[int, NodeNumbers]]]:
@@ -70,7 +70,7 @@ class NodeSeries:
                 series.extend([numbers] * count)
 
 
-def _greatest(moments: list[NodeNumbers]) -> NodeNumbers:
+def _max_by_node(moments: list[NodeNumbers]) -> NodeNumbers:
     """Return each node's greatest number among the samples `moments`."""
     if all(moment is moments[0] for moment in moments):
         return moments[0]  # Reuse the object to save memory: shares seldom change, and a large farm has many.
@@ -107,10 +107,10 @@ class ConnectionHistory(Controller):
 
     async def step(self) -> StepResult:
         """Record the connections and shares from the engine's current report."""
-        self._note(await self._report())
+        self._record_sample(await self._report())
         return StepResult()
 
-    def _note(self, report: EngineReport) -> None:
+    def _record_sample(self, report: EngineReport) -> None:
         """Append each node's connections and share of clients in `report` to the two series."""
         # A silent node counts as having no connections.
         counts = ((peer.id, 0 if peer.state in SILENT else peer.connections) for peer in report.peers)

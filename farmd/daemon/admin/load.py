@@ -26,9 +26,9 @@ class ServerLoad(Controller):
 
     async def show(self) -> ControllerStatus:
         """Return this server's load, memory and disk use, as a list with one entry."""
-        return ControllerStatus([self._figures()])
+        return ControllerStatus([self._read_machine_data()])
 
-    def _figures(self) -> MachineData:
+    def _read_machine_data(self) -> MachineData:
         """Read this server's uptime, load, memory and disk use, and its versions of farmd and the kernel."""
         memory = dict(line.split(":", 1) for line in _MEMORY.read_text().splitlines())
         disk = shutil.disk_usage(self._state_dir if self._state_dir.exists() else "/")
@@ -36,8 +36,8 @@ class ServerLoad(Controller):
             up_since=utc_of_boot_ns(0),
             load=os.getloadavg()[0],
             cores=os.cpu_count() or 1,
-            memory_bytes=_kib(memory["MemTotal"]),
-            memory_used_bytes=_kib(memory["MemTotal"]) - _kib(memory["MemAvailable"]),
+            memory_bytes=_meminfo_bytes(memory["MemTotal"]),
+            memory_used_bytes=_meminfo_bytes(memory["MemTotal"]) - _meminfo_bytes(memory["MemAvailable"]),
             disk_bytes=disk.total,
             disk_used_share=round(disk.used / (disk.used + disk.free), 3),
             version=__version__,
@@ -45,6 +45,6 @@ class ServerLoad(Controller):
         )
 
 
-def _kib(text: str) -> int:
+def _meminfo_bytes(text: str) -> int:
     """Convert a value of /proc/meminfo, such as "1024 kB", to bytes."""
     return int(text.split()[0]) << 10

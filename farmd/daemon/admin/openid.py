@@ -68,7 +68,7 @@ class OpenIdRoutes(Controller):
         """
         address = request.headers.get("farmd-client", "")
         self._tries.check(address, time.monotonic())
-        return {"url": await openid.sign_in_url(self._provider(), verifier, redirect)}
+        return {"url": await openid.sign_in_url(self._require_provider(), verifier, redirect)}
 
     async def _end(self, request: Request, *, code: str, state: str, verifier: str, redirect: str) -> Mapping[str, Any]:
         """Complete an OpenID sign-in, and return the account's name, role and new session.
@@ -81,10 +81,10 @@ class OpenIdRoutes(Controller):
         try:
             if not hmac.compare_digest(state.encode(), openid.challenge(verifier).encode()):
                 raise LOGIN_FROM_ELSEWHERE.error()
-            name = await self._account_of(await openid.person(self._provider(), code, verifier, redirect))
-            account, session = self._guard.let_in(name)
+            name = await self._account_of(await openid.person(self._require_provider(), code, verifier, redirect))
+            account, session = self._guard.start_session(name)
         except FarmError:
-            self._tries.wrong(address, time.monotonic())
+            self._tries.count_wrong_password(address, time.monotonic())
             raise
         self._emit("user.logged_in", f"{name} has logged in", {"by": name, "from": address})
         return {"name": name, "role": account.role, "session": session}
@@ -95,20 +95,20 @@ class OpenIdRoutes(Controller):
         The other nodes are asked for their ownerships first, because this node may have been down.
         """
         async with self._one_at_a_time:
-            ownerships = await self._compare(await self._keep(frozenset()))
+            ownerships = await self._exchange_ownerships(await self._store_ownerships(frozenset()))
             name, updated = owners.account_of(person, ownerships, self._guard.accounts, int(time.time()))
             if updated != ownerships:
-                await self._compare(await self._keep(updated))
+                await self._exchange_ownerships(await self._store_ownerships(updated))
         return name
 
-    async def _compare(self, known: Ownerships) -> Ownerships:
+    async def _exchange_ownerships(self, known: Ownerships) -> Ownerships:
         """Send the account ownerships `known` to all nodes, merge theirs in, and store and return the result."""
         body = to_json(AccountsBody(owners.render(known)))
         for answer in (await self._nodes.call_all("POST", "/v1/openid/owners", body, within_s=_ANSWER_S)).values():
             if not isinstance(answer, FarmError):
                 with suppress(ValueError):
                     known |= owners.parse(answer.data["text"])
-        return await self._keep(known)
+        return await self._store_ownerships(known)
 
     async def _take(self, body: AccountsBody) -> Mapping[str, Any]:
         """Add another node's list of the accounts' owners to this node's, and return the result."""
@@ -116,9 +116,9 @@ class OpenIdRoutes(Controller):
             received = owners.parse(body.text)
         except ValueError as error:
             raise OWNERS_UNREADABLE.error(file=OWNERS, cause=reason(error)) from error
-        return {"text": owners.render(await self._keep(received))}
+        return {"text": owners.render(await self._store_ownerships(received))}
 
-    async def _keep(self, more: Ownerships) -> Ownerships:
+    async def _store_ownerships(self, more: Ownerships) -> Ownerships:
         """Add `more` to the account ownerships on this node's disk, and return all of them."""
         async with self._saving:
             try:
@@ -132,7 +132,7 @@ class OpenIdRoutes(Controller):
                     await asyncio.to_thread(replace_file, self._file, owners.render(stored | more).encode())
             return stored | more
 
-    def _provider(self) -> OpenIdProvider:
+    def _require_provider(self) -> OpenIdProvider:
         """Read the OpenID provider's configuration. Raises FarmError if none is configured."""
         provider = openid.read_provider(self._folder)
         if provider is None:

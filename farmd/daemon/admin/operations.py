@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.admin.deployments import DeploymentRoutes, begin
+from farmd.daemon.admin.deployments import DeploymentRoutes, start_operation
 from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.routes import ApiRoute, NoBody
 from farmd.findings.catalogue.admin import CANNOT_REMOVE_ITSELF, NO_SUCH_OPERATION
@@ -48,13 +48,13 @@ class OperationRoutes(Controller):
         """Return the output and the steps so far of this node's last removal, checkup or restart."""
         if errand not in (_REMOVAL, _CHECKUP, _RESTART):
             raise NO_SUCH_OPERATION.error(name=errand, removal=_REMOVAL, checkup=_CHECKUP, restart=_RESTART)
-        record = OperationRecord.read(self._output(errand))
+        record = OperationRecord.read(self._output_file(errand))
         return {"text": record.text, "steps": record.steps}
 
     async def _examine(self, body: NoBody) -> Operation:
         """Start `farmctl doctor` on this node in the background."""
         words = ["doctor", "--config", str(self._config.path)]
-        await self._launcher.detach(f"farm-{_CHECKUP}", "farmd.cli", words, self._output(_CHECKUP))
+        await self._launcher.detach(f"farm-{_CHECKUP}", "farmd.cli", words, self._output_file(_CHECKUP))
         return Operation(accepted=True, text=f"{self._config.me.name} is being examined")
 
     async def _remove(self, member: str, *, force: bool = False, alone: bool = False) -> Operation:
@@ -65,7 +65,9 @@ class OperationRoutes(Controller):
             raise CANNOT_REMOVE_ITSELF.error(node=member)
         options = ["--force"] * force + ["--alone"] * alone
         words = ["remove", *options, "--", member]
-        await begin(self._launcher, f"farm-{_REMOVAL}", self._config.api_socket, self._output(_REMOVAL), words)
+        await start_operation(
+            self._launcher, f"farm-{_REMOVAL}", self._config.api_socket, self._output_file(_REMOVAL), words
+        )
         return Operation(accepted=True, text=f"{member} is being removed")
 
     async def _restart(
@@ -78,9 +80,11 @@ class OperationRoutes(Controller):
             raise WITHIN_OUT_OF_RANGE.error(within_s=within_seconds)
         options = [f"--within={within_seconds}"] + ["--force"] * force
         words = ["stopstart" if stopstart else "restart", *options, "--", module]
-        await begin(self._launcher, f"farm-{_RESTART}", self._config.api_socket, self._output(_RESTART), words)
+        await start_operation(
+            self._launcher, f"farm-{_RESTART}", self._config.api_socket, self._output_file(_RESTART), words
+        )
         return Operation(accepted=True, text=f"{module} restarts on one node after the other")
 
-    def _output(self, name: str) -> Path:
+    def _output_file(self, name: str) -> Path:
         """Return the path of the file that holds the output of the operation `name`."""
         return self._config.state_dir / f"{name}.txt"

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from farmd.base.clock import boot_id, utc_text
 from farmd.base.errors import writing
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.admin.deployments import begin
+from farmd.daemon.admin.deployments import start_operation
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.findings.catalogue import patching
@@ -27,7 +27,7 @@ from farmd.model.answers import Operation
 from farmd.model.callers import AccessRole
 from farmd.model.patching import PatchData, PatchJobData, PatchOrder, PatchRecord
 from farmd.operations.patch_record import RECORD, read_record, write_record
-from farmd.operations.record import OperationRecord, cancel_file, is_written, text_in
+from farmd.operations.record import OperationRecord, cancel_file, is_operation_running, text_in
 
 _OPERATION = LastingProcess("farm-patch", "farmd.operations", ())
 _JOB = LastingProcess("farm-patch-job", "farmd.host.recorded_command", ())
@@ -67,20 +67,20 @@ class Patching(Controller):
             if record is None or record.is_done:
                 return StepResult()
             has_rebooted = record.node == self._config.me.name and record.old_boot not in ("", boot_id())
-            if self._may_go_on and has_rebooted and not record.failure and not await self._runs():
-                await self._launch(keeps_cancel=True)  # A Ctrl-C during this node's step still holds.
+            if self._may_go_on and has_rebooted and not record.failure and not await self._is_running():
+                await self._launch_operation(keeps_cancel=True)  # A Ctrl-C during this node's step still holds.
             self._may_go_on = False
-            if await self._runs():
+            if await self._is_running():
                 return StepResult([patching.PATCH_UNDER_WAY(by=record.by, turn=record.node)], again_s=_POLL_S)
             record = await asyncio.to_thread(read_record, self._folder) or record  # It may just have ended.
-        if record.is_done or (left_s := await asyncio.to_thread(self._shown_for_s)) <= 0:
+        if record.is_done or (left_s := await asyncio.to_thread(self._warning_left_s)) <= 0:
             return StepResult()
         if record.node == self._config.me.name and record.old_boot == boot_id() and not record.failure:
             return StepResult()  # The shutdown has ended the operation.
         cause = record.failure or "it was cut off"
         return StepResult([patching.PATCH_STOPPED(by=record.by, turn=record.node, cause=cause)], again_s=left_s)
 
-    def _shown_for_s(self) -> float:
+    def _warning_left_s(self) -> float:
         """Return how many more seconds a stopped patch is shown as a warning; zero or less if no longer."""
         return (self._folder / RECORD).stat().st_mtime + _SHOWN_S - time.time()
 
@@ -93,13 +93,13 @@ class Patching(Controller):
         if (least_s := min(body.within_seconds, body.healthy_within_seconds)) < 0:
             raise WITHIN_OUT_OF_RANGE.error(within_s=least_s)
         async with self._one_at_a_time:
-            if await self._runs():
+            if await self._is_running():
                 raise patching.PATCH_RUNS.error(node=self._config.me.name)
-            await asyncio.to_thread(self._write_new, PatchRecord(body, request.state.caller.account, utc_text()))
-            await self._launch()
+            await asyncio.to_thread(self._store_new_patch, PatchRecord(body, request.state.caller.account, utc_text()))
+            await self._launch_operation()
         return Operation(accepted=True, text="the nodes are patched one after the other")
 
-    def _write_new(self, record: PatchRecord) -> None:
+    def _store_new_patch(self, record: PatchRecord) -> None:
         """Store `record` as the new patch, taking over the list of nodes that the previous patch left drained."""
         if last := read_record(self._folder):  # Such as the same patch with a mistyped command.
             record.drained = last.drained
@@ -111,8 +111,8 @@ class Patching(Controller):
         async with self._one_at_a_time:
             if (record := await asyncio.to_thread(read_record, self._folder)) is None:
                 raise patching.NO_PATCH.error()
-            if not record.is_done and not await self._runs():
-                await self._launch()
+            if not record.is_done and not await self._is_running():
+                await self._launch_operation()
         return Operation(accepted=True, text="the patch goes on")
 
     async def _cancel(self, body: NoBody) -> Operation:
@@ -124,14 +124,14 @@ class Patching(Controller):
     async def _forget(self, body: NoBody) -> Operation:
         """Delete the record of a stopped patch, because a patch begun on another node has replaced it."""
         async with self._one_at_a_time:
-            if await self._runs():
+            if await self._is_running():
                 raise patching.PATCH_RUNS.error(node=self._config.me.name)
             with writing(self._folder, "See `df`"):
                 await asyncio.to_thread((self._folder / RECORD).unlink, missing_ok=True)
         self.wake()
         return Operation(accepted=True, text="the patch is forgotten")
 
-    async def _launch(self, *, keeps_cancel: bool = False) -> None:
+    async def _launch_operation(self, *, keeps_cancel: bool = False) -> None:
         """Start the process that patches one node after the other, with a new output file.
 
         An earlier request to cancel is dropped, unless `keeps_cancel`.
@@ -147,16 +147,18 @@ class Patching(Controller):
             return output
 
         output = await asyncio.to_thread(new_output)
-        await begin(self._launcher, _OPERATION.unit, self._config.api_socket, output, ["patch", str(self._folder)])
+        await start_operation(
+            self._launcher, _OPERATION.unit, self._config.api_socket, output, ["patch", str(self._folder)]
+        )
         self.wake()
 
     def _outputs(self) -> list[Path]:
         """Return the output files of the patch operation's runs, oldest first."""
         return sorted(self._folder.glob("*.txt"))
 
-    async def _runs(self) -> bool:
+    async def _is_running(self) -> bool:
         """Return whether the patch operation's process is running on this node."""
-        is_locked = await asyncio.to_thread(lambda: any(map(is_written, self._outputs()[-1:])))
+        is_locked = await asyncio.to_thread(lambda: any(map(is_operation_running, self._outputs()[-1:])))
         return is_locked or await self._launcher.runs(_OPERATION)
 
     async def _show(self, request: Request) -> PatchData:
@@ -167,7 +169,7 @@ class Patching(Controller):
         query = Query(request, {"run", "after"})
         async with self._one_at_a_time:
             record = await asyncio.to_thread(read_record, self._folder)
-            is_running = record is not None and (await self._runs() or (self._may_go_on and not record.is_done))
+            is_running = record is not None and (await self._is_running() or (self._may_go_on and not record.is_done))
             outputs = await asyncio.to_thread(self._outputs)
         run, steps = "", []
         for output in outputs[-1:]:
@@ -187,7 +189,7 @@ class Patching(Controller):
 
     # -- this node's command ----------------------------------------------------------------------------------------
 
-    def _script(self, job: str) -> Path:
+    def _script_path(self, job: str) -> Path:
         """Return the path of the shell script of the patch job `job`. Raises FarmError if the id is malformed."""
         if not re.fullmatch(r"[0-9a-f]{1,32}", job):
             raise patching.NO_SUCH_PATCH_JOB.error(job=repr(job), me=self._config.me.name)
@@ -195,7 +197,7 @@ class Patching(Controller):
 
     async def _start_job(self, job: str, *, command: str = "", reboot: bool = False) -> Operation:
         """Run `command` as root, or reboot. A repeated request does nothing."""
-        script = self._script(job)
+        script = self._script_path(job)
         if reboot and not isinstance(self._launcher, SystemdUnits):  # In a lab it would hit the whole machine.
             raise patching.CANNOT_REBOOT.error(node=self._config.me.name)
         async with self._one_at_a_time:
@@ -223,7 +225,7 @@ class Patching(Controller):
 
     async def _show_job(self, request: Request, job: str) -> PatchJobData:
         """Return the state of a patch command, and the complete lines of its output from `offset` on."""
-        script, offset = self._script(job), Query(request, {"offset"}).number("offset", int, 0, low=0)
+        script, offset = self._script_path(job), Query(request, {"offset"}).number("offset", int, 0, low=0)
         async with self._one_at_a_time:
             if not await asyncio.to_thread(script.exists):
                 raise patching.NO_SUCH_PATCH_JOB.error(job=job, me=self._config.me.name)

@@ -17,7 +17,7 @@ from farmd.base.errors import FarmError, Refused
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
-from farmd.daemon.runtime.events import given
+from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.model.agent_status import AgentStatus
@@ -95,20 +95,20 @@ class MirrorRenewal(Controller):
             if agent.get("in_sync"):
                 self._restarted.discard(name)
             if agent.get("outdated"):
-                steps[name] = await self._renew(name, agent)
+                steps[name] = await self._replace_agent(name, agent)
             elif agent["role"] == "silent" or name in self._restarted:
                 steps[name] = RenewalStep.WAIT
         busy = [{"mirror": name} for name, step in steps.items() if step is not RenewalStep.LEAVE]
         findings = [MIRROR_OUTDATED(mirror=name) for name, step in steps.items() if step is RenewalStep.LEAVE]
         return StepResult(findings, busy, None if busy else _IDLE_S if findings else UNTIL_WOKEN)
 
-    async def _renew(self, name: str, agent: AgentStatus) -> RenewalStep:
+    async def _replace_agent(self, name: str, agent: AgentStatus) -> RenewalStep:
         """Restart the outdated agent of the mirror `name`, or switch its module over, if that is possible now.
 
         Returns the step that was chosen.
         """
         if agent["role"] == "primary":
-            return await self._move(name)
+            return await self._switch_over_if_ready(name)
         step = standby_step(agent, is_upgrading=(await self._get(self._me, "/v1/upgrade"))["runs"])
         if step is RenewalStep.RESTART:
             self._emit("mirror.renewed", f"{name} is restarted, to run the upgraded farmd", {"mirror": name})
@@ -116,7 +116,7 @@ class MirrorRenewal(Controller):
             await self._mirrors.restart(name)
         return step
 
-    async def _move(self, name: str) -> RenewalStep:
+    async def _switch_over_if_ready(self, name: str) -> RenewalStep:
         """Switch the module `name` over to its standby, at most once, if both nodes have just been upgraded.
 
         Returns the step that was chosen.
@@ -137,7 +137,7 @@ class MirrorRenewal(Controller):
         if step is RenewalStep.SWITCH_OVER:
             self._moved[name] = RenewalStep.LEAVE
             try:
-                with given("the upgrade"):  # A command without a cause is planned, and notifies nobody.
+                with command_context("the upgrade"):  # A command without a cause is planned, and notifies nobody.
                     await self._modules.command(name, "swap", "")
                 self._moved[name] = RenewalStep.WAIT
             except Refused as error:

@@ -75,8 +75,8 @@ class Scheduler(Controller):
         """Run each scheduled command that is due. It is removed from the list first, so it never runs twice."""
         now_s = time.time()
         for command in [scheduled for scheduled in self._commands if scheduled.at_s <= now_s]:
-            if await self._keep(done=command):
-                await self._give(command, now_s)
+            if await self._update_schedule(done=command):
+                await self._run_command(command, now_s)
         left_s = min((scheduled.at_s - time.time() for scheduled in self._commands), default=_POLL_S)
         return StepResult(again_s=min(max(left_s, 0.0), _POLL_S))
 
@@ -90,7 +90,7 @@ class Scheduler(Controller):
             ]
         )
 
-    async def _give(self, command: ScheduledCommand, now_s: float) -> None:
+    async def _run_command(self, command: ScheduledCommand, now_s: float) -> None:
         """Send the API requests of `command` as the user who planned it, unless it is overdue by more than `_LATE_S`.
 
         A missed or failed command is logged as an event.
@@ -122,22 +122,24 @@ class Scheduler(Controller):
             raise NOT_A_TIME.error(at=repr(at[:20]))
         if len(self._commands) >= _MOST:
             raise TOO_MANY_PLANNED.error(most=_MOST)
-        if not all(map(_is_call, calls)):
+        if not all(map(_is_valid_call, calls)):
             raise NOT_A_CALL.error()
         caller, now = request.state.caller, datetime.now().astimezone()
         at_s = round(now.timestamp() + seconds_until(at, now))
         command = ScheduledCommand(secrets.token_hex(8), at_s, what, caller.name, str(caller.role), calls)
-        await self._keep(new=command)
+        await self._update_schedule(new=command)
         return Operation(accepted=True, text=f"planned for {at}: {what}")
 
     async def _forget(self, command: str) -> Operation:
         """Cancel a scheduled command."""
         planned = {scheduled.id: scheduled for scheduled in self._commands}.get(command)
-        if planned is None or not await self._keep(done=planned):
+        if planned is None or not await self._update_schedule(done=planned):
             raise NOT_PLANNED.error()
         return Operation(accepted=True, text=f"not planned any more: {planned.what}")
 
-    async def _keep(self, *, new: ScheduledCommand | None = None, done: ScheduledCommand | None = None) -> bool:
+    async def _update_schedule(
+        self, *, new: ScheduledCommand | None = None, done: ScheduledCommand | None = None
+    ) -> bool:
         """Add `new` to the schedule and remove `done`, on the disk first. Return whether `done` was still scheduled."""
         async with self._writing:  # Else the later of two writes would bring back what the earlier one removed.
             was_planned = done in self._commands
@@ -148,7 +150,7 @@ class Scheduler(Controller):
         return was_planned
 
 
-def _is_call(call: Any) -> bool:
+def _is_valid_call(call: Any) -> bool:
     """Return whether `call` is a well-formed API request with a method, path and body.
 
     This matters: on the local socket, a request without credentials counts as root's.

@@ -94,16 +94,16 @@ class Stories(Controller):
 
     async def run(self) -> None:
         """Resume the unfinished stories, follow the events until cancelled, and then save the unfinished stories."""
-        self._take_up()
+        self._load_drafts()
         try:
             for draft in self._book.drafts:  # A rule that was deleted meanwhile has no service that could come back.
                 if draft.awaits.startswith("service.") and not (await self._compose(draft, ask=False))["needs_help"]:
                     draft.awaits = ""
             await super().run()
         finally:
-            self._put_down()
+            self._save_drafts()
 
-    def _take_up(self) -> None:
+    def _load_drafts(self) -> None:
         """Load the stories that the previous farmd left unfinished. They may be about the shutdown that ended it."""
         with suppress(OSError, LookupError, TypeError, ValueError):
             saved = json.loads(self._unfinished.read_text())
@@ -111,7 +111,7 @@ class Stories(Controller):
             self._book.take_up(map(Draft.restored, saved["drafts"]))
             self._after = int(saved["after"])
 
-    def _put_down(self) -> None:
+    def _save_drafts(self) -> None:
         """Save the unfinished stories and the position in the event log, for the next farmd."""
         if drafts := [asdict(draft) for draft in self._book.drafts]:
             with suppress(OSError):
@@ -131,11 +131,11 @@ class Stories(Controller):
             self._after = event["id"]
             self._book.hear(event["id"], moment)
             if moment.kind == EventType.MEMBER_JOINED:
-                await self._hear_late(moment.member)
+                await self._revise_stories(moment.member)
             elif moment.kind == MirrorEventType.SECONDARY:
-                await self._hear_late(mirror=moment.mirror)
+                await self._revise_stories(mirror=moment.mirror)
         for draft in self._book.due(_now_ms()):
-            await self._write(draft)
+            await self._publish_story(draft)
         return StepResult(again_s=_POLL_S if self._book.drafts else UNTIL_WOKEN)
 
     async def show(self) -> ControllerStatus:
@@ -145,11 +145,11 @@ class Stories(Controller):
         """
         findings = [NOTIFICATION_FAILED(cause=self._unsent)] if self._unsent else []
         unplanned = islice((story for story in self._newest_first() if not story["ordered"]), _SHOWN)
-        return ControllerStatus([_brief(story) for story in unplanned][::-1], findings=findings)
+        return ControllerStatus([_without_timeline(story) for story in unplanned][::-1], findings=findings)
 
     # -- writing ----------------------------------------------------------------------------------------------------
 
-    async def tell(self, change: VerdictChange, health: ClusterDiagnosis) -> None:
+    async def announce_verdict(self, change: VerdictChange, health: ClusterDiagnosis) -> None:
         """Log a change of the cluster's verdict, and store and send it as a story unless other stories cover it."""
         codes = list(dict.fromkeys(cause.code for cause in change.causes))
         data = {"healthy": health.is_healthy, "codes": codes}
@@ -177,18 +177,18 @@ class Stories(Controller):
             ],
             silent=[],
             down=health.named(ServiceState.DOWN),
-            verdict=_in_words(health),
+            verdict=_describe_verdict(health),
             codes=codes,
             departed="",
             was_rebooted=False,
         )
         story = with_sentences(story, change.sentences)
         self._daemon.emit(EventType.VERDICT_CHANGED, story["text"], data | {"story": story["id"]})
-        await asyncio.to_thread(self._keep, story)
+        await asyncio.to_thread(self._save_story, story)
         self._unsent_change, self._send_again_ms = story, 0
-        await self.send_again()
+        await self.send_pending_verdict()
 
-    async def send_again(self) -> None:
+    async def send_pending_verdict(self) -> None:
         """Send the story of the last verdict change if no recipient has accepted it yet. Retries back off."""
         if (story := self._unsent_change) is None or _now_ms() < self._send_again_ms:
             return
@@ -196,33 +196,37 @@ class Stories(Controller):
             self._unsent_change = None
         self._send_again_ms = _now_ms() + max(_RETRY_MS, _now_ms() - utc_ms(story["at"]))
 
-    async def _write(self, draft: Draft) -> None:
+    async def _publish_story(self, draft: Draft) -> None:
         """Compose the story of `draft` from all nodes and save it, then notify people of what is new in it.
 
         Nobody is notified of a story that a command began.
         """
         story = await self._compose(draft)
-        await asyncio.to_thread(self._keep, story)
+        await asyncio.to_thread(self._save_story, story)
         update = None if story["ordered"] else news(draft, story)
-        if update is None or (story["about"] == self._config.me.name and story not in await self._all([story])):
+        if update is None or (
+            story["about"] == self._config.me.name and story not in await self._with_peer_stories([story])
+        ):
             return
         self._daemon.emit("story.told", update["text"], {"story": story["id"]})
         if await self._send(update):
             draft.known = tuple(story["sentences"])
 
-    async def _all(self, own: list[StoryData]) -> list[StoryData]:
+    async def _with_peer_stories(self, own: list[StoryData]) -> list[StoryData]:
         """Return this node's stories `own` together with those of the other nodes, without duplicate accounts."""
         answers = await self._ask_others("/v1/stories?here=1")
-        return without_last_words([*own, *(story for answer in answers.values() for story in answer["stories"])])
+        return without_duplicate_accounts(
+            [*own, *(story for answer in answers.values() for story in answer["stories"])]
+        )
 
-    async def _gather(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
+    async def _gather_moments(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
         """Collect what the nodes did during the story `draft`. Without `ask`, no other node is asked.
 
         Returns the moments in order of time, and the names of the nodes that answered.
         """
         since_ms, until_ms = draft.began_ms - BEFORE_MS, _now_ms()
         me = self._config.me.name
-        moments = moments_of(me, self._during(since_ms, until_ms), self._names)
+        moments = moments_of(me, self._events_between(since_ms, until_ms), self._names)
         answers = await self._ask_others(f"/v1/testimony?since={since_ms}&until={until_ms}") if ask else {}
         starts = {me: up_since_ms()}
         for node, testimony in answers.items():
@@ -254,16 +258,16 @@ class Stories(Controller):
         moments.sort(key=lambda moment: moment.at_ms)
         return moments, {me, *answers}
 
-    async def _verdict(self, *, ask: bool = True) -> ClusterDiagnosis | None:
+    async def _current_diagnosis(self, *, ask: bool = True) -> ClusterDiagnosis | None:
         """Return the cluster's verdict; None if this node has no status. Without `ask` no other node is asked."""
         if isinstance(own := await _status_of(self._nodes, self._config.me.name), str):
             return None
         return await diagnose_cluster(self._nodes, own) if ask else diagnose(own)
 
-    async def _updated(self, stories: list[StoryData]) -> list[StoryData]:
+    async def _with_present_verdict(self, stories: list[StoryData]) -> list[StoryData]:
         """Return `stories` updated with the present verdict: a service may have recovered after its story was over."""
         is_open = any(story["is_over"] and story["needs_help"] for story in stories)
-        health = await self._verdict() if is_open else None
+        health = await self._current_diagnosis() if is_open else None
         return [health.updated(story) if health and story["is_over"] else story for story in stories]
 
     async def _compose(self, draft: Draft, *, ask: bool = True, earlier: StoryData | None = None) -> StoryData:
@@ -273,11 +277,11 @@ class Stories(Controller):
         """
         down, verdict_text = (earlier.get("down", []), earlier.get("verdict", "")) if earlier else ([], "")
         faults = earlier.get("faults", []) if earlier else []
-        if health := None if earlier else await self._verdict(ask=ask):
+        if health := None if earlier else await self._current_diagnosis(ask=ask):
             down = health.named(ServiceState.DOWN)
-            verdict_text = _in_words(health)
+            verdict_text = _describe_verdict(health)
             faults = [f"{cause.text}. {cause.remedy}" for cause in open_faults(health)]
-        moments, answering = await self._gather(draft, ask=ask)
+        moments, answering = await self._gather_moments(draft, ask=ask)
         if (fallen := silence(draft, moments)) is not None:
             moments = sorted((*moments, fallen), key=lambda moment: moment.at_ms)
         narrative = compose(draft, moments, down)
@@ -311,11 +315,11 @@ class Stories(Controller):
         story = with_sentences(story, narrative.lasting, narrative.present)
         return health.updated(story) if health and draft.is_over else story
 
-    async def _hear_late(self, node: str = "", mirror: str = "") -> None:
+    async def _revise_stories(self, node: str = "", mirror: str = "") -> None:
         """Rewrite the stored stories that lack the news that `node` is back, or that `mirror` is in sync again."""
-        member_events = (event for event in self._during(0, _now_ms()) if event["type"].startswith("member."))
+        member_events = (event for event in self._events_between(0, _now_ms()) if event["type"].startswith("member."))
         moves = moments_of(self._config.me.name, member_events, self._names)
-        for story in self._kept():
+        for story in self._stored_stories():
             began_ms = utc_ms(story["at"])
             is_new = _now_ms() - began_ms < LONGEST_MS
             is_repaired = story["about"] == mirror and story["needs_help"] and story["is_over"]
@@ -324,14 +328,14 @@ class Stories(Controller):
                     continue  # A server knows only its last start, and that may belong to a later story.
                 module = "" if _is_about_nodes(story) else story["about"]
                 last_ms = began_ms + max((row["at_ms"] for row in story["rows"]), default=0)
-                number = _number(story["id"])
+                number = _first_event_id(story["id"])
                 first = (event for event in self._daemon.events.since(number - 1, 1) if event["id"] == number)
                 began = next(iter(moments_of(self._config.me.name, first, self._names)), None)
                 if began is None or began.module != module:
                     continue  # The first event is gone, or its rule is a module's now. Keep the story as it is.
                 nodes, kind = tuple(story["nodes"]), began.kind
                 draft = Draft(story["id"], module, nodes, began_ms, last_ms, story["ordered"], kind, is_over=True)
-                await asyncio.to_thread(self._keep, await self._compose(draft, earlier=story))
+                await asyncio.to_thread(self._save_story, await self._compose(draft, earlier=story))
 
     async def _send(self, story: StoryData) -> bool:
         """Send `story` by mail and to the webhooks. Return False only if every delivery failed."""
@@ -352,7 +356,7 @@ class Stories(Controller):
 
     # -- keeping ----------------------------------------------------------------------------------------------------
 
-    def _keep(self, story: StoryData) -> None:
+    def _save_story(self, story: StoryData) -> None:
         """Write `story` and any earlier unwritten stories to the disk, and delete all but the newest `_KEPT`.
 
         If the disk refuses, the story stays in memory.
@@ -363,14 +367,14 @@ class Stories(Controller):
             for ident, unwritten in list(self._unwritten.items()):
                 replace_file(self._folder / f"{ident}.json", json.dumps(unwritten).encode())
                 self._unwritten.pop(ident, None)
-            for old in self._files()[:-_KEPT]:
+            for old in self._story_files()[:-_KEPT]:
                 old.unlink(missing_ok=True)
 
-    def _files(self) -> list[Path]:
+    def _story_files(self) -> list[Path]:
         """Return the files of the stored stories, oldest first."""
-        return sorted(self._folder.glob("*.json"), key=lambda path: _number(path.stem))
+        return sorted(self._folder.glob("*.json"), key=lambda path: _first_event_id(path.stem))
 
-    def _kept(self) -> list[StoryData]:
+    def _stored_stories(self) -> list[StoryData]:
         """Return this node's stored stories, oldest first."""
         return [*self._newest_first()][::-1]
 
@@ -380,7 +384,9 @@ class Stories(Controller):
         Files are read lazily: all of them are megabytes, too much for each `status`.
         """
         started_ms, unwritten = up_since_ms(), dict(self._unwritten)
-        for ident in sorted({*(path.stem for path in self._files()), *unwritten}, key=_number, reverse=True):
+        for ident in sorted(
+            {*(path.stem for path in self._story_files()), *unwritten}, key=_first_event_id, reverse=True
+        ):
             if ident in unwritten:
                 yield unwritten[ident]
                 continue
@@ -396,10 +402,10 @@ class Stories(Controller):
         """Return the stories of all nodes, without their timelines. With `?here=1`, only this node's stories."""
         query = Query(request, {"here"})
         ongoing = {draft.ident: await self._compose(draft, ask=False) for draft in self._book.drafts}
-        stories = [*(story for story in self._kept() if story["id"] not in ongoing), *ongoing.values()]
+        stories = [*(story for story in self._stored_stories() if story["id"] not in ongoing), *ongoing.values()]
         if not query.number("here", int, 0):
-            stories = await self._updated(await self._all(stories))
-        return StoryList(stories=[_brief(story) for story in sorted(stories, key=lambda story: story["at"])])
+            stories = await self._with_present_verdict(await self._with_peer_stories(stories))
+        return StoryList(stories=[_without_timeline(story) for story in sorted(stories, key=lambda story: story["at"])])
 
     async def _show(self, story: str) -> StoryData:
         """Return one story with its timeline, asking the node that wrote it if this node does not have it."""
@@ -408,7 +414,7 @@ class Stories(Controller):
                 return await self._compose(draft)
         for stored in self._newest_first():
             if stored["id"] == story:
-                return (await self._updated([stored]))[0]
+                return (await self._with_present_verdict([stored]))[0]
         author = story.rpartition("-")[0]
         if author in self._nodes.others:
             return cast(StoryData, (await self._nodes.call(author, "GET", f"/v1/stories/{quote(story)}")).data)
@@ -418,7 +424,9 @@ class Stories(Controller):
         """Return this node's clock, boot time and events between `since` and `until`, for another node's story."""
         query = Query(request, {"since", "until"})
         now_ms = _now_ms()
-        events = self._during(query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms))
+        events = self._events_between(
+            query.number("since", int, now_ms - BEFORE_MS), query.number("until", int, now_ms)
+        )
         return TestimonyData(now_ms=now_ms, up_since_ms=up_since_ms(), events=events[-_MOST_EVENTS:])
 
     async def _test(self, body: NoBody) -> Operation:
@@ -434,7 +442,7 @@ class Stories(Controller):
             raise NOTIFICATION_TEST_FAILED.error(cause=self._unsent)
         return Operation(accepted=True, text="the test message was sent; see whether it arrives")
 
-    def _during(self, since_ms: int, until_ms: int) -> list[EventData]:
+    def _events_between(self, since_ms: int, until_ms: int) -> list[EventData]:
         """Return this node's events between two Unix times in milliseconds, except modules' standby events."""
         since, until = (utc_text(utc_of_ms(at_ms)) for at_ms in (since_ms, until_ms))
         # Stories take each node that has events of a module for a node that ran it.
@@ -456,7 +464,7 @@ async def _status_of(nodes: ClusterNodes, node: str) -> FarmStatus | str:
         return error.cause
 
 
-def _in_words(health: ClusterDiagnosis) -> str:
+def _describe_verdict(health: ClusterDiagnosis) -> str:
     """Describe the cluster's verdict in words, including its warnings.
 
     Warnings send no notification of their own, so every notification lists them.
@@ -471,7 +479,7 @@ def _now_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-def _number(ident: str) -> int:
+def _first_event_id(ident: str) -> int:
     """Return the id of the event that began the story `ident`, which has the form "NODE-ID"."""
     return int(ident.rpartition("-")[2])
 
@@ -487,12 +495,12 @@ def _is_about_nodes(story: StoryData) -> bool:
     return story["about"] == ", ".join(story["nodes"])
 
 
-def _brief(story: StoryData) -> StoryData:
+def _without_timeline(story: StoryData) -> StoryData:
     """Return a copy of `story` without its timeline."""
     return {**story, "rows": []}
 
 
-def without_last_words(stories: Sequence[StoryData]) -> list[StoryData]:
+def without_duplicate_accounts(stories: Sequence[StoryData]) -> list[StoryData]:
     """Return `stories` without a lost node's account of its own end, if another node tells of that end too.
 
     The other node saw more.

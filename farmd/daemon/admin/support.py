@@ -107,10 +107,12 @@ class SupportRoutes(Controller):
         """
         end_s = time.monotonic() + _SERVER_S - _SPARE_S
         async with self._one_at_a_time:
-            return {name: await _answer(argv, end_s - time.monotonic()) for name, argv in self._commands.items()}
+            return {
+                name: await _command_output(argv, end_s - time.monotonic()) for name, argv in self._commands.items()
+            }
 
 
-async def _answer(argv: list[str], left_s: float) -> str:
+async def _command_output(argv: list[str], left_s: float) -> str:
     """Run `argv` for at most `left_s` seconds, and return its redacted output, or a line that says why it failed."""
     if left_s <= 0:
         return f"{argv[0]} was not run: this node was too slow\n"

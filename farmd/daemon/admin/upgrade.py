@@ -19,7 +19,7 @@ from farmd import __version__
 from farmd.base.clock import utc_of_s
 from farmd.base.errors import writing
 from farmd.base.places import DEFAULT_SOCKET
-from farmd.daemon.admin.deployments import begin
+from farmd.daemon.admin.deployments import start_operation
 from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import (
@@ -99,7 +99,7 @@ class PackageUpgrade(Controller):
 
         `files` tells packages apart that were built under one version. `kind` and `architecture` say which one fits.
         """
-        version, files = await _installed()
+        version, files = await _installed_version()
         record = OperationRecord.read(self._folder / _PROGRESS)
         return {
             "version": version,
@@ -151,31 +151,33 @@ class PackageUpgrade(Controller):
         """
         if systemd.present() and (await systemd.show(UNIT_OF_ALL if everywhere else UNIT)).runs:
             raise UPGRADE_RUNNING.error()
-        await asyncio.to_thread(self._check)
-        words = await asyncio.to_thread(self._prepare_all if everywhere else self._prepare, sha256)
+        await asyncio.to_thread(self._check_package_fits)
+        words = await asyncio.to_thread(
+            self._prepare_cluster_upgrade if everywhere else self._prepare_node_upgrade, sha256
+        )
         if everywhere:
-            await begin(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
+            await start_operation(self._launcher, UNIT_OF_ALL, DEFAULT_SOCKET, self._folder / _PROGRESS, words)
         else:
             await _run(*systemd.detached(words, "farmd: another version is installed", UNIT))
         where = " on all nodes" if everywhere else ""
         self._emit("upgrade.begun", f"another version of farmd is being installed{where} (SHA-256 {sha256[:12]}...)")
-        return {"version": (await _installed())[0], "state": "starting"}
+        return {"version": (await _installed_version())[0], "state": "starting"}
 
-    def _prepare_all(self, sha256: str) -> list[str]:
+    def _prepare_cluster_upgrade(self, sha256: str) -> list[str]:
         """Set the uploaded package aside for an upgrade of all nodes, and return that operation's arguments."""
-        self._whole(sha256).rename(self._folder / _ALL)
+        self._verified_package(sha256).rename(self._folder / _ALL)
         return ["upgrade", str(self._folder / _ALL)]
 
-    def _prepare(self, sha256: str) -> list[str]:
+    def _prepare_node_upgrade(self, sha256: str) -> list[str]:
         """Put the uploaded package and the upgrade script in place, and return the command that upgrades this node."""
         kind = layout.installed_kind()
-        self._whole(sha256).rename(self._folder / f"new.{kind}")
+        self._verified_package(sha256).rename(self._folder / f"new.{kind}")
         script = self._folder / _SCRIPT.name
         shutil.copy(_SCRIPT, script)
         (self._folder / "state").write_text("starting\n")
         return ["/bin/sh", str(script), str(self._folder), str(kind)]
 
-    def _whole(self, sha256: str) -> Path:
+    def _verified_package(self, sha256: str) -> Path:
         """Return the path of the uploaded package. Raises Refused unless its checksum is `sha256`.
 
         The caller must move the file away at once, because another upload may begin.
@@ -185,7 +187,7 @@ class PackageUpgrade(Controller):
             raise PACKAGE_DAMAGED.error()
         return file
 
-    def _check(self) -> None:
+    def _check_package_fits(self) -> None:
         """Raise Refused unless the uploaded package fits this node's kind of installation and its architecture."""
         file, kind, architecture = self._folder / _COMING, layout.installed_kind(), platform.machine()
         uploaded = package.read(file.read_bytes() if file.exists() else b"", "the file")
@@ -201,7 +203,7 @@ class PackageUpgrade(Controller):
             )
 
 
-async def _installed() -> tuple[str, str]:
+async def _installed_version() -> tuple[str, str]:
     """Return the installed version of farmd, and the checksum (`Package.files`) of its package.
 
     The checksum is "" unless a .deb or .rpm is completely installed.

@@ -85,7 +85,7 @@ class Users(Controller):
         if others := self._nodes.others:
             with suppress(FarmError, OSError):
                 answer = await self._nodes.call(random.choice(others), "GET", "/v1/accounts")
-                await self._keep(accounts.parse(answer.data["text"]))
+                await self._merge_accounts(accounts.parse(answer.data["text"]))
         return StepResult(again_s=_COMPARE_S * random.uniform(0.5, 1.5))
 
     async def _log_in(
@@ -94,7 +94,7 @@ class Users(Controller):
         """Begin a session with a name and its password, or continue one with a ticket."""
         address = request.headers.get("farmd-client", "")
         if ticket is not None:
-            admitted, renewed = self._guard.admitted(ticket, address)
+            admitted, renewed = self._guard.redeem_ticket(ticket, address)
             return {"name": admitted.name, "role": admitted.role, "session": renewed}
         self._tries.check(address, time.monotonic())
         # One login at a time: hashing a password is costly, and guessers must not try in parallel.
@@ -104,7 +104,7 @@ class Users(Controller):
                 raise VALUE_MISSING.error(name="name" if name is None else "password", expected="text")
             session = await asyncio.to_thread(self._guard.log_in, name, password)
             if session is None:
-                self._tries.wrong(address, time.monotonic())
+                self._tries.count_wrong_password(address, time.monotonic())
                 self._failed_logins.add(name if name in self._guard.accounts else "", address[:_LONGEST_ADDRESS])
                 self._emit_failed_logins()
         if session is None:
@@ -153,17 +153,19 @@ class Users(Controller):
             raise NOT_A_ROLE.error(word=repr(role), known=tuple(AccessRole)[1:])
         new_token, secret = "", None
         if password is not None:
-            secret = await asyncio.to_thread(secrets.of_password, password)
+            secret = await asyncio.to_thread(secrets.hash_password, password)
         elif token:
             new_token, secret = secrets.new_token()
-        await self._spread(accounts.changed(self._guard.accounts, user, AccessRole(role) if role else None, secret))
+        await self._save_and_broadcast(
+            accounts.with_account(self._guard.accounts, user, AccessRole(role) if role else None, secret)
+        )
         account = self._guard.accounts[user]
         self._emit("user.changed", f"{user} may use the cluster, with the role {account.role}", {"user": user})
         return {"name": user, "role": account.role, "token": token_text(user, new_token) if new_token else ""}
 
     async def _remove(self, user: str) -> Operation:
         """Remove an account from all nodes, which ends its sessions."""
-        await self._spread(accounts.removed(self._guard.accounts, user))
+        await self._save_and_broadcast(accounts.without_account(self._guard.accounts, user))
         self._emit("user.removed", f"{user} may not use the cluster any more", {"user": user})
         return Operation(accepted=True, text=f"{user} may not log in any more; open sessions have ended")
 
@@ -174,15 +176,15 @@ class Users(Controller):
     async def _take(self, body: AccountsBody) -> Operation:
         """Merge the list of accounts that another node sends after a change."""
         received = accounts.parse(body.text)
-        await self._keep(received)
+        await self._merge_accounts(received)
         return Operation(accepted=True, text="the list of users is up to date")
 
-    async def _spread(self, new: Accounts) -> None:
+    async def _save_and_broadcast(self, new: Accounts) -> None:
         """Save the accounts `new` and send them to the other nodes. A node that is down fetches them later."""
-        await self._keep(new)
+        await self._merge_accounts(new)
         await self._nodes.call_all("POST", "/v1/accounts", to_json(AccountsBody(accounts.render(new))))
 
-    async def _keep(self, other: Accounts) -> None:
+    async def _merge_accounts(self, other: Accounts) -> None:
         """Merge the accounts `other` into this node's list. The result takes effect only once it is on the disk."""
         async with self._saving:
             if (merged := accounts.merged(self._guard.accounts, other)) != self._guard.accounts:

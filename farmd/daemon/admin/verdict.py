@@ -98,12 +98,12 @@ class VerdictKeeper(Controller):
         """Return the record of the faults that people were notified of. A new reporter reads it from the statuses."""
         return ControllerStatus([to_json(self._told)])
 
-    def completed(self, status: FarmStatus) -> FarmStatus:
+    def add_cluster_verdict(self, status: FarmStatus) -> FarmStatus:
         """Return this node's `status`, with service states and health worsened where the cluster's verdict is worse.
 
         A problem that the node sees itself counts at once.
         """
-        if (cluster := self._kept()) is None:
+        if (cluster := self._cached_verdict()) is None:
             return status
         services = {service["name"]: service for service in status["verdicts"]}
         for service in cluster["verdicts"]:
@@ -118,7 +118,7 @@ class VerdictKeeper(Controller):
     async def step(self) -> StepResult:
         """Have the reporter judge the cluster if this node's status has changed, a peer asks, or a round is due."""
         status = await self._own_status()
-        fingerprint = _signs(status)
+        fingerprint = _verdict_fingerprint(status)
         is_due = self._is_asked or time.monotonic() >= self._next_round_s
         if is_due or fingerprint != self._own_signs or (_clients_fail(status) and self._is_healthy()):
             self._is_asked, self._own_signs = False, None  # It stays due if the reporter does not answer.
@@ -126,7 +126,7 @@ class VerdictKeeper(Controller):
                 self._watch = VerdictWatch()
                 self._next_round_s = time.monotonic() + _VALID_S
             else:
-                await self._report(await diagnose_cluster(self._nodes, status))
+                await self._publish_verdict(await diagnose_cluster(self._nodes, status))
             self._own_signs = fingerprint
         return StepResult(again_s=None if self._watch.is_settled else to_next(1.0))
 
@@ -145,41 +145,41 @@ class VerdictKeeper(Controller):
                     return True
         return False
 
-    async def _report(self, diagnosis: ClusterDiagnosis) -> None:
+    async def _publish_verdict(self, diagnosis: ClusterDiagnosis) -> None:
         """Send the verdict of `diagnosis` to the other nodes, and notify people of what has changed."""
         for status in diagnosis.statuses.values():
             for told in status.get("verdict", ()):
-                self._remember(from_json(ToldFaults, told, is_strict=True))
-        verdict = _as_data(diagnosis, self._me)
-        self._keep(verdict)
+                self._store_told_faults(from_json(ToldFaults, told, is_strict=True))
+        verdict = _verdict_data(diagnosis, self._me)
+        self._cache_verdict(verdict)
         if change := self._watch.observe(diagnosis, self._told, time.time()):
             # Sent before it is recorded: if this node dies in between, people get it twice rather than never.
-            await self._stories.tell(change, diagnosis)
-            self._remember(change.told)
+            await self._stories.announce_verdict(change, diagnosis)
+            self._store_told_faults(change.told)
         else:
-            await self._stories.send_again()
+            await self._stories.send_pending_verdict()
         body = {"verdict": verdict, "told": to_json(self._told)}
         others = [node for node, status in diagnosis.statuses.items() if node != self._me and "verdict" in status]
-        await asyncio.gather(*(self._hand_out(node, body) for node in others))
+        await asyncio.gather(*(self._send_verdict(node, body) for node in others))
         pause_s = _HEALTHY_S if diagnosis.is_healthy else _UNHEALTHY_S
         self._next_round_s = time.monotonic() + (pause_s if self._watch.is_settled else 0)
 
-    async def _hand_out(self, node: str, body: Mapping[str, Any]) -> None:
+    async def _send_verdict(self, node: str, body: Mapping[str, Any]) -> None:
         """Send the verdict in `body` to `node`, ignoring a failure."""
         with suppress(FarmError):  # The next round tries again.
             await self._nodes.call(node, "POST", "/v1/verdict/report", body, within_s=_ANSWER_S)
 
-    def _remember(self, told: ToldFaults) -> None:
+    def _store_told_faults(self, told: ToldFaults) -> None:
         """Store `told`, the record of the faults that people were notified of, if it is newer than this node's."""
         if told.rank > self._told.rank:
             self._told = told
             self._file.try_write(told)
 
-    def _keep(self, verdict: ClusterVerdict) -> None:
+    def _cache_verdict(self, verdict: ClusterVerdict) -> None:
         """Cache the cluster's `verdict` for `_VALID_S` seconds."""
         self._verdict, self._valid_until_s = verdict, time.monotonic() + _VALID_S
 
-    def _kept(self) -> ClusterVerdict | None:
+    def _cached_verdict(self) -> ClusterVerdict | None:
         """Return the cached verdict of the cluster, or None if there is none or it has expired."""
         return self._verdict if time.monotonic() < self._valid_until_s else None
 
@@ -189,16 +189,16 @@ class VerdictKeeper(Controller):
 
     async def _show(self) -> ClusterVerdict:
         """Return the cluster's latest verdict, or this node's own if no reporter has sent one lately."""
-        return self._kept() or _as_data(diagnose(await self._own_status()), self._me)
+        return self._cached_verdict() or _verdict_data(diagnose(await self._own_status()), self._me)
 
     async def _take(self, body: ReportedVerdict) -> Operation:
         """Accept the reporter's verdict, and its record of the faults that people were notified of."""
         try:
-            told, verdict = from_json(ToldFaults, body.told, is_strict=True), _checked(body.verdict)
+            told, verdict = from_json(ToldFaults, body.told, is_strict=True), _parse_verdict(body.verdict)
         except (LookupError, TypeError, ValueError) as error:
             raise WRONG_TYPE.error(name="the body", value="it", expected="reporter's verdict") from error
-        self._remember(told)
-        self._keep(verdict)
+        self._store_told_faults(told)
+        self._cache_verdict(verdict)
         if verdict["reporter"] in self._before_me:
             self._next_round_s = self._valid_until_s
         return Operation(accepted=True, text="the verdict is kept")
@@ -210,7 +210,7 @@ class VerdictKeeper(Controller):
         return Operation(accepted=True, text="the cluster is judged soon")
 
 
-def _signs(status: FarmStatus) -> object:
+def _verdict_fingerprint(status: FarmStatus) -> object:
     """Return a fingerprint of the parts of a node's `status` that affect the cluster's verdict."""
     own = diagnose(status)
     services = [(service.name, service.state, service.nodes) for service in own.services]
@@ -233,7 +233,7 @@ def _clients_fail(status: FarmStatus) -> bool:
     return False
 
 
-def _as_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
+def _verdict_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
     """Convert `diagnosis` to the verdict that the API shows, signed with the `reporter`'s name and the time."""
     causes = [
         CauseData(
@@ -247,10 +247,10 @@ def _as_data(diagnosis: ClusterDiagnosis, reporter: str) -> ClusterVerdict:
         for cause in diagnosis.causes
     ]
     about = {"at": utc_text(datetime.now(UTC)), "reporter": reporter, "sources": list(diagnosis.statuses)}
-    return _checked({**diagnosis.as_data(), **about, "causes": causes})
+    return _parse_verdict({**diagnosis.as_data(), **about, "causes": causes})
 
 
-def _checked(data: Mapping[str, Any]) -> ClusterVerdict:
+def _parse_verdict(data: Mapping[str, Any]) -> ClusterVerdict:
     """Return `data` as a validated verdict, so that a malformed one never breaks a status.
 
     Raises LookupError or TypeError.

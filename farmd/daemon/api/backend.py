@@ -102,33 +102,33 @@ class ServerBackend:
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
         """Refuse to drain a node, because this server is in no cluster."""
-        raise self.outside()
+        raise self.no_cluster_error()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
         """Make this node rejoin the cluster that it has left. In any other case, raise Refused."""
         if alone or member != self.name or not self._daemon.left:
-            raise self.outside()
+            raise self.no_cluster_error()
         await self._daemon.reload_edit()
         self._daemon.joins_again = True
         return Operation(accepted=True, text=f"{member} joins the cluster again")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
         """Refuse to set a node's weight, because this server is in no cluster."""
-        raise self.outside()
+        raise self.no_cluster_error()
 
     async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
         """Refuse to predict the effect of a change, because this server is in no cluster."""
-        raise self.outside()
+        raise self.no_cluster_error()
 
     async def explain(self, question: Question) -> Explanation:
         """Refuse to explain which node gets a client, because this server is in no cluster."""
-        raise self.outside()
+        raise self.no_cluster_error()
 
     async def leave(self, force: bool, within_s: int) -> Operation:
         """Refuse to leave the cluster, because this server is in none."""
-        raise self.outside()
+        raise self.no_cluster_error()
 
-    def outside(self) -> FarmError:
+    def no_cluster_error(self) -> FarmError:
         """Return the error for a request that needs a cluster: this server has left its cluster, or is in none."""
         if self._daemon.left:
             return HAS_LEFT.error(me=self.name)

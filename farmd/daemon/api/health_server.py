@@ -55,7 +55,7 @@ class HealthChecks:
         self._config, self._module = config, module
         self._clock_ns = clock_ns
         self._ask_engine = report
-        self._report = SharedAnswer(self._patient_report, _REPORT_S)
+        self._report = SharedAnswer(self._report_with_retries, _REPORT_S)
         executor = ThreadPoolExecutor(1, "health")  # A disk that hangs may hold all of asyncio's threads.
         self._listeners = SharedAnswer(
             lambda: asyncio.get_running_loop().run_in_executor(executor, listeners), _LISTENERS_S
@@ -68,7 +68,7 @@ class HealthChecks:
         """This node's name."""
         return self._config.me.name
 
-    async def of(self, path: str) -> Health | None:
+    async def health_at(self, path: str) -> Health | None:
         """Return the health of the module or rules that the URL `path` names, or None for an unknown path."""
         target = health.module_at(path, self._config) or health.rules_at(path, self._config)
         if target is None:
@@ -80,7 +80,7 @@ class HealthChecks:
                 report, served = await self._report.get(), await self._listeners.get()
                 now_ns = self._clock_ns()
                 if report.at_ns < report.deadline_ns <= now_ns:  # The lease is short, or farmd has stalled.
-                    report = await self._patient_report()
+                    report = await self._report_with_retries()
                     now_ns = max(now_ns, report.at_ns)
         except TimeoutError:
             return Health(False, f"the membership engine on {self.node} does not answer")
@@ -90,7 +90,7 @@ class HealthChecks:
             return health.classify(self._config, report, now_ns, target, served)
         return health.classify_module(self._config, report, now_ns, target, self._module(target.name), served)
 
-    async def _patient_report(self) -> EngineReport:
+    async def _report_with_retries(self) -> EngineReport:
         """Return the engine's report, retrying for half of `_ENGINE_PATIENCE_S` while the engine is unreachable."""
         deadline_s = asyncio.get_running_loop().time() + _ENGINE_PATIENCE_S / 2
         while True:
@@ -113,7 +113,9 @@ class HealthServer:
 
     async def start(self) -> None:
         """Start listening. Raises KernelError if the address is not this host's, or another program listens there."""
-        self._socket = _inherited(self._place) or listening_at(self._place.address, self._place.port, "health URLs")
+        self._socket = _inherited_socket(self._place) or listening_at(
+            self._place.address, self._place.port, "health URLs"
+        )
         self._server = HttpServer(self._serve, self._socket, LIMITS)
         await self._server.start()
 
@@ -140,7 +142,7 @@ class HealthServer:
         """Return 200 or 503 for the health URL in `request`, with the reason as text or, if asked for, as JSON."""
         if request.method not in ("GET", "HEAD"):
             return PlainTextResponse("use GET or HEAD\n", 405, {"Allow": "GET, HEAD"})
-        result = await self._checks.of(request.url.path)
+        result = await self._checks.health_at(request.url.path)
         if result is None:
             paths = f"{health.FARM_PATH}, {health.RULE_PATH}NAME and {health.MODULE_PATH}NAME"
             roles = "for a module of mode mirror also NAME/primary and NAME/secondary"
@@ -153,7 +155,7 @@ class HealthServer:
         return PlainTextResponse(f"{reason}\n", status)
 
 
-def _inherited(place: Listen) -> socket.socket | None:
+def _inherited_socket(place: Listen) -> socket.socket | None:
     """Return the socket that the daemon passed on before its restart, if it listens at `place`; else None.
 
     An inherited socket at another address is closed.

@@ -34,14 +34,14 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     shapes = vars(answers) | vars(explanation) | vars(refusals) | vars(rolling) | vars(storydata)
     for kind in sorted({_ERROR, *(route.kind for route in paths if route.kind)}):
         shape = shapes.get(kind) or shapes.get(f"{kind}Data")
-        schemas[kind] = {"type": "object"} if shape is None else _object(shape, schemas)
+        schemas[kind] = {"type": "object"} if shape is None else _object_schema(shape, schemas)
     schemas["FindingCode"] = {"type": "string", "examples": list(kinds_by_code())}  # No enum: releases add codes.
     described: dict[str, dict[str, Any]] = {}
     public = public_routes()
     for route in paths:
         path, operation = _PARAMETER.sub(r"{\1}", route.path), _operation(route)
         if documentation := public.get(f"{route.method} {path}"):
-            _explain(operation, documentation)
+            _add_public_docs(operation, documentation)
         described.setdefault(path, {})[route.method.lower()] = operation
     return {
         "openapi": "3.1.0",
@@ -60,7 +60,7 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
     }
 
 
-def _object(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
+def _object_schema(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     """Return the JSON schema of the TypedDict `shape`, and add the TypedDicts that it refers to to `schemas`."""
     fields = {name: _schema(hint, schemas) for name, hint in get_type_hints(shape).items()}
     # `__required_keys__` is wrong for annotations that are strings.
@@ -77,7 +77,7 @@ def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
     if is_typeddict(hint):
         if hint.__name__ not in schemas:
             schemas[hint.__name__] = {}  # A placeholder, because the type may refer to itself.
-            schemas[hint.__name__] = _object(hint, schemas)
+            schemas[hint.__name__] = _object_schema(hint, schemas)
         return {"$ref": f"#/components/schemas/{hint.__name__}"}
     parts = [_schema(part, schemas) for part in get_args(hint)]
     match get_origin(hint):
@@ -98,14 +98,14 @@ def _operation(route: ApiRoute) -> dict[str, Any]:
         "tags": ["internal"],
         "description": f"For the role {route.role} and those above it.",
         "parameters": [{"name": name, "in": "path", "required": True, "schema": {"type": "string"}} for name in names],
-        "responses": {"200": _answer(route.kind), "default": _answer(_ERROR)},
+        "responses": {"200": _response_object(route.kind), "default": _response_object(_ERROR)},
     }
     if route.method != "GET":
-        operation["requestBody"] = {"content": {"application/json": {"schema": _request(route.body)}}}
+        operation["requestBody"] = {"content": {"application/json": {"schema": _request_schema(route.body)}}}
     return operation
 
 
-def _explain(operation: dict[str, Any], words: dict[str, Any]) -> None:
+def _add_public_docs(operation: dict[str, Any], words: dict[str, Any]) -> None:
     """Tag `operation` as public, and add its explanations and example from `words`, its table in `public.toml`."""
     operation["tags"], operation["summary"] = ["public"], words["summary"]
     description = re.sub(r"\[(.+?)\]\(.+?\)", r"\1", words["description"])  # Its links lead into the manual.
@@ -122,7 +122,7 @@ def _explain(operation: dict[str, Any], words: dict[str, Any]) -> None:
     operation["responses"]["200"]["content"]["application/json"]["example"] = {"data": json.loads(words["answer"])}
 
 
-def _request(shape: type | None) -> dict[str, Any]:
+def _request_schema(shape: type | None) -> dict[str, Any]:
     """Return the JSON schema of a request body of the dataclass `shape`; for None, that of any object."""
     if shape is None:
         return {"type": "object"}
@@ -137,7 +137,7 @@ def _request(shape: type | None) -> dict[str, Any]:
     return {"type": "object", "properties": properties, "required": required, "additionalProperties": False}
 
 
-def _answer(kind: str) -> dict[str, Any]:
+def _response_object(kind: str) -> dict[str, Any]:
     """Return the OpenAPI response object for an envelope whose data is of `kind`; for "", any object."""
     envelope = {
         "type": "object",

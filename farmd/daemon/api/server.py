@@ -33,7 +33,7 @@ from farmd.base.privacy import CLOSE, OPEN, hide_private, with_private_causes
 from farmd.daemon.api.backend import ServerBackend
 from farmd.daemon.api.openapi import describe
 from farmd.daemon.runtime.controller import EmitEvent
-from farmd.daemon.runtime.events import given
+from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.routes import ApiRoute, NoBody, Query
 from farmd.findings.catalogue.api import (
     ALONE_NEEDS_ADMIN,
@@ -170,7 +170,7 @@ class _Api:
             """Authenticate and authorize `request`, call the route, and log a command that emitted no event itself."""
             uid = getattr(request.state, "uid", 0)
             is_local = uid not in _DYNAMIC_USERS and not request.scope.get(_NETWORK, False)
-            local = _local_name(uid, request) if is_local else None
+            local = _local_user_name(uid, request) if is_local else None
             caller, bound_digest = self._guard.caller(request.headers.get("authorization"), local=local)
             remedy = f"Log in as somebody with the role {path.role}"
             if not is_local and caller.role is AccessRole.ADMIN:
@@ -196,12 +196,12 @@ class _Api:
             if path.method == "GET" or not path.is_command:
                 data = await path.call(request)
             else:
-                with given(caller.name) as command:
+                with command_context(caller.name) as command:
                     data = await path.call(request)
                     if self._emit is not None and not command.has_event:
                         text = f"{path.method} {request.url.path}" if isinstance(data, Response) else data.get("text")
                         self._emit("order.given", str(text or f"{path.method} {request.url.path}"))
-            return _for_caller(request, data if isinstance(data, Response) else self._envelope(path.kind, data))
+            return _redact_for_caller(request, data if isinstance(data, Response) else self._envelope(path.kind, data))
 
         return answer
 
@@ -271,12 +271,12 @@ class _Api:
         if isinstance(error, ConfigError):
             data["problems"] = [str(problem) for problem in error.problems]
             data["places"] = [asdict(problem) for problem in error.problems]
-        return _for_caller(request, self._envelope("Error", data, HTTP_STATUS.get(error.code, 500)))
+        return _redact_for_caller(request, self._envelope("Error", data, HTTP_STATUS.get(error.code, 500)))
 
     async def on_http_error(self, request: Request, error: HTTPException) -> Response:
         """Turn an unknown path, a wrong method or a malformed request into an error response."""
         if error.status_code == 404 and not self._backend.is_member:
-            return await self.on_farm_error(request, self._backend.outside())
+            return await self.on_farm_error(request, self._backend.no_cluster_error())
         request_line = {"method": request.method, "path": request.url.path}
         if error.status_code == 404:
             finding = NO_SUCH_PATH(**request_line)
@@ -291,7 +291,7 @@ class _Api:
         method, path = request.method, request.url.path
         _log.error("%s %s failed inside farmd", method, path, exc_info=error)
         fault = INTERNAL_ERROR.error(method=method, path=path, exception=type(error).__name__, cause=error)
-        return _for_caller(request, self._envelope("Error", error_data(fault), 500))
+        return _redact_for_caller(request, self._envelope("Error", error_data(fault), 500))
 
     def _envelope(
         self, kind: str, data: Mapping[str, Any], status: int = 200, headers: Mapping[str, str] | None = None
@@ -306,7 +306,7 @@ def _is_from_admin(request: Request) -> bool:
     return getattr(request.state, "caller", ANONYMOUS).role is AccessRole.ADMIN
 
 
-def _for_caller(request: Request, response: Response) -> Response:
+def _redact_for_caller(request: Request, response: Response) -> Response:
     """Return `response` with its private parts hidden, unless an administrator sent `request`."""
     body = bytes(response.body)
     if _is_from_admin(request) or not (OPEN.encode() in body or CLOSE.encode() in body):
@@ -327,7 +327,7 @@ async def _digest(request: Request) -> str:
     return passes.digest(request.method, target, await request.body())
 
 
-def _local_name(uid: int, request: Request) -> str:
+def _local_user_name(uid: int, request: Request) -> str:
     """Return the name of the user `uid` at the other end of the local socket; for root, whoever called sudo."""
     works_for = request.headers.get("farmd-for", "")
     if uid == 0 and re.fullmatch(r"[\w.-]{1,32}", works_for):

@@ -59,7 +59,7 @@ def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
     A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
     daemon's socket file is told from a live one's without a race between two that start together.
     """
-    with _lock(path), inherited(str(path)) or _made(path, umask) as listener:
+    with _lock(path), inherited(str(path)) or _create_listener(path, umask) as listener:
         try:
             yield listener
         finally:
@@ -67,7 +67,7 @@ def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
                 path.unlink(missing_ok=True)
 
 
-def _made(path: Path, umask: int) -> socket.socket:
+def _create_listener(path: Path, umask: int) -> socket.socket:
     """Create a unix socket with `umask` that listens at `path`, replacing a stale one. Raises FarmError."""
     _remove_stale(path)
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -81,7 +81,7 @@ def _made(path: Path, umask: int) -> socket.socket:
         os.rename(unready, path)
     except OSError as error:
         listener.close()
-        raise _cannot(path, error) from error
+        raise _socket_error(path, error) from error
     finally:
         os.umask(old_umask)
     return listener
@@ -94,7 +94,7 @@ def _lock(path: Path) -> Iterator[None]:
         path.parent.mkdir(mode=0o755, parents=True, exist_ok=True)
         lock = os.open(f"{path}.lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     except OSError as error:
-        raise _cannot(path, error) from error
+        raise _socket_error(path, error) from error
     with scoped(lock):
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -121,6 +121,6 @@ def _remove_stale(path: Path) -> None:
     path.unlink(missing_ok=True)
 
 
-def _cannot(path: Path, error: OSError) -> FarmError:
+def _socket_error(path: Path, error: OSError) -> FarmError:
     """Return the error that says that the API's socket at `path` could not be created because of `error`."""
     return API_SOCKET_NOT_MADE.error(path=path, cause=reason(error))

@@ -29,7 +29,7 @@ from farmd.cluster.engine.settings.fingerprint import check_change
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_agreed, check_members, check_voter_set
-from farmd.daemon.changes.files import install, parse_here
+from farmd.daemon.changes.files import install, parse_for_this_node
 from farmd.daemon.changes.host_rules import new_faults, refuse_former_mirrors
 from farmd.daemon.changes.initial_data import MirrorContent, check_content, check_new_pairs, new_mirrors
 from farmd.daemon.changes.requests import NewestAnswer, NewestBody
@@ -60,7 +60,7 @@ MakeFiles = Callable[[Revision], tuple[ClusterFiles, str]]
 """Takes the present revision; returns the next revision's files and the change in words. May raise any FarmError."""
 
 
-async def _nobody() -> Mapping[NodeId, ConfigId | None]:
+async def _no_heard_nodes() -> Mapping[NodeId, ConfigId | None]:
     """Return no heard nodes. The default for `HeardNodes` where no engine runs."""
     return {}
 
@@ -90,7 +90,7 @@ class ChangeCoordinator:
         reload: Callable[[], None],
         ask: AskServer,
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
-        heard: HeardNodes = _nobody,
+        heard: HeardNodes = _no_heard_nodes,
     ) -> None:
         """Open the archive of revisions in `state_dir`. `examine` lists why this host could not use a configuration.
 
@@ -117,11 +117,11 @@ class ChangeCoordinator:
         """A revision that this server could not take, and the reason. The reason is "" if it removes this server."""
         self.behind: dict[Member, str] = {}
         """Other servers that said that they cannot take a revision, and why."""
-        self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `files.reloaded`.
+        self.reloaded: dict[RevisionRank, ClusterFiles] = {}  # See `files.reloaded_files`.
         self._one_at_a_time = asyncio.Lock()
         """One change is made or taken at a time on this server."""
 
-    def here(self) -> tuple[FarmConfig, ClusterFiles]:
+    def read_from_disk(self) -> tuple[FarmConfig, ClusterFiles]:
         """Return the parsed farm.toml and the cluster's files, as they are on this node's disk now."""
         config = reader.load(self.farm_toml)
         return config, folder.read(config)
@@ -129,7 +129,7 @@ class ChangeCoordinator:
     def newest(self) -> Revision:
         """Return the newest revision on this node; revision 0 of the files on disk if nothing was ever applied."""
         archived = self.archive.newest()
-        return revision_zero(self.here()[1]) if archived is None else archived.revision
+        return revision_zero(self.read_from_disk()[1]) if archived is None else archived.revision
 
     def basis(self) -> Revision:
         """Return the revision that a change builds on: the newest one, with the files that reloads
@@ -142,7 +142,7 @@ class ChangeCoordinator:
         """Return the configuration of `basis`, parsed for this node. It lacks edits of farm.toml
         that are not in force.
         """
-        return parse_here(self.basis().files, self.farm_toml)
+        return parse_for_this_node(self.basis().files, self.farm_toml)
 
     # -- commands of people -----------------------------------------------------------------------------------------
 
@@ -184,7 +184,7 @@ class ChangeCoordinator:
             await asyncio.to_thread(self._check_in_time, old, confirms)
             made_at = max(utc_text(), later(old.made_at), later(self._lock.latest))
             new = old.next(files, made_at, by, why, confirm_s)
-            before, after = await self._check_step(basis.files, files, alone=alone)
+            before, after = await self._check_locally(basis.files, files, alone=alone)
             change_round = ChangeRound(self.ask, self._lock, new, before, after, alone=alone)
             try:
                 agreed = await change_round.get_majority(old, self.heard)
@@ -196,7 +196,7 @@ class ChangeCoordinator:
                     check_new_pairs(before, after, agreed)
                 await asyncio.to_thread(self._check_in_time, old, confirms)  # Silent servers make the locks take long.
                 if not is_trial:
-                    await change_round.spread(agreed, contents, self._take)
+                    await change_round.spread(agreed, contents, self._archive_and_install)
             except FarmError:
                 await change_round.release_locks()
                 raise
@@ -226,11 +226,13 @@ class ChangeCoordinator:
             return
         self._lock.grant(await asyncio.to_thread(self.newest), new, based_on, boot_ns())
         try:
-            after = await asyncio.to_thread(self._check, new.files)
+            after = await asyncio.to_thread(self._check_files, new.files)
             await asyncio.to_thread(refuse_former_mirrors, self._state_dir, after.me.name, mirrors)
             if after.tiebreaker:
                 old = (await asyncio.to_thread(self.basis)).files
-                await try_store(await asyncio.to_thread(parse_here, old, self.farm_toml), after, old, new.files)
+                await try_store(
+                    await asyncio.to_thread(parse_for_this_node, old, self.farm_toml), after, old, new.files
+                )
         except FarmError:
             self._lock.release(new.rank)
             raise
@@ -248,8 +250,8 @@ class ChangeCoordinator:
                 return
             if newest.rank > new.rank or (needs_lock and not self._lock.is_for(new.rank, boot_ns())):
                 raise overtaken(newest)
-            await asyncio.to_thread(partial(self._check, new.files, is_agreed=True))
-            await asyncio.to_thread(self._take, new, begins)
+            await asyncio.to_thread(partial(self._check_files, new.files, is_agreed=True))
+            await asyncio.to_thread(self._archive_and_install, new, begins)
         self._reload()
 
     # -- without a command ------------------------------------------------------------------------------------------
@@ -260,9 +262,9 @@ class ChangeCoordinator:
         The peer is a random one of `others`; the peers that are known to be behind are asked too.
         """
         with suppress(FarmError):  # The disk may have been full when the newest revision came.
-            await self._finish()
+            await self._finish_install()
         if others:
-            await asyncio.gather(*map(self._fetch, {random.choice(others), *self.behind}))
+            await asyncio.gather(*map(self._fetch_revision, {random.choice(others), *self.behind}))
         await self.take_back_unconfirmed()
 
     def keep_up_in_s(self) -> float:
@@ -271,10 +273,10 @@ class ChangeCoordinator:
             return _ASK_S
         return min(_ASK_S, left_s) if left_s > 0 else _OVERDUE_S
 
-    async def _finish(self) -> None:
+    async def _finish_install(self) -> None:
         """Install the newest archived revision and reload, if its files are not installed yet."""
         async with self._one_at_a_time:
-            await asyncio.to_thread(self._begin)
+            await asyncio.to_thread(self._archive_revision_zero)
             if not await asyncio.to_thread(self._install):
                 return
         self._reload()
@@ -284,11 +286,11 @@ class ChangeCoordinator:
 
         A farmd that cannot start still does this.
 
-        `is_in_force`: see `_begin`.
+        `is_in_force`: see `_archive_revision_zero`.
         """
         with suppress(FarmError):  # The disk may be full; `keep_up` tries again.
-            await asyncio.to_thread(self._begin, is_in_force=is_in_force)
-        await asyncio.gather(*map(self._fetch, others))
+            await asyncio.to_thread(self._archive_revision_zero, is_in_force=is_in_force)
+        await asyncio.gather(*map(self._fetch_revision, others))
         await self.take_back_unconfirmed()
 
     async def take_back_unconfirmed(self) -> None:
@@ -303,7 +305,7 @@ class ChangeCoordinator:
                 await self.take(undo)
             except FarmError as error:
                 if self.newest().rank <= undo.rank:  # Otherwise a confirmation has come at the last moment.
-                    self._note_unfit(undo, error.cause, f"this node cannot undo revision {newest.number}: {error}")
+                    self._record_unfit(undo, error.cause, f"this node cannot undo revision {newest.number}: {error}")
 
     def confirm_left_s(self) -> float | None:
         """Return the seconds that the newest revision still waits for `farmctl cluster confirm`.
@@ -321,7 +323,7 @@ class ChangeCoordinator:
         before = self.archive.before(newest)
         return before is not None and newest.taken_back(before).files == newest.files
 
-    async def _fetch(self, member: Member) -> None:
+    async def _fetch_revision(self, member: Member) -> None:
         """Ask `member` for a newer revision and install it. Failures are ignored.
 
         Also records whether `member` has other keys, shows a certificate for another address, or is behind.
@@ -347,23 +349,23 @@ class ChangeCoordinator:
             if answer.why_unfit:
                 self.behind[member] = answer.why_unfit
             if answer.revision:
-                await self._take_theirs(member, Revision.unpack(answer.revision))
+                await self._accept_fetched(member, Revision.unpack(answer.revision))
 
-    async def _take_theirs(self, member: Member, new: Revision) -> None:
+    async def _accept_fetched(self, member: Member, new: Revision) -> None:
         """Install the revision `new` that was fetched from `member`, or record why this node cannot use it."""
         try:
             await self.take(new)
         except FarmError as error:
-            me = (await asyncio.to_thread(self.here))[0].me
+            me = (await asyncio.to_thread(self.read_from_disk))[0].me
             is_member = farm_text.has_member(new.files.farm_toml, me.name)
             if not is_member:
                 if (await self.heard()).get(member.id) is not None:
                     return  # The peer sends heartbeats to this server: a reload has added it, and makes no revision.
                 self.exclusion = f"revision {new.number} of the configuration has no node {me.name}"
             text = f"this node cannot use revision {new.number}, which {member.name} has: {error}"
-            self._note_unfit(new, error.cause if is_member else "", text)
+            self._record_unfit(new, error.cause if is_member else "", text)
 
-    def _note_unfit(self, revision: Revision, why: str, event_text: str) -> None:
+    def _record_unfit(self, revision: Revision, why: str, event_text: str) -> None:
         """Record in `unfit` that this node cannot use `revision`, and why.
 
         The event is emitted only once, though this node tries the revision again and again.
@@ -374,13 +376,15 @@ class ChangeCoordinator:
 
     # -- checks and installation ------------------------------------------------------------------------------------
 
-    async def _check_step(self, old: ClusterFiles, new: ClusterFiles, *, alone: bool) -> tuple[FarmConfig, FarmConfig]:
+    async def _check_locally(
+        self, old: ClusterFiles, new: ClusterFiles, *, alone: bool
+    ) -> tuple[FarmConfig, FarmConfig]:
         """Check the change from the files `old` to `new` on this node, before other nodes are asked.
 
         Returns the configurations before and after. Raises FarmError if the change is not possible.
         """
-        after = await asyncio.to_thread(self._check, new)
-        before = await asyncio.to_thread(parse_here, old, self.farm_toml)
+        after = await asyncio.to_thread(self._check_files, new)
+        before = await asyncio.to_thread(parse_for_this_node, old, self.farm_toml)
         check_change(before, after)
         await try_store(before, after, old, new)
         if not alone:
@@ -395,13 +399,13 @@ class ChangeCoordinator:
         if confirms and old.confirm_s and (self.confirm_left_s() or 0) < 0:
             raise CONFIRMED_TOO_LATE.error(confirm_s=old.confirm_s, number=old.number)
 
-    def _check(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
+    def _check_files(self, files: ClusterFiles, *, is_agreed: bool = False) -> FarmConfig:
         """Return `files` parsed for this node. Raises FarmError if this node could not use them.
 
         Faults that the newest revision has, too, are ignored: they would block every change. `is_agreed`: the other
         servers use `files` already, so only faults that keep farmd from starting count.
         """
-        config = parse_here(files, self.farm_toml)
+        config = parse_for_this_node(files, self.farm_toml)
         if faults := self._examine(config, is_agreed):
             present_faults: Collection[FarmError] = ()
             with suppress(FarmError):
@@ -410,13 +414,15 @@ class ChangeCoordinator:
                 raise fault
         return config
 
-    def _begin(self, *, is_in_force: bool = False) -> None:
+    def _archive_revision_zero(self, *, is_in_force: bool = False) -> None:
         """Archive the files that farmd started with as revision 0 if the archive is empty, so that later edits show.
 
         `is_in_force`: these files are in force. They then also replace a revision 0 that is the newest revision.
         """
         if self.archive.newest() is None or (is_in_force and self.newest().number == 0):
-            files = self.archive.used() or self.here()[1]  # Somebody may have edited the files since farmd came up.
+            files = (
+                self.archive.used() or self.read_from_disk()[1]
+            )  # Somebody may have edited the files since farmd came up.
             zero = revision_zero(replace(files, farm_toml=shared(files.farm_toml)))
             with writing("the archive of the configuration", "See `df`, then apply the change again"):
                 self.archive.set_installed(zero)  # Before `add`, or the next start might overwrite an edit.
@@ -427,12 +433,12 @@ class ChangeCoordinator:
         emit = partial(self._emit, "configuration.edited")
         return install(self.farm_toml, self.archive, emit, self.reloaded.values())
 
-    def _take(self, new: Revision, begins: str = "") -> None:
-        """Archive the revision `new`, then install its files. After a power cut in between, `folder.finish` does that.
+    def _archive_and_install(self, new: Revision, begins: str = "") -> None:
+        """Archive the revision `new`, then install its files. After a power cut in between, `folder.install_newest` does that.
 
         `begins` names the modules whose new mirrors begin with this node's files, one a line.
         """
-        self._begin()
+        self._archive_revision_zero()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):
             self.archive.add(new)
             self._install()

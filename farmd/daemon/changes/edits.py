@@ -18,7 +18,7 @@ from farmd.revisions.files import ClusterFiles, StoredFile, same_members
 MODULE_TOML = "/module.toml"
 
 
-def back_to(
+def rolled_back_files(
     number: int, old: ClusterFiles, files: ClusterFiles, since: Iterable[ClusterFiles] = ()
 ) -> tuple[ClusterFiles, str]:
     """Return the files for a rollback to revision `number`, and the change in words.
@@ -29,7 +29,7 @@ def back_to(
     A rollback gives the same files as the timed undo (`undone_to`), but it neither adds nor removes a server.
     The later revisions `since` show whether a server was renamed, or was removed before a new server got its number.
     """
-    restored = earlier = files.with_those_of(old)
+    restored = earlier = files.reverted_with_current_keys(old)
     stayed = [
         {member["name"] for member, _ in same_members(old.farm_toml, later.farm_toml)} for later in (*since, files)
     ]

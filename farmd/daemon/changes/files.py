@@ -42,7 +42,7 @@ def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
     return newest, files
 
 
-def reloaded(
+def reloaded_files(
     configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
 ) -> dict[RevisionRank, ClusterFiles]:
     """Return `{rank of the newest revision: files}` if the loaded `files` give another configuration than that
@@ -72,11 +72,11 @@ def after_undo(config: FarmConfig) -> FarmConfig | None:
     newest = archive.newest()
     if newest is not None and newest.revision.confirm_s and (before := archive.before(newest.revision)):
         with suppress(FarmError):
-            return parse_here(newest.revision.taken_back(before).files, config.path)
+            return parse_for_this_node(newest.revision.taken_back(before).files, config.path)
     return None
 
 
-def parse_here(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
+def parse_for_this_node(files: ClusterFiles, farm_toml: Path) -> FarmConfig:
     """Return the configuration that this node would have once `files` are installed. Raises as `folder.check` does."""
     return folder.check(files, farm_toml, _table_to_keep(files, farm_toml, folder.archive_of(farm_toml)))
 
@@ -94,7 +94,9 @@ def install(
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
         return False
-    return folder.finish(farm_toml, archive, emit, _table_to_keep(newest.revision.files, farm_toml, archive), in_force)
+    return folder.install_newest(
+        farm_toml, archive, emit, _table_to_keep(newest.revision.files, farm_toml, archive), in_force
+    )
 
 
 def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:

@@ -21,7 +21,7 @@ from farmd.model.rules import Rule
 _FOLDER = "mirrored-ports"
 
 
-def note_ports(config: FarmConfig) -> None:
+def record_mirror_ports(config: FarmConfig) -> None:
     """Record the ports of each mirror module in the state folder. If the disk refuses, the next farmd tries again."""
     for module in (candidate for candidate in config.modules if candidate.pair):
         file = config.state_dir / _FOLDER / module.name
@@ -46,13 +46,13 @@ def two_databases(config: FarmConfig) -> Iterator[Finding]:
     with suppress(OSError):
         files = sorted(path for path in (config.state_dir / _FOLDER).glob("[!.]*") if path.name not in mirrored)
     for file in files:
-        for rule in _on_ports(config.rules, file):
+        for rule in _rules_on_ports(config.rules, file):
             is_shared = sum(weight > 0 for weight in config.weights[rule.group].values()) > 1
             if is_shared and config.groups[rule.group].name not in modules - {file.name}:
                 yield TWO_DATABASES(rule=rule.place, former=file.name, file=file)
 
 
-def _on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:
+def _rules_on_ports(rules: Sequence[Rule], file: Path) -> list[Rule]:
     """Return those of `rules` that cover a port recorded in `file`; none if the file is damaged."""
     with suppress(OSError, ValueError, TypeError):
         recorded = json.loads(file.read_bytes())

@@ -57,11 +57,11 @@ def new_faults(faults: Iterable[FarmError], known: Iterable[FarmError]) -> Itera
 
     A fault that exists already must not block every change.
     """
-    old = list(map(_identity, known))
-    return (fault for fault in faults if _identity(fault) not in old)
+    old = list(map(_fault_key, known))
+    return (fault for fault in faults if _fault_key(fault) not in old)
 
 
-def _identity(fault: FarmError) -> tuple[str, object]:
+def _fault_key(fault: FarmError) -> tuple[str, object]:
     """Return a key by which two faults are compared.
 
     A fault without a finding comes from the kernel, and is identified by its interface or address.

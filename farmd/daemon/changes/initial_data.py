@@ -20,7 +20,7 @@ class MirrorContent(NamedTuple):
     node: str
 
 
-def begun_on(member: Member, contents: Iterable[MirrorContent]) -> str:
+def modules_seeded_by(member: Member, contents: Iterable[MirrorContent]) -> str:
     """Return the names of the modules whose new mirror begins with the files of `member`, one a line."""
     return "\n".join(content.module for content in contents if content.node == member.name)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, NotFound
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module import store as modulestore
-from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.files import parse_for_this_node
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.folder import archive_of
 
@@ -26,7 +26,7 @@ def applied_mirrors(farm_toml: Path) -> set[str]:
     """
     with suppress(FarmError):
         if (farm_toml.parent / AUTHORITY).exists() and (newest := archive_of(farm_toml).newest()):
-            applied = parse_here(newest.revision.files, farm_toml)
+            applied = parse_for_this_node(newest.revision.files, farm_toml)
             return {module.name for module in applied.modules if module.pair and applied.me.name in module.pair.nodes}
     return set()
 
@@ -44,7 +44,7 @@ def is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
 def is_put_aside(farm_toml: Path, name: str) -> bool:
     """Return whether an earlier version of the module `name` has been set aside."""
     try:
-        modulestore.earlier(farm_toml, name)
+        modulestore.previous_version(farm_toml, name)
     except NotFound:
         return False
     return True

@@ -45,7 +45,7 @@ def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
     """
     text, problem = "", None
     warnings: list[Finding] = []
-    with _opened(body) as sent:
+    with _open_package(body) as sent:
         try:
             with store.prepared(farm_toml, sent.file, sent.changed, body.module, warnings.append) as staged:
                 text = load_any(staged).summary
@@ -62,14 +62,14 @@ def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
 def files_of(body: PackageBody, farm_toml: Path) -> Mapping[str, StoredFile]:
     """Return the files of an uploaded package as a revision holds them, by path below `modules/`. Raises FarmError."""
     with (
-        _opened(body) as sent,
+        _open_package(body) as sent,
         store.prepared(farm_toml, sent.file, sent.changed, body.module) as staged,
     ):
         return dict(folder.modules_in(staged.parent))
 
 
 @contextmanager
-def _opened(body: PackageBody) -> Iterator[SentPackage]:
+def _open_package(body: PackageBody) -> Iterator[SentPackage]:
     """Decode the package in `body` into a temporary folder, and yield it with its explanation and macros."""
     macros = body.macros or {}
     try:

@@ -88,13 +88,13 @@ class Reloader:
         False if farmd has to start again now.
         """
         configs = self._configs
-        if not configs.takes(newest):
+        if not configs.can_stage(newest):
             return False
         try:
             async with self._staging:
                 if await self._engine.call(WithdrawOffer()) != configs.current.id:
                     return False
-                await asyncio.to_thread(self._write, newest)
+                await asyncio.to_thread(self._store_config, newest)
                 configs.undo = await asyncio.to_thread(ConfigUndo.read, newest.config)
                 configs.newest = newest
                 await self._engine.offer()
@@ -102,7 +102,7 @@ class Reloader:
             return False
         return True
 
-    def _write(self, newest: KeyedConfig) -> None:
+    def _store_config(self, newest: KeyedConfig) -> None:
         """Store the configuration `newest` on the disk, and write the filter's tables for it."""
         self._configs.store.keep(newest)
         self._write_filter(newest)

@@ -14,7 +14,7 @@ from farmd.config.module.folder import without_replaced_rules
 from farmd.config.toml_text import tables
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.coordinator import ChangeCoordinator
-from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.mirror_ends import mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.policy.prediction import Prediction
@@ -44,7 +44,7 @@ def check_revision(
 
     Raises Refused if a rule forbids the change.
     """
-    after, before = (parse_here(files, coordinator.farm_toml) for files in (new, old.files))
+    after, before = (parse_for_this_node(files, coordinator.farm_toml) for files in (new, old.files))
     in_use = (
         (old.files, coordinator.archive.used()) if len(before.members) > 1 else ()
     )  # A reload may have brought a key.
@@ -60,7 +60,7 @@ def check_revision(
         keys_in_use=keys,
         requested=undone,
         may_end=mirrors_of(before) - mirrors_of(undone or before),
-        returning=_returning(old.files, new, coordinator.archive) if via is Via.APPLY and not alone else (),
+        returning=_returning_nodes(old.files, new, coordinator.archive) if via is Via.APPLY and not alone else (),
         has_undo=has_undo,
     )
     rules.check(proposal)
@@ -73,17 +73,17 @@ def check_undo(applied: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> Non
     A change that both adds and drops node names is refused too, because the undo could miss a new name.
     """
     undone = new.undone_to(applied)
-    old_names, new_names = _names(undone), _names(new)
+    old_names, new_names = _node_names(undone), _node_names(new)
     if old_names - new_names and new_names - old_names:
         raise UNDO_OF_NAMES.error(new=min(new_names - old_names), old=min(old_names - new_names))
     if undone.farm_toml != applied.farm_toml:
         try:
-            parse_here(undone, farm_toml)
+            parse_for_this_node(undone, farm_toml)
         except ConfigError as error:
             raise UNDO_INVALID.error(cause=error.cause) from error
     if undone.modules != new.modules:
-        before, text = parse_here(new, farm_toml), undone.farm_toml
-        after = parse_here(undone, farm_toml)
+        before, text = parse_for_this_node(new, farm_toml), undone.farm_toml
+        after = parse_for_this_node(undone, farm_toml)
         ended = [module for module in before.modules if module.name in mirrors_of(before) - mirrors_of(after)]
         # The undo may take a new mirror away, unless farm.toml then has a [[rule]] for its port.
         may_end = [module.name for module in ended if without_replaced_rules(text, ended, module.name) == text]
@@ -97,17 +97,17 @@ def _after_timed_undo(old: Revision, coordinator: ChangeCoordinator) -> FarmConf
     """
     if old.confirm_s and (last := coordinator.archive.before(coordinator.newest())):
         with suppress(ConfigError):
-            return parse_here(old.files.undone_to(last.files), coordinator.farm_toml)
+            return parse_for_this_node(old.files.undone_to(last.files), coordinator.farm_toml)
     return None
 
 
-def _returning(old: ClusterFiles, new: ClusterFiles, archive: RevisionArchive) -> list[str]:
+def _returning_nodes(old: ClusterFiles, new: ClusterFiles, archive: RevisionArchive) -> list[str]:
     """Return the names of the nodes that `new` adds to `old`, and that an earlier revision has removed."""
-    if added := _names(new) - _names(old):
+    if added := _node_names(new) - _node_names(old):
         return sorted(added.intersection(former_members((archived.revision.files for archived in archive.all()), old)))
     return []
 
 
-def _names(files: ClusterFiles) -> set[str]:
+def _node_names(files: ClusterFiles) -> set[str]:
     """Return the names of the nodes in the farm.toml of `files`."""
     return {member["name"] for member in tables(files.farm_toml)["member"]}

@@ -17,7 +17,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, PeerError, TimedOut
 from farmd.base.net.codec import to_json
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
-from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, begun_on, new_mirrors
+from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, modules_seeded_by, new_mirrors
 from farmd.daemon.changes.requests import LockBody, TakeBody
 from farmd.findings.finding import reworded
 from farmd.model.nodes import NodeId
@@ -90,13 +90,15 @@ class ChangeRound:
         """
         me = self._me
         others = [member for member in self._asked if member.id in agreed and member.id != me.id]
-        reasons = await asyncio.gather(*(self._give(member, begun_on(member, contents)) for member in others))
+        reasons = await asyncio.gather(
+            *(self._send_revision(member, modules_seeded_by(member, contents)) for member in others)
+        )
         self.took = {member.id for member, failure in zip(others, reasons, strict=True) if not failure}
         self.failures = [failure for failure in reasons if failure]
         if not (self.took or self._alone or has_majority(self._before.voters, {me.id})):
             return
         try:
-            await asyncio.to_thread(take_here, self._new, begun_on(me, contents))
+            await asyncio.to_thread(take_here, self._new, modules_seeded_by(me, contents))
             self.took.add(me.id)
         except FarmError as error:
             if not self.took:
@@ -153,7 +155,7 @@ class ChangeRound:
         except FarmError as error:  # Add the server's name, so that people know where to fix it.
             raise reworded(error, subject=f"{member.name}: {error.subject}") from error
 
-    async def _give(self, member: Member, begins: str) -> str:
+    async def _send_revision(self, member: Member, begins: str) -> str:
         """Send the new revision to `member`, and return why it did not install it, or "" if it did.
 
         `begins` names the modules whose new mirrors begin with that node's files, one a line.

@@ -17,11 +17,11 @@ from farmd.base.phrases import listed
 from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.values import FarmConfig
-from farmd.config.store_url import part_of
+from farmd.config.store_url import cluster_store_url
 from farmd.daemon.changes import packages
 from farmd.daemon.changes.coordinator import ChangeCoordinator
-from farmd.daemon.changes.edits import MODULE_TOML, back_to, with_module, without_member
-from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.edits import MODULE_TOML, rolled_back_files, with_module, without_member
+from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_attachment, check_node_table
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.proposal import Via
@@ -124,7 +124,7 @@ class ConfigurationRoutes(Controller):
         if self._has_caught_up:
             await self._coordinator.keep_up(others)
         else:
-            self._former = await asyncio.to_thread(self._find_former)
+            self._former = await asyncio.to_thread(self._find_former_members)
             await self._coordinator.catch_up(others, is_in_force=self._is_in_force)
             self._has_caught_up = True
         return StepResult(again_s=await asyncio.to_thread(self._coordinator.keep_up_in_s))
@@ -143,10 +143,10 @@ class ConfigurationRoutes(Controller):
         for saved_edit in await asyncio.to_thread(folder.edits_aside, coordinator.farm_toml):
             findings.append(EDIT_PUT_ASIDE(file=saved_edit, verb="apply"))
         if (left_s := await asyncio.to_thread(coordinator.confirm_left_s)) is not None:
-            findings.append(_unconfirmed(left_s, await asyncio.to_thread(coordinator.is_undo_empty)))
+            findings.append(_unconfirmed_finding(left_s, await asyncio.to_thread(coordinator.is_undo_empty)))
         return ControllerStatus(findings=findings)
 
-    def _find_former(self) -> list[str]:
+    def _find_former_members(self) -> list[str]:
         """Return the names of removed nodes that still know the cluster's present keys."""
         with suppress(FarmError, LookupError, ValueError):  # No revision, or one of another version.
             history = [archived.revision.files for archived in self._coordinator.archive.all()]
@@ -171,7 +171,7 @@ class ConfigurationRoutes(Controller):
         modules = {name: file.data.decode(errors="replace") for name, file in texts.items() if "/" not in name}
         is_settled = await asyncio.to_thread(self._is_settled)
         # A removal that is not in force yet has not restarted farmd.
-        former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former)
+        former = self._former if newest.rank == self._began_with else await asyncio.to_thread(self._find_former_members)
         behind = await asyncio.to_thread(self._why_behind, newest)
         return answer | {"former": former, "modules": modules, "is_settled": is_settled, "why_behind": behind}
 
@@ -220,7 +220,7 @@ class ConfigurationRoutes(Controller):
         changes = with_warnings = difference(before, revision.files)
         if changes and revision.rank == history[-1].revision.rank:  # `farmctl apply` asks this if its answer was lost.
             with suppress(FarmError):  # The previous revision's files may no longer be valid.
-                with_warnings = await asyncio.to_thread(self._changes, before, revision.files)
+                with_warnings = await asyncio.to_thread(self._describe_changes, before, revision.files)
         return {
             "revision": await asyncio.to_thread(self._coordinator.archive.summary, revision),
             "farm_toml": revision.files.farm_toml,
@@ -242,14 +242,14 @@ class ConfigurationRoutes(Controller):
             """Return the checked files of the revision after `old`, and the change in words."""
             # Compute the difference now: farmd restarts right after the change, which could cut off a slow answer.
             nonlocal changes, after
-            files, why = self._proposed(body, old)
+            files, why = self._reviewed_files(body, old)
             serving = None if view is None else Prediction(self._config, view)
             after = check_revision(
                 via, old, files, coordinator, serving, heard=heard, alone=alone, has_undo=confirm_s > 0
             )
             if files == old.files and not body.changes and (aside := folder.edits_aside(coordinator.farm_toml)):
                 raise EDIT_NOT_APPLIED.error(stem=aside[0].stem, aside=aside[0], verb="apply")
-            changes = self._changes(old.files, files, view) if files != old.files else ""
+            changes = self._describe_changes(old.files, files, view) if files != old.files else ""
             if confirm_s:
                 check_undo(coordinator.newest().files, files, coordinator.farm_toml)
                 changes += paragraphs(undo_warnings(coordinator.newest().files, old.files, files))
@@ -265,7 +265,7 @@ class ConfigurationRoutes(Controller):
         node_notes = paragraphs(node_warnings(self._config, after, is_applied=made.new != made.old))
         if made.new == made.old:
             lead = "no change waits for a confirmation here; " if body.confirm else ""
-            return _said(made.new, lead + self._nothing_new(made.new) + node_notes, "")
+            return _change_answer(made.new, lead + self._no_change_text(made.new) + node_notes, "")
         text = f"revision {made.new.number} is on all nodes"
         members = view.members if view and not made.failures else ()
         serving = [node.name for node in self._config.nodes if node.name in made.later and node.id in members]
@@ -277,7 +277,7 @@ class ConfigurationRoutes(Controller):
             text += f"; {made.new.why}" if body.confirm else f"; it goes {made.new.why}"
         if serving:  # The farm waits for each node of its view, and only a farmd can fetch the revision.
             text += f". If farmd is stopped on {listed(serving)}, start it: the change may wait for that"
-        return _said(made.new, text + node_notes, changes) | {"later": made.later}
+        return _change_answer(made.new, text + node_notes, changes) | {"later": made.later}
 
     async def _compare(self, _: Request, body: DifferenceBody) -> Mapping[str, Any]:
         """Check a change without making it, and return what it would change. With `ask_all`, all nodes check it."""
@@ -285,7 +285,7 @@ class ConfigurationRoutes(Controller):
         if body.is_removal:
             check_confirmed(newest)  # farmctl asks this before it drains the node, or stops the module.
         view = await self._view()
-        files, why = await asyncio.to_thread(self._proposed, body, newest)
+        files, why = await asyncio.to_thread(self._reviewed_files, body, newest)
         serving = None if view is None else Prediction(self._config, view)
         after = await asyncio.to_thread(check_revision, Via.DIFF, newest, files, self._coordinator, serving)
         if body.ask_all:
@@ -295,11 +295,11 @@ class ConfigurationRoutes(Controller):
         changes = diff + paragraphs(findings)
         details: dict[str, Any] = {"diff": diff, "warnings": [finding.text for finding in findings]}
         details["findings"] = [finding.as_problem() for finding in findings]
-        details |= {"files": edited(newest.files, files), "differing": await self._differing()}
+        details |= {"files": edited(newest.files, files), "differing": await self._nodes_with_other_config()}
         node_notes = paragraphs(node_warnings(self._config, after, is_applied=bool(changes))).strip()
-        return _said(newest, "this is what would change", changes) | details | {"node_edit": node_notes}
+        return _change_answer(newest, "this is what would change", changes) | details | {"node_edit": node_notes}
 
-    async def _differing(self) -> list[str]:
+    async def _nodes_with_other_config(self) -> list[str]:
         """Return the other nodes that have loaded a configuration that is neither in force nor this node's."""
         loaded = await self._coordinator.heard()
         in_force = await asyncio.to_thread(ConfigStore(self._config.state_dir).in_force)
@@ -310,7 +310,7 @@ class ConfigurationRoutes(Controller):
         """Explain what an uploaded module package would do in this cluster."""
         return await asyncio.to_thread(packages.examine, body, self._coordinator.farm_toml)
 
-    def _changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
+    def _describe_changes(self, old: ClusterFiles, new: ClusterFiles, view: View | None = None) -> str:
         """Return the diff from the files `old` to `new`, with warnings. Raises ConfigError if `new`
         is unusable here.
         """
@@ -320,21 +320,21 @@ class ConfigurationRoutes(Controller):
         """Return the warnings about a change from the files `old` to `new`, including weights that
         `view` would lose.
         """
-        after, before = (parse_here(files, self._coordinator.farm_toml) for files in (new, old))
+        after, before = (parse_for_this_node(files, self._coordinator.farm_toml) for files in (new, old))
         return [*warnings(before, after), *weights_warnings(self._config, after, view)]
 
-    def _proposed(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
+    def _reviewed_files(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
         """Return the files that `body` asks for and the change in words, after reviewing modules that a user wrote.
 
         A rollback is not reviewed: it brings back what has run before.
         """
-        files, why = self._wanted(body, newest)
+        files, why = self._requested_files(body, newest)
         if body.is_edit or body.module is not None:
-            parse_here(files, self._coordinator.farm_toml)  # It names an error with its place.
+            parse_for_this_node(files, self._coordinator.farm_toml)  # It names an error with its place.
             folder.review_changes(newest.files, files, self._coordinator.farm_toml)
         return files, why
 
-    def _wanted(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
+    def _requested_files(self, body: WantedFiles, newest: Revision) -> tuple[ClusterFiles, str]:
         """Return the files that `body` asks for, based on the revision `newest`, and the change in words."""
         if body.based_on not in (None, newest.number):
             raise overtaken(newest)
@@ -350,39 +350,39 @@ class ConfigurationRoutes(Controller):
                 ]
                 old = self._coordinator.archive.find(number).files
                 if body.only is None:
-                    return back_to(number, old, files, since)
-                restored, why = back_to(number, files.with_parts_of(old, body.only), files, since)
+                    return rolled_back_files(number, old, files, since)
+                restored, why = rolled_back_files(number, files.with_parts_of(old, body.only), files, since)
                 return restored, f"{why} (only {listed(body.only)})"
             case WantedFiles(confirm=True) if newest.is_undo:
                 raise CHANGE_UNDONE.error(cause=newest.why, number=newest.number - 1)
             case WantedFiles(confirm=True):
                 return files, confirmation_of(newest.number) if newest.confirm_s else "the files in force are kept"
             case WantedFiles(remove=str(member)):
-                for module in parse_here(files, self._coordinator.farm_toml).modules:
+                for module in parse_for_this_node(files, self._coordinator.farm_toml).modules:
                     if module.pair is not None and member in module.pair.nodes:
                         raise NODE_HAS_REPLICA.error(node=member, module=module.name)
                 return without_member(files, member), f"{member} is removed"
             case WantedFiles(third_vote=str(place)):
                 if place:
-                    place = part_of(place, self._config.tiebreaker)
+                    place = cluster_store_url(place, self._config.tiebreaker)
                     make_store_folder(place)
                 keys = folder.read(self._config).keys  # With the store's credentials.
                 voted = farm_text.with_tiebreaker(files.farm_toml, place)
                 return replace(files, farm_toml=voted, keys=keys), f"the tiebreaker is {place or 'removed'}"
             case WantedFiles(keys=str(step)):
-                return rekeying.after(KeyStep(step), files, self._make_authority), f"new keys: {step}"
+                return rekeying.apply_key_step(KeyStep(step), files, self._make_authority), f"new keys: {step}"
             case WantedFiles(module=str(name), package=package):
                 sent = None if package is None else PackageBody(name, package, body.macros)
                 packed = None if sent is None else packages.files_of(sent, self._coordinator.farm_toml)
                 return with_module(
-                    files, parse_here(files, self._coordinator.farm_toml), name, body.module_toml, packed
+                    files, parse_for_this_node(files, self._coordinator.farm_toml), name, body.module_toml, packed
                 )
             case WantedFiles(farm_toml=str(text)):  # farm.toml on disk may have an error that this text corrects.
                 changed = replace(folder.read(self._config), farm_toml=shared(text))
                 if body.modules is not None:
                     changed = _with_modules(changed, body.modules)
             case _:
-                edited, changed = self._coordinator.here()
+                edited, changed = self._coordinator.read_from_disk()
                 check_node_table(edited, self._config)
                 check_attachment(edited, self._config)
         return changed, summary(files, changed) or "the files that are in force already"
@@ -391,7 +391,7 @@ class ConfigurationRoutes(Controller):
         """Make the successor of the certificate authority `former`, and return its certificate and key."""
         return certificates.make_authority(self._config.farm, (former, its_key))
 
-    def _nothing_new(self, newest: Revision) -> str:
+    def _no_change_text(self, newest: Revision) -> str:
         """Return the message that a change has the same files as the revision `newest`, naming any edit set aside."""
         text = f"revision {newest.number} has the same files already"
         edited = self._coordinator.farm_toml.with_name(folder.EDITED)
@@ -403,24 +403,24 @@ class ConfigurationRoutes(Controller):
 
     async def _lock(self, _: Request, body: LockBody) -> Operation:
         """Grant or release this node's change lock for another node that is making a revision."""
-        based_on, mirrors = _rank(body.based_on), tuple(filter(None, body.new_mirrors.split("\n")))
-        await self._coordinator.lock(_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
+        based_on, mirrors = _parse_rank(body.based_on), tuple(filter(None, body.new_mirrors.split("\n")))
+        await self._coordinator.lock(_unpack_revision(body.revision), based_on, ends=body.ends, mirrors=mirrors)
         return Operation(accepted=True, text="go on")
 
     async def _take(self, _: Request, body: TakeBody) -> Operation:
         """Install the revision that the node which holds the change lock sends."""
-        new = _revision(body.revision)
+        new = _unpack_revision(body.revision)
         await self._coordinator.take(new, needs_lock=True, begins=body.first)
         return Operation(accepted=True, text=f"this node uses revision {new.number}")
 
     async def _newest(self, _: Request, body: NewestBody) -> Mapping[str, Any]:
         """Return this node's newest revision if the asking node has an older one, and why it cannot use a newer one."""
         newest = await asyncio.to_thread(self._coordinator.newest)
-        packed = newest.pack() if newest.rank > _rank(body.place) else ""
+        packed = newest.pack() if newest.rank > _parse_rank(body.place) else ""
         return dict(to_json(NewestAnswer(packed, await asyncio.to_thread(self._why_unfit))))
 
 
-def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
+def _unconfirmed_finding(left_s: float, is_undo_empty: bool) -> Finding:
     """Return the finding for a change that waits `left_s` more seconds for its confirmation.
 
     A negative `left_s` means that its undo is due.
@@ -430,7 +430,7 @@ def _unconfirmed(left_s: float, is_undo_empty: bool) -> Finding:
     return (CHANGE_UNCONFIRMED_STAYS if is_undo_empty else CHANGE_UNCONFIRMED)(left_s=max(0, round(left_s)))
 
 
-def _said(revision: Revision, text: str, changes: str) -> dict[str, Any]:
+def _change_answer(revision: Revision, text: str, changes: str) -> dict[str, Any]:
     """Return the API's answer to a change: the number of `revision`, the message `text` and the diff `changes`."""
     return {"revision": revision.number, "text": text, "difference": changes, "later": []}
 
@@ -443,7 +443,7 @@ def _with_modules(files: ClusterFiles, modules: Mapping[str, Any]) -> ClusterFil
         raise REVISION_UNREADABLE.error(cause=error) from error
 
 
-def _revision(packed: str) -> Revision:
+def _unpack_revision(packed: str) -> Revision:
     """Unpack a revision that another node has sent. Raises FarmError if it is malformed."""
     try:
         return Revision.unpack(packed)
@@ -451,7 +451,7 @@ def _revision(packed: str) -> Revision:
         raise REVISION_UNREADABLE.error(cause=error) from error
 
 
-def _rank(values: list[Any]) -> RevisionRank:
+def _parse_rank(values: list[Any]) -> RevisionRank:
     """Convert the JSON list `values` to a revision's rank. Raises FarmError if it is malformed."""
     try:
         made_at, is_undo, digest = values

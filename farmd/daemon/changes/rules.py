@@ -13,7 +13,7 @@ from farmd.cluster.engine.config_store import ConfigStore
 from farmd.cluster.engine.settings.fingerprint import check_change, fingerprint, needing_new_engine
 from farmd.config.farm.values import FarmConfig
 from farmd.config.module.folder import MODULES
-from farmd.config.module.pair import check_contents, renamed_pairs, standby_move, standby_moves
+from farmd.config.module.pair import refuse_fixed_changes, renamed_pairs, standby_move, standby_moves
 from farmd.config.module.proxy_keys import idle_keys
 from farmd.daemon.changes.cluster_rules import check_numbers, check_restart, check_roles, refuse_renumbered
 from farmd.daemon.changes.host_rules import check_node_table, refuse_wrong_card, taken_vips
@@ -158,7 +158,11 @@ def _keeps_a_common_key(change: Proposal) -> None:
 
     Nodes change keys at different times, and must hear each other meanwhile.
     """
-    if change.key is not None and change.keys_in_use and not any(map(change.key.speaks_with, change.keys_in_use)):
+    if (
+        change.key is not None
+        and change.keys_in_use
+        and not any(map(change.key.is_compatible_with, change.keys_in_use))
+    ):
         raise _OTHER_KEY.get(change.via, KEY_NOT_IN_USE).error(key_file=change.after.key_file)
 
 
@@ -184,7 +188,7 @@ def _keeps_mirror_contents(change: Proposal) -> None:
     )
     for module in change.after.modules:
         if module.pair != requested.get(module.name):  # Else revisions have removed the module, and added it again.
-            check_contents(module.name, old_pairs.get(module.name), module.pair)
+            refuse_fixed_changes(module.name, old_pairs.get(module.name), module.pair)
             if move := standby_move(module.name, old_pairs.get(module.name), module.pair):  # No server has checked it.
                 raise STANDBY_MOVE_NEEDS_PRIMARY.error(module=module.name, stays=move.stays)
 
@@ -208,7 +212,7 @@ def _applies_no_untested_port(change: Proposal) -> None:
     """
     before = change.before
     if needing_new_engine(before, change.after):
-        used = _in_force(before)
+        used = _config_in_force(before)
         if used.port != before.port and not needing_new_engine(used, before):  # A timed undo would keep that port.
             raise PORT_CHANGE_WAITS.error(port=before.port, old_port=used.port)
         if not change.has_undo:
@@ -236,7 +240,7 @@ def _rolls_back_to_no_untested_port(change: Proposal) -> None:
             f"This revision needs new engines, which cannot test the port. First write `port = {after.port}` into "
             "farm.toml, and run `farmctl apply`. When that is in force, run `farmctl rollback REVISION`"
         )
-        _refuse_new_port(_in_force(before), after, "rollback", remedy)
+        _refuse_new_port(_config_in_force(before), after, "rollback", remedy)
 
 
 def _refuse_new_port(
@@ -250,7 +254,7 @@ def _refuse_new_port(
         raise PORT_UNTESTED.error(subject=subject, port=after.port, remedy=step)
 
 
-def _in_force(applied: FarmConfig) -> FarmConfig:
+def _config_in_force(applied: FarmConfig) -> FarmConfig:
     """Return the configuration that was last in force on this node, or `applied` if that is unknown."""
     store = ConfigStore(applied.state_dir)
     used = store.find(store.in_force(), applied)

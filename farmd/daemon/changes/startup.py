@@ -15,7 +15,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes import rules
-from farmd.daemon.changes.files import install, load_files, parse_here
+from farmd.daemon.changes.files import install, load_files, parse_for_this_node
 from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.changes.mirror_ends import is_put_aside, is_removed_by_reload, mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
@@ -57,13 +57,13 @@ def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, Cluster
     except FarmError as error:
         with suppress(FarmError):
             if edit := folder.go_back(path, archive):
-                return *load_files(path), _with_reason(error, edit)
+                return *load_files(path), _set_aside_text(error, edit)
         if newest is None:
             raise
     return newest, files, ""
 
 
-def _with_reason(error: FarmError, edit: str) -> str:
+def _set_aside_text(error: FarmError, edit: str) -> str:
     """Return the event text for an edit that was set aside: the `error`, then `edit`, which says where it is now."""
     stop = "" if str(error).endswith((".", "?")) else "."
     return f"{with_private_causes(error)}{stop} {edit}"
@@ -100,8 +100,8 @@ def _check_modules(archive: RevisionArchive, edited: FarmConfig, files: ClusterF
     if used is None or files is None or files.modules == used.modules:
         return
     try:
-        before = parse_here(replace(used, farm_toml=shared(used.farm_toml)), path)
-        applied = before if newest is None else parse_here(newest.revision.files, path)
+        before = parse_for_this_node(replace(used, farm_toml=shared(used.farm_toml)), path)
+        applied = before if newest is None else parse_for_this_node(newest.revision.files, path)
     except FarmError:  # Another release wrote those files, or the disk could not take them back either.
         return
     may_end = [
@@ -122,7 +122,7 @@ def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
     with suppress(FarmError):
         if used and (faults := examine(config)) and not examine(reader.parse(used.farm_toml, config.path)):
             edit = folder.go_back(config.path, archive)
-            return _with_reason(faults[0], edit) if edit else ""
+            return _set_aside_text(faults[0], edit) if edit else ""
     return ""
 
 

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator
 
 from farmd.cluster.engine.settings.engine_config import has_tiebreaker
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.config.farm.values import Delivery, FarmConfig, given_up
+from farmd.config.farm.values import Delivery, FarmConfig, dropped_services
 from farmd.daemon.policy.voters import too_few_votes
 from farmd.findings.catalogue.changes import (
     DELIVERY_NEEDS_BALANCER,
@@ -75,7 +75,7 @@ def warnings(before: FarmConfig, after: FarmConfig) -> Iterator[Finding]:
         member.name for member in before.members if member.id not in remaining and member.name not in restarting
     ]:
         yield NODES_LEAVE(nodes=gone)
-    if ended := given_up(before, after):
+    if ended := dropped_services(before, after):
         yield SERVING_ENDS(ended=ended)
 
 

@@ -28,17 +28,17 @@ class BootConsent:
         """Whether this node may serve alone in the present boot."""
         return self._valid_for in (_ANY_BOOT, boot_id())
 
-    def note(self, *, meets_peer: bool, has_lease: bool) -> None:
+    def observe(self, *, meets_peer: bool, has_lease: bool) -> None:
         """Update the consent: for this boot if the node `meets_peer`, for any boot if it
         `has_lease` without its peer.
         """
-        self._keep(boot_id() if meets_peer else _ANY_BOOT if has_lease else self._valid_for)
+        self._store(boot_id() if meets_peer else _ANY_BOOT if has_lease else self._valid_for)
 
     def revoke(self) -> None:
         """Withdraw the consent to serve alone, because this node was removed from the cluster."""
-        self._keep("")
+        self._store("")
 
-    def _keep(self, valid_for: str) -> None:
+    def _store(self, valid_for: str) -> None:
         """Store the boot id for which the consent is valid, if it has changed."""
         if valid_for != self._valid_for:
             self._valid_for = valid_for

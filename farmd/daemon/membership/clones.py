@@ -52,7 +52,7 @@ class CloneMonitor(Controller):
     async def run(self) -> None:
         """Open the capture sockets, and watch them until cancelled."""
         with ExitStack() as stack:
-            self._capture_sockets = [stack.enter_context(capture) for capture in self._open()]
+            self._capture_sockets = [stack.enter_context(capture) for capture in self._open_captures()]
             await super().run()
 
     async def step(self) -> StepResult:
@@ -63,14 +63,16 @@ class CloneMonitor(Controller):
                     poller.register(capture, select.EPOLLIN)
                 await readable(poller)
         self._counts = {
-            clone: self._counts.get(clone, 0) + 1 for capture in self._capture_sockets for clone in self._heard(capture)
+            clone: self._counts.get(clone, 0) + 1
+            for capture in self._capture_sockets
+            for clone in self._read_clones(capture)
         }
         for clone, count in self._counts.items():
             if count >= _IN_A_ROW and self._clones.see(clone):
                 self._emit("member.cloned", clone.text)
         return StepResult(self._clones.now(), again_s=self.every_s)
 
-    def _open(self) -> Iterator[socket.socket]:
+    def _open_captures(self) -> Iterator[socket.socket]:
         """Yield a raw socket for each of this node's addresses, which captures heartbeats from unknown sources."""
         members = [str(address) for member in self._config.members for address in member.addresses]
         for address in self._config.me.addresses:
@@ -83,7 +85,7 @@ class CloneMonitor(Controller):
                 undo.pop_all()
                 yield capture
 
-    def _heard(self, capture: socket.socket) -> set[Finding]:
+    def _read_clones(self, capture: socket.socket) -> set[Finding]:
         """Read waiting packets from `capture`, and return a finding for each foreign sender of a node's heartbeats.
 
         These may be mere replays.

@@ -85,7 +85,9 @@ class ClusterAdmission(Controller):
         if replaced and config.member(replaced) is None:
             raise NO_SUCH_MEMBER.error(name=replaced)
         token = JoinToken.new(files.keys[AUTHORITY])
-        self._write({**self._read(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)})
+        self._write_invitations(
+            {**self._read_invitations(), _hash(token.secret): Invitation(boot_ns() + VALID_S * 10**9, replaced, alone)}
+        )
         self._emit("cluster.invited", f"a server may join within {VALID_S // 60} minutes")
         return {"address": str(config.me.addresses[0]), "token": token.render(), "valid_s": VALID_S}
 
@@ -95,25 +97,25 @@ class ClusterAdmission(Controller):
 
     async def _members(self, *, secret: str) -> Mapping[str, Any]:
         """Return the addresses from which the nodes will call an invited server, so that it can open its firewall."""
-        self._invited(secret)
+        self._invitation_key(secret)
         config = await asyncio.to_thread(self._coordinator.newest_config)
         return {"addresses": [str(member.addresses[0]) for member in config.members]}
 
     async def _reach(self, body: ReachBody) -> Operation:
         """Test for another node whether this node reaches a joining server too. Raises Refused if it does not."""
-        await self._call(body.address)
+        await self._check_reachable(body.address)
         return Operation(accepted=True, text=f"{body.address} answers")
 
-    async def _call(self, address: str) -> None:
+    async def _check_reachable(self, address: str) -> None:
         """Test whether this node reaches the joining server at `address`. Raises Refused if it does not."""
         await asyncio.to_thread(echo.check, self._own, address, self._port, PORT, secrets.token_bytes(16))
 
-    async def _call_from_all(self, others: Sequence[Member], address: str) -> None:
+    async def _check_reachable_from_all(self, others: Sequence[Member], address: str) -> None:
         """Have this node and `others` test that they reach the joining server at `address`. Raises Refused if not.
 
         A firewall may let only some nodes through. Nodes that do not answer are skipped.
         """
-        await self._call(address)
+        await self._check_reachable(address)
         requests = [self._coordinator.ask(member, _REACH, to_json(ReachBody(address))) for member in others]
         for answer in await asyncio.gather(*requests, return_exceptions=True):
             if isinstance(answer, Refused):
@@ -124,15 +126,15 @@ class ClusterAdmission(Controller):
     ) -> Mapping[str, Any]:
         """Add a new server to the cluster. The server shows the `secret` of its token."""
         async with self._one_at_a_time:
-            invitation = self._invited(secret)
+            invitation = self._invitation_key(secret)
             if version != __version__:
                 raise VERSION_DIFFERS.error(theirs=version, ours=__version__)
             config = await asyncio.to_thread(self._coordinator.newest_config)
-            invited = self._read()[self._invited(secret)]  # The token may have expired.
+            invited = self._read_invitations()[self._invitation_key(secret)]  # The token may have expired.
             replaced = config.member(invited.replaced)
             requested = NewMember(name, 0, address, is_witness)
             new = newcomer(config, requested, replaced)
-            await self._call_from_all(
+            await self._check_reachable_from_all(
                 [member for member in config.members if member not in (config.me, replaced)], new.address
             )
             delivery = config.delivery
@@ -159,22 +161,26 @@ class ClusterAdmission(Controller):
                 return replace(newest.files, farm_toml=text), f"{new.name} ({new.address}) joins"
 
             made = (await self._coordinator.change(make, config.me.name, alone=invited.alone, is_join=True)).new
-            self._write(
-                {secret_hash: entry for secret_hash, entry in self._read().items() if secret_hash != invitation}
+            self._write_invitations(
+                {
+                    secret_hash: entry
+                    for secret_hash, entry in self._read_invitations().items()
+                    if secret_hash != invitation
+                }
             )
         return {"farm": config.farm, "name": new.name, "revision": made.pack()}
 
-    def _invited(self, secret: str) -> str:
+    def _invitation_key(self, secret: str) -> str:
         """Return the hash under which the invitation with `secret` is stored. Raises NotPermitted if there is none."""
         try:
             secret_hash = _hash(bytes.fromhex(secret))
         except ValueError:
             secret_hash = ""
-        if secret_hash not in self._read():
+        if secret_hash not in self._read_invitations():
             raise TOKEN_INVALID.error()
         return secret_hash
 
-    def _read(self) -> dict[str, Invitation]:
+    def _read_invitations(self) -> dict[str, Invitation]:
         """Return the unexpired invitations, by the hash of their secret. They survive a reload, but not a reboot."""
         with suppress(OSError, ValueError, TypeError):
             stored = {
@@ -186,7 +192,7 @@ class ClusterAdmission(Controller):
             }
         return {}
 
-    def _write(self, known: Mapping[str, Invitation]) -> None:
+    def _write_invitations(self, known: Mapping[str, Invitation]) -> None:
         """Replace the stored invitations with `known`, which is keyed by the hash of each secret."""
         with writing(self._invitations, "See `df`"):
             replace_file(self._invitations, json.dumps(known).encode())

@@ -170,7 +170,7 @@ class Departure:
         """Cancel the departure after `farmctl undrain` on this node. This works even if no view names it yet."""
         if self._task is not None and not self._engine.leaving and self._task.cancel():
             self._task = None
-            self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))
+            self._abandon(LEAVE_CALLED_OFF.error(me=self._config.me.name))
 
     def findings(self) -> Iterator[Finding]:
         """Yield a finding that says what a pending departure still waits for."""
@@ -193,9 +193,9 @@ class Departure:
             try:
                 report = await self._engine.report()
                 if self._is_taken_back(report):
-                    self._stay(LEAVE_CALLED_OFF.error(me=self._config.me.name))
+                    self._abandon(LEAVE_CALLED_OFF.error(me=self._config.me.name))
                     return
-                if await self._is_free(report) and not self.movable():
+                if await self._poll_drain(report) and not self.movable():
                     break
                 self._has_polled.set()
             except FarmError:
@@ -210,12 +210,12 @@ class Departure:
             if not LEAVE_CALLED_OFF.matches(why):
                 with suppress(FarmError):
                     await self._engine.request(Depart(self._me, is_wanted=False))
-            self._stay(why)
+            self._abandon(why)
             return
         self._engine.leaving = True
         try:
             await self._engine.request(Leave())
-            self._forget()
+            self._remove_mark()
             self._emit(EventType.LEAVE_BEGUN, f"{self._config.me.name} leaves the cluster now")
         except FarmError as error:
             self._engine.leaving = False
@@ -243,12 +243,12 @@ class Departure:
             pass  # Without an engine this node neither votes nor serves, so it may go.
         return None
 
-    def _stay(self, why: FarmError) -> None:
+    def _abandon(self, why: FarmError) -> None:
         """Give up the departure, and emit an event that says `why` this node stays."""
-        self._forget()
+        self._remove_mark()
         self._emit(EventType.LEAVE_FAILED, f"{self._config.me.name} stays in the cluster: {why.cause}", event_of(why))
 
-    def _forget(self) -> None:
+    def _remove_mark(self) -> None:
         """Delete the file that marks a pending departure."""
         self._written = ""
         with suppress(OSError):  # A mark left over does no harm: no view names that departure any more.
@@ -261,7 +261,7 @@ class Departure:
             return False
         return self._me not in view.departures.waiting
 
-    async def _is_free(self, report: EngineReport) -> bool:
+    async def _poll_drain(self, report: EngineReport) -> bool:
         """Return whether this node has no connections left. Raises FarmError.
 
         The first calls submit the departure until a view names it, and return False.

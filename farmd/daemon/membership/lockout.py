@@ -68,34 +68,34 @@ class Lockout(Controller):
         """Check whether this node was removed from the cluster, unless it is the only node."""
         if len(self._config.members) == 1:
             return StepResult(again_s=UNTIL_WOKEN)
-        await self._check()
+        await self._check_removed()
         self._known.set()
         return StepResult()
 
-    async def _check(self) -> None:
+    async def _check_removed(self) -> None:
         """Find out whether this node was removed from the cluster. If no other node answers, the last result stands."""
         report, me = await self._engine.report(), self._config.me
         if any(peer.id != me.id and peer.state not in SILENT for peer in report.peers):
             self._is_out = False
-            self._note(report, meets_peer=True)
+            self._update_consent(report, meets_peer=True)
             return
         others = [member for member in self._config.members if member != me]
         others = random.sample(others, min(len(others), _ASKED))  # farmd has few threads.
-        answers = await asyncio.gather(*(asyncio.to_thread(self._is_out_for, member) for member in others))
+        answers = await asyncio.gather(*(asyncio.to_thread(self._has_newer_authority, member) for member in others))
         is_out = self._is_out if set(answers) == {None} else True in answers
         if is_out and not self._is_out:
             self._emit("cluster.locked-out", NODE_REMOVED().text)
         self._is_out = is_out
-        self._note(report, meets_peer=False in answers)
+        self._update_consent(report, meets_peer=False in answers)
 
-    def _note(self, report: EngineReport, *, meets_peer: bool) -> None:
+    def _update_consent(self, report: EngineReport, *, meets_peer: bool) -> None:
         """Update the consent to serve alone after a boot; revoke it if this node was removed."""
         if self._consent is not None and self._is_out:
             self._consent.revoke()
         elif self._consent is not None:
-            self._consent.note(meets_peer=meets_peer, has_lease=report.has_lease)
+            self._consent.observe(meets_peer=meets_peer, has_lease=report.has_lease)
 
-    def _is_out_for(self, member: Member) -> bool | None:
+    def _has_newer_authority(self, member: Member) -> bool | None:
         """Return whether `member` has a newer certificate authority than this node, which means this node was removed.
 
         Returns None if `member` does not answer, or the cluster has no authority.

@@ -83,7 +83,7 @@ class StoreChange:
         with suppress(OSError):
             self._written = self._path.read_text(errors="replace")
         if self._is_moving and configs.serving is None:  # An undo may be due, and restart farmd before any engine runs.
-            self._write("")
+            self._write_agreed_store("")
         self._agreement = StoreAgreement(configs.current.id, is_agreed=self._written in (None, self._store))
         self._writing: asyncio.Task[None] | None = None
 
@@ -102,10 +102,10 @@ class StoreChange:
             is_allowed = self._agreement.may_ask(in_force, offers, is_moving=self._is_moving)
         text = self._store if self._agreement.is_agreed else ""
         if text != self._written and (self._writing is None or self._writing.done()):  # No failover waits for a disk.
-            self._writing = asyncio.create_task(in_loose_thread(lambda: self._write(text)))
+            self._writing = asyncio.create_task(in_loose_thread(lambda: self._write_agreed_store(text)))
         return is_allowed
 
-    def _write(self, text: str) -> None:
+    def _write_agreed_store(self, text: str) -> None:
         """Write `text`, the agreed store's name or "", into the state file. A failure is ignored."""
         with suppress(OSError):  # The next call of `may_ask` tries again.
             if self._written:
@@ -150,7 +150,7 @@ class TiebreakerController(Controller):
         self._gives_way = gives_way
         self._config = config
         self._engine, self._lockout, self._change = engine, lockout, change
-        self._register = _register(config)
+        self._register = _vote_register_name(config)
         self._held = StoredValue()
         self._marks = Marks()
         self._error = self._write_error = ""
@@ -170,14 +170,14 @@ class TiebreakerController(Controller):
         The peer's last write may be minutes old, and its last read `POLL_NS`.
         """
         try:
-            self._try_write(self._open())
+            self._try_write(self._open_store())
         except (FarmError, OSError):
             self._silent_since_ns = self._silent_since_ns or boot_ns()
             has_peer_asked = boot_ns() - self._silent_since_ns > POLL_NS + _ANSWER_S * 1e9
             return "" if has_peer_asked else "the tiebreaker does not answer"
         return "the tiebreaker refuses writes" if self._write_error else ""
 
-    def _open(self) -> RegisterStore:
+    def _open_store(self) -> RegisterStore:
         """Open the tiebreaker's store with the cluster's credentials."""
         return RenewingStore(self._config.tiebreaker, self._config.path.with_name(CREDENTIALS))
 
@@ -195,21 +195,21 @@ class TiebreakerController(Controller):
         Raises BadRequest or OSError if the file with the store's credentials is not in order.
         """
         try:
-            store = self._open()
+            store = self._open_store()
             self._marks = await asyncio.to_thread(Marks.read, self._config)
         except (BadRequest, OSError) as error:
             self._error = reason_and_file(error)
             raise
         while True:
             with suppress(FarmError):  # No engine runs now.
-                await self._serve(store)
+                await self._serve_engine(store)
             await asyncio.sleep(_POLL_S / 10)
 
-    async def _serve(self, store: RegisterStore) -> None:
+    async def _serve_engine(self, store: RegisterStore) -> None:
         """Run the `Tiebreaker` state machine for the present engine, and return when another engine has started."""
         machine = Tiebreaker(self._config.me.id, self._config.timing.clock_error)
         first = await self._engine.call(TiebreakerVote())
-        wanted = await self._asks(is_wanted=first.is_wanted)
+        wanted = await self._should_ask(is_wanted=first.is_wanted)
         commands = machine.want(boot_ns(), wanted)
         while True:
             while commands:
@@ -223,7 +223,7 @@ class TiebreakerController(Controller):
             current = await self._engine.call(TiebreakerVote())
             if current.boot != first.boot:
                 return
-            wanted = await self._asks(is_wanted=current.is_wanted)
+            wanted = await self._should_ask(is_wanted=current.is_wanted)
             gives_way = self._gives_way() and not await self._has_peer_left()
             commands = machine.want(boot_ns(), wanted, gives_way=gives_way)
 
@@ -234,7 +234,7 @@ class TiebreakerController(Controller):
         """
         return any(peer.state is MemberState.LEFT for peer in (await self._engine.report()).peers)
 
-    async def _asks(self, *, is_wanted: bool) -> bool:
+    async def _should_ask(self, *, is_wanted: bool) -> bool:
         """Return whether to ask the store for the vote. `is_wanted` says that the engine has lost its peer."""
         self._is_needed = is_wanted
         return await self._change.may_ask() and is_wanted and await self._lockout.may_be_alone()
@@ -245,7 +245,7 @@ class TiebreakerController(Controller):
             await self._engine.call(TiebreakerVote(command.until_ns, self._config.tiebreaker))
             return []
         try:
-            answer = await self._answer(store, command)
+            answer = await self._ask_with_timeout(store, command)
         except (FarmError, ValueError) as error:
             self._error, self._next_write_ns = str(error), 0
             self._silent_since_ns = self._silent_since_ns or boot_ns()
@@ -254,30 +254,30 @@ class TiebreakerController(Controller):
         self._silent_since_ns = 0
         return voice.read(boot_ns(), answer) if isinstance(answer, VoteRecord) else voice.wrote(boot_ns(), answer)
 
-    async def _answer(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
+    async def _ask_with_timeout(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
         """Carry out the read or write `command` in a thread. Raises FarmError if the store is silent for `_ANSWER_S`.
 
         Only one request runs at a time, because a hanging file server blocks each thread that asks it.
         """
         if self._asking is None or self._asking.done():
-            self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask(store, command)))
+            self._asking = asyncio.create_task(in_loose_thread(lambda: self._ask_store(store, command)))
             if (await asyncio.wait([self._asking], timeout=_ANSWER_S))[0]:
                 return self._asking.result()
             self._asking.add_done_callback(lambda late: late.cancelled() or late.exception())  # Discard a late error.
         raise no_answer(self._config.tiebreaker, f"no answer came within {_ANSWER_S:g} s")
 
-    def _ask(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
+    def _ask_store(self, store: RegisterStore, command: ReadVote | WriteVote) -> VoteRecord | bool:
         """Carry out `command` on `store`: return the vote's record for a read, or whether a write succeeded. Blocks."""
         if isinstance(command, ReadVote):
             self._held = store.read(self._register)
             self._marks.check(self._held)
-            record = _record(self._held)
+            record = _parse_record(self._held)
             if self._marks.is_old(self._held):  # Rewrite the record with the present keys' mark. The holder stays.
                 self._swap(store, replace(record, count=record.count + 1))
             if not self._is_needed and boot_ns() >= self._next_write_ns:
                 self._try_write(store)
-            return _record(self._held)
-        return _record(self._held) == command.old and self._swap(store, command.new)
+            return _parse_record(self._held)
+        return _parse_record(self._held) == command.old and self._swap(store, command.new)
 
     def _try_write(self, store: RegisterStore) -> None:
         """Test whether `store` takes writes, with a register of this node's own: a full store still answers reads.
@@ -299,7 +299,7 @@ class TiebreakerController(Controller):
         return held is not None
 
 
-def _register(config: FarmConfig) -> str:
+def _vote_register_name(config: FarmConfig) -> str:
     """Return the name of the register that holds the tiebreaker's vote for this cluster."""
     return f"{config.farm}-third-vote"
 
@@ -320,36 +320,36 @@ class Marks:
     def read(cls, config: FarmConfig) -> Self:
         """Compute the key fingerprints from this node's key file and its archived revisions."""
         ring = read_key_file(config.key_file)
-        others = frozenset(map(_mark, ring.keys.values()))
+        others = frozenset(map(_key_fingerprint, ring.keys.values()))
         former: set[str] = set()
         for archived in RevisionArchive(config.state_dir).all():
             with suppress(FarmError, LookupError):
                 earlier = KeyRing.parse(archived.revision.files.keys[FARM_KEY], config.key_file)
-                former.update(map(_mark, earlier.keys.values()))
-        return cls(_mark(ring.keys[ring.active]), others, frozenset(former - others))
+                former.update(map(_key_fingerprint, earlier.keys.values()))
+        return cls(_key_fingerprint(ring.keys[ring.active]), others, frozenset(former - others))
 
     def check(self, held: StoredValue) -> None:
         """Raise Refused if the stored record `held` was written with keys that this node never had."""
-        if self._of(held) not in {"", self.now, *self.others, *self.former}:
+        if self._fingerprint_in(held) not in {"", self.now, *self.others, *self.former}:
             raise NO_VOTE_FOR_OLD_KEYS.error()
 
     def is_old(self, held: StoredValue) -> bool:
         """Return whether the stored record `held` was written with former keys, which a removed server still knows."""
-        return self._of(held) in self.former
+        return self._fingerprint_in(held) in self.former
 
     @staticmethod
-    def _of(held: StoredValue) -> str:
+    def _fingerprint_in(held: StoredValue) -> str:
         """Return the key fingerprint in the stored record `held`, or "" if it has none."""
         data = json.loads(held.data or b"{}")
         return str(data.get("keys", "")) if isinstance(data, dict) else ""
 
 
-def _mark(key: bytes) -> str:
+def _key_fingerprint(key: bytes) -> str:
     """Return a short fingerprint of `key` for the vote's record."""
     return hashlib.sha256(b"third vote" + key).hexdigest()[:16]
 
 
-def _record(held: StoredValue) -> VoteRecord:
+def _parse_record(held: StoredValue) -> VoteRecord:
     """Parse the tiebreaker's stored vote `held`. Raises ValueError if the store holds something else."""
     if not held.data:
         return VoteRecord()

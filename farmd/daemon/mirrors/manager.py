@@ -29,7 +29,18 @@ from farmd.base.net.rpc_format import Message
 from farmd.channel.keys import check_keys
 from farmd.compat.mirror_agent import FirstAgent
 from farmd.config.mirror import reader
-from farmd.config.mirror.reader import FILE, IMAGE_FILE, SOCKET, WANTED, MirrorConfig, as_data, clash, load, parse, save
+from farmd.config.mirror.reader import (
+    FILE,
+    IMAGE_FILE,
+    SOCKET,
+    WANTED,
+    MirrorConfig,
+    as_data,
+    load,
+    overlap_error,
+    parse,
+    save,
+)
 from farmd.daemon.mirrors.status import (
     ServerNames,
     awaits_peer,
@@ -218,7 +229,7 @@ class Mirrors(Controller):
     async def ensure(self, config: MirrorConfig) -> None:
         """Create the mirror that `config` describes, unless it exists already. Do not start it."""
         if not (self._folder / config.name / FILE).exists():
-            await asyncio.to_thread(self._make, await with_real_paths(config))
+            await asyncio.to_thread(self._create_folder, await with_real_paths(config))
 
     async def keep_running(self, config: MirrorConfig) -> None:
         """Start a mirror that exists, and keep it running from now on."""
@@ -266,17 +277,17 @@ class Mirrors(Controller):
         config = parse(mirror, Path("the new mirror"))
         await try_arbiter(config)
         with writing(self._folder, "See whether that disk is full or read-only"):
-            await asyncio.to_thread(self._make, config)
+            await asyncio.to_thread(self._create_folder, config)
         self._emit("mirror.created", f"mirror {config.name} is created", {"mirror": config.name})
         return as_data(config)
 
-    def _make(self, config: MirrorConfig) -> None:
+    def _create_folder(self, config: MirrorConfig) -> None:
         """Check the new mirror's `config`, then create its folder. Nothing is written if a check raises FarmError."""
         folder = self._folder / config.name
         check_keys(config)
         if config.name in self.names():
             save(folder, load(folder))  # Raises, because the mirror exists already.
-        if (refused := clash(config, self._folder)) is not None:
+        if (refused := overlap_error(config, self._folder)) is not None:
             raise refused
         if folder.exists():
             delete(folder)  # Left by a removal during a power failure. The new mirror must not read it.
@@ -312,7 +323,7 @@ class Mirrors(Controller):
         if verb == "promote":
             if name in self._modules:  # Only the module checks whether the other server still serves.
                 raise MIRROR_HAS_MODULE.error(mirror=name)
-            await self.started(name)
+            await self.wait_until_started(name)
         if verb in ("begin-restore", "end-restore") and name in self._modules:
             return await self._set_restoring(name, begins=verb == "begin-restore")
         if verb == "remove":
@@ -322,7 +333,7 @@ class Mirrors(Controller):
     async def _set_restoring(self, name: str, *, begins: bool) -> Mapping[str, Any]:
         """Set (if `begins`) or clear the mark that a backup is being restored into the mirror `name`."""
         with writing(self.folder(name), "See whether that disk is full or read-only"):
-            await asyncio.to_thread(self._mark, name, RESTORING, is_set=begins)
+            await asyncio.to_thread(self._set_marker, name, RESTORING, is_set=begins)
         self._modules[name].on_news()
         return {"accepted": True, "text": f"{name} {'waits for a backup' if begins else 'may start again'}"}
 
@@ -333,12 +344,12 @@ class Mirrors(Controller):
         """
         self._config(name)  # Raises if mirror.toml has an error, and names its line.
         await self._process(name).start()
-        self._want(name, wanted=True)
-        status = await self._ready(name)
+        self._set_wanted(name, wanted=True)
+        status = await self._wait_for_role(name)
         state = "has ended at once" if status["role"] == "stopped" else "runs"
         return {"accepted": True, "text": f"mirror {name} {state}: {status['why']}"}
 
-    async def _ready(self, name: str) -> AgentStatus:
+    async def _wait_for_role(self, name: str) -> AgentStatus:
         """Wait until the agent of the mirror `name` knows its role, and return its status. Raises FarmError on timeout.
 
         For a mirror without a module, also wait up to `_PEER_S` for the peer.
@@ -358,7 +369,7 @@ class Mirrors(Controller):
         if (first := FirstAgent(self.folder(name))).runs():
             return await asyncio.to_thread(first.stop, force=bool(body.force))
         was_wanted = self._is_wanted(name)
-        self._want(name, wanted=False)
+        self._set_wanted(name, wanted=False)
         await self._process(name).wait_for_launch()  # Else an agent that does not listen yet would run on.
         try:
             answer = await self.command(name, "stop", body)
@@ -366,9 +377,9 @@ class Mirrors(Controller):
             self._process(name).failure = None  # Do not repeat why a start failed: that may be fixed by now.
             if was_wanted:
                 return {"accepted": True, "text": f"mirror {name} did not run, and will not be started"}
-            raise self._process(name).absence() from None
+            raise self._process(name).not_running_error() from None
         except FarmError:
-            self._want(name, wanted=was_wanted)
+            self._set_wanted(name, wanted=was_wanted)
             raise
         await self._process(name).ended(_STOP_S)
         return answer
@@ -424,11 +435,11 @@ class Mirrors(Controller):
         except FarmError as error:
             if verb == "promote" and error.accept:
                 self._refused[name] = error.finding
-            cause, step = self._named(name, error.cause), self._named(name, error.next_step)
+            cause, step = self._with_node_names(name, error.cause), self._with_node_names(name, error.next_step)
             raise reworded(error, cause=cause, next_step=step) from error
-        return {"accepted": True, **answer, "text": self._named(name, answer.get("text", ""))}
+        return {"accepted": True, **answer, "text": self._with_node_names(name, answer.get("text", ""))}
 
-    async def started(self, name: str) -> AgentStatus:
+    async def wait_until_started(self, name: str) -> AgentStatus:
         """Return the status of the mirror `name`, after waiting for an agent that farmd is about to start.
 
         That happens after a boot, a crash or `module add`.
@@ -480,7 +491,7 @@ class Mirrors(Controller):
             status["promotion_refused"] = self._refused[name]
         if self._is_marked(name, RESTORING):
             status["restoring"] = True
-        named_texts = {key: self._named(name, status[key]) for key in ("why", "trouble") if status.get(key)}
+        named_texts = {key: self._with_node_names(name, status[key]) for key in ("why", "trouble") if status.get(key)}
         return cast(AgentStatus, {**status, **named_texts, "wanted": wanted, "serving": is_serving(status)})
 
     def names(self) -> list[str]:
@@ -507,11 +518,11 @@ class Mirrors(Controller):
         """Return whether the marker `file` exists in the folder of the mirror `name`."""
         return (self._folder / name / file).exists()
 
-    def _want(self, name: str, *, wanted: bool) -> None:
+    def _set_wanted(self, name: str, *, wanted: bool) -> None:
         """Record on the disk whether the mirror `name` is meant to run."""
-        self._mark(name, WANTED, is_set=wanted)
+        self._set_marker(name, WANTED, is_set=wanted)
 
-    def _mark(self, name: str, file: str, *, is_set: bool) -> None:
+    def _set_marker(self, name: str, file: str, *, is_set: bool) -> None:
         """Durably create (if `is_set`) or delete the marker `file` in the folder of the mirror `name`."""
         path = self._folder / name / file
         if is_set:
@@ -520,15 +531,15 @@ class Mirrors(Controller):
             path.unlink(missing_ok=True)
         sync_folder(path.parent)
 
-    def _hear(self, name: str, event: Message) -> None:
+    def _on_agent_event(self, name: str, event: Message) -> None:
         """Log an `event` from the agent of the mirror `name`, with node names for numbers, and wake its module.
 
         `mirror.signalled` is held back until the agent has been started again.
         """
         data = {"mirror": name} | event["data"] | {"at": event["at"]}
         if "cause" in data:
-            data["cause"] = self._named(name, str(data["cause"]))
-        text = dated(self._named(name, event["text"]), event["at"])
+            data["cause"] = self._with_node_names(name, str(data["cause"]))
+        text = dated(self._with_node_names(name, event["text"]), event["at"])
         emit = partial(self._emit, event["type"], f"{name}: {text}", data)
         if event["type"] == MirrorEventType.SIGNALLED:
             self._advice[name] = emit
@@ -537,7 +548,7 @@ class Mirrors(Controller):
         if name in self._modules:
             self._modules[name].on_news()
 
-    def _hear_process(self, name: str, event: ProcessEvent) -> None:
+    def _on_process_event(self, name: str, event: ProcessEvent) -> None:
         """Log that the agent process of the mirror `name` was started, found or lost."""
         if event.kind == "started" and name in self._advice:
             self._advice.pop(name)()
@@ -547,7 +558,7 @@ class Mirrors(Controller):
         elif event.kind != "found" or self._emits_found:
             self._emit(f"mirror.process.{event.kind}", event.text, data)
 
-    def _named(self, name: str, text: str) -> str:
+    def _with_node_names(self, name: str, text: str) -> str:
         """Return an agent's `text` with "node 1" and "node 2" replaced by the node names of the mirror `name`."""
         if _NODE.search(text):
             with suppress(FarmError):  # With an error in mirror.toml the numbers stay.
@@ -578,8 +589,8 @@ class Mirrors(Controller):
                 folder / SOCKET,
                 program,
                 self._launcher,
-                lambda event: self._hear(name, event),
-                partial(self._hear_process, name),
+                lambda event: self._on_agent_event(name, event),
+                partial(self._on_process_event, name),
                 f"Start it with `farmctl mirror start {name}`",
                 lambda: check_keys(self._config(name)),
                 why_slow=why_slow,

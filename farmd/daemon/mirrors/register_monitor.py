@@ -57,10 +57,12 @@ class RegisterMonitor(Controller):
     async def step(self) -> StepResult:
         """Return an error for each mirror module and each live voter that could not vote on it."""
         heard = (await self._report()).heard
-        findings_by_voter = await asyncio.gather(*(self._ask(voter) for voter in self._voters if voter.id in heard))
+        findings_by_voter = await asyncio.gather(
+            *(self._check_voter(voter) for voter in self._voters if voter.id in heard)
+        )
         return StepResult([finding for findings in findings_by_voter for finding in findings])
 
-    async def _ask(self, voter: Member) -> list[Finding]:
+    async def _check_voter(self, voter: Member) -> list[Finding]:
         """Return a finding for each mirror module if the register service of `voter` is unreachable or unusable."""
         me, peer, modules = self._me, voter.name, self._modules
         if peer != me and await refusal(voter.addresses[0], REGISTER_PORT, _ANSWER_S) is not None:

@@ -19,7 +19,7 @@ from farmd.channel.keys import WITNESS, Keys, make_from_farm
 from farmd.cluster.protocol.values.binary import read_voter_set
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.config.mirror.reader import MODULE_KEYS, address
+from farmd.config.mirror.reader import MODULE_KEYS, parse_host_port
 from farmd.config.module.pair import REGISTER_PORT, place_of, register_places
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
@@ -65,7 +65,7 @@ class Registers(Controller):
         self._filling: asyncio.Task[None] | None = None
 
     @staticmethod
-    def are_here(config: FarmConfig) -> bool:
+    def are_needed(config: FarmConfig) -> bool:
         """Return whether a mirror in `config` uses the voters' registers.
 
         Then every node serves them, because it may become a voter.
@@ -92,7 +92,7 @@ class Registers(Controller):
                 await launch(self._launcher, self._program, "the register service", self._listens)
                 self._open.pop(REGISTERS_DOWN, None)
             except FarmError as error:
-                self._note(REGISTERS_DOWN(cause=error, unit=UNIT))
+                self._report_finding(REGISTERS_DOWN(cause=error, unit=UNIT))
         return StepResult()
 
     async def _listens(self) -> bool | None:
@@ -123,15 +123,16 @@ class Registers(Controller):
             voter_set.lists
         ):
             return True
-        if await self._copied(CopyRegisters(random_bits, voter_set.settled)):
+        if await self._try_copy(CopyRegisters(random_bits, voter_set.settled)):
             return True
         # The copy failed. That is safe if old and new majorities always overlap, as when one server came or went.
         do_overlap = all(
-            _always_meet(voters, voter_set.lists[-1]) for voters in voter_set_for_registers(read_voter_set(old)).lists
+            _majorities_overlap(voters, voter_set.lists[-1])
+            for voters in voter_set_for_registers(read_voter_set(old)).lists
         )
-        return do_overlap and await asyncio.to_thread(self._go_without_replica, old)
+        return do_overlap and await asyncio.to_thread(self._record_uncopied, old)
 
-    def _go_without_replica(self, old: str) -> bool:
+    def _record_uncopied(self, old: str) -> bool:
         """Record that the voter set `old` is replaced without a copy of its registers.
 
         Returns False if an earlier set was too, because such changes add up, or if the disk refuses.
@@ -147,31 +148,31 @@ class Registers(Controller):
         the voters changed.
         """
         with suppress(OSError, ValueError):  # Tried again soon.
-            if await asyncio.to_thread(self._uncopied.exists) and await self._copied(CopyRegisters(random_bits)):
+            if await asyncio.to_thread(self._uncopied.exists) and await self._try_copy(CopyRegisters(random_bits)):
                 await asyncio.to_thread(self._uncopied.unlink)
             while await asyncio.to_thread(self._disk.forgot):
                 await asyncio.sleep(_NEW_DISK_S)
-                if await self._copied(CopyRegisters(random_bits, needed=frozenset({self._me}))):
+                if await self._try_copy(CopyRegisters(random_bits, needed=frozenset({self._me}))):
                     await asyncio.to_thread(self._disk.forget, frozenset())
                     self._emit("registers.filled", "this node has copied the registers of all mirrors to its new disk")
 
-    async def _copied(self, copy: CopyRegisters) -> bool:
+    async def _try_copy(self, copy: CopyRegisters) -> bool:
         """Carry out `copy` among the voters, and return whether it succeeded. A failure becomes a finding."""
         try:
             saved_places = json.loads((self._folder / "places").read_text())
-            places = {NodeId(int(number)): address(place) for number, place in saved_places.items()}
+            places = {NodeId(int(number)): parse_host_port(place) for number, place in saved_places.items()}
             voters = VoterConnections(places, self._keys.client, WITNESS)
             try:
                 await voters.carry_out(copy, _COPY_S)
             finally:
                 await voters.close()
         except (FarmError, OSError) as error:
-            self._note(REGISTERS_NOT_COPIED(cause=reason_and_file(error), port=REGISTER_PORT))
+            self._report_finding(REGISTERS_NOT_COPIED(cause=reason_and_file(error), port=REGISTER_PORT))
             return False
         self._open.pop(REGISTERS_NOT_COPIED, None)
         return True
 
-    def _note(self, finding: Finding) -> None:
+    def _report_finding(self, finding: Finding) -> None:
         """Show `finding` in the status from now on. It is logged only when it changes."""
         if finding != self._open.get(finding.kind):
             self._emit("registers.failed", finding.text, finding.as_event())
@@ -189,12 +190,12 @@ class Registers(Controller):
         return is_new
 
 
-def _always_meet(voters: Voters, other: Voters) -> bool:
+def _majorities_overlap(voters: Voters, other: Voters) -> bool:
     """Return whether every majority of `voters` shares a voter with every majority of `other`."""
     return len(voters) // 2 + len(other) // 2 + 2 > len(voters | other)
 
 
-def keys_of(config: FarmConfig, ring: KeyRing) -> Path:
+def prepare_mirror_keys(config: FarmConfig, ring: KeyRing) -> Path:
     """Return the folder with the mirrors' keys, after deriving them from the cluster's key `ring`. Raises OSError.
 
     They are not made from the bucket hash's key: that key never changes, so a removed server still knows it.

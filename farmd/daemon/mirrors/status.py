@@ -13,7 +13,7 @@ from typing import Any
 
 from farmd.base.errors import FarmError
 from farmd.config.farm.values import Member
-from farmd.config.mirror.reader import MirrorConfig, address, load, load_or_recall
+from farmd.config.mirror.reader import MirrorConfig, load, load_or_recall, parse_host_port
 from farmd.findings.catalogue.host import START_FAILED
 from farmd.findings.catalogue.mirrors import (
     LINK_LEAVES_MIRROR,
@@ -53,7 +53,7 @@ class ServerNames:
         """Return the names of nodes 1 and 2 of the mirror `config`. A peer outside the cluster is
         named by its address.
         """
-        host = address(config.peer)[0]
+        host = parse_host_port(config.peer)[0]
         matching_names = (
             member.name for member in self.members if member.name != self.own and host in map(str, member.addresses)
         )

@@ -112,7 +112,7 @@ class OcfAgents(Controller):
         passed = [check for check in self._seen.values() if check["state"] == ResourceState.UP]
         return self._duty is _Duty.STANDBY and len(passed) == len(self._module.agents)
 
-    def unfit(self) -> str:
+    def why_unfit(self) -> str:
         """Return why an agent shows that this standby could not take the module over, or "" if none does."""
         return next(
             (finding.values["cause"] for finding in self.findings if finding.values.get("standby") == self._me.name), ""
@@ -126,7 +126,7 @@ class OcfAgents(Controller):
 
     async def step(self) -> StepResult:
         """Restart the agents' task if this node's duty has changed, and return the problems that the agents show."""
-        duty = await self._duty_now()
+        duty = await self._current_duty()
         if self._work is not None and self._work.done():
             work, self._work = self._work, None
             if not work.cancelled() and (error := work.exception()) is not None:
@@ -136,15 +136,17 @@ class OcfAgents(Controller):
                 self._work.cancel()
                 await asyncio.wait([self._work])
             self._duty, self._seen = duty, {}
-            self._work = asyncio.create_task(self._do(duty), name=f"agents of {self._module.name}")
+            self._work = asyncio.create_task(self._perform_duty(duty), name=f"agents of {self._module.name}")
         faults = [check["text"] for check in self._seen.values() if check["state"] != ResourceState.UP]
         about = {"module": self._module.name, "cause": "; ".join(faults)}
         if duty is _Duty.OWNER:
-            return StepResult([ROUTE_UNCONFIRMED(me=self._me.name, **about)] * bool(faults) + await self._of_peers())
-        others = self._untried() + await self._of_peers() if duty is _Duty.STANDBY else []
+            return StepResult(
+                [ROUTE_UNCONFIRMED(me=self._me.name, **about)] * bool(faults) + await self._findings_of_peers()
+            )
+        others = self._untried_route_findings() + await self._findings_of_peers() if duty is _Duty.STANDBY else []
         return StepResult([AGENT_UNFIT(standby=self._me.name, **about)] * bool(faults) + others)
 
-    def _untried(self) -> list[Finding]:
+    def _untried_route_findings(self) -> list[Finding]:
         """Return a finding for each routing agent that has never routed the VIP here with its present settings.
 
         Agents whose probe already proves their rights are left out.
@@ -155,7 +157,7 @@ class OcfAgents(Controller):
             if not clouds.probe_proves_rights(agent) and self._proven.get(agent.name) != _settings_of(agent)
         ]
 
-    async def _duty_now(self) -> _Duty:
+    async def _current_duty(self) -> _Duty:
         """Return this node's duty according to the engine's view, and record which other nodes have
         or could take over.
         """
@@ -185,17 +187,17 @@ class OcfAgents(Controller):
             return _Duty.NONE
         return _Duty.STANDBY if machine.wanted else _Duty.STOPPED
 
-    async def _do(self, duty: _Duty) -> None:
+    async def _perform_duty(self, duty: _Duty) -> None:
         """Run the agents as `duty` demands: route as the owner, probe as a standby, or release routes when stopped."""
         if duty is _Duty.OWNER:
             for agent in self._module.routing_agents:
-                self._note(agent, ResourceState.INIT, f"agent {agent.name} has not answered yet")
-            await self._repeat(self._module.routing_agents, self._route, 1)
+                self._record_state(agent, ResourceState.INIT, f"agent {agent.name} has not answered yet")
+            await self._repeat(self._module.routing_agents, self._ensure_route, 1)
         elif duty is _Duty.STANDBY:
             await self._repeat(self._module.agents, self._probe, _STANDBY_SLOWER)
         elif duty is _Duty.STOPPED:
             for agent in reversed(self._module.routing_agents):
-                await self._let_go(agent)
+                await self._release_route(agent)
 
     async def _repeat(
         self, agents: Sequence[OcfAgent], visit: Callable[[OcfAgent], Awaitable[None]], slower: int
@@ -214,27 +216,27 @@ class OcfAgents(Controller):
             try:
                 await visit(agent)
             except (FarmError, OSError, RuntimeError) as error:
-                self._note(agent, ResourceState.DOWN, f"farmd cannot run agent {agent.name}: {reason(error)}")
+                self._record_state(agent, ResourceState.DOWN, f"farmd cannot run agent {agent.name}: {reason(error)}")
             is_good = self._seen[agent.name]["state"] == ResourceState.UP
             pause_s = _FIRST_PAUSE_S if was_good[i] and not is_good else pauses_s[i]
             pause_s = min(pause_s, self._calls.meta(agent).monitor_every_s(agent) * (slower if is_good else 1))
             due_s[i], pauses_s[i], was_good[i] = now_s() + pause_s, 2 * pause_s, is_good
 
-    async def _route(self, agent: OcfAgent) -> None:
+    async def _ensure_route(self, agent: OcfAgent) -> None:
         """Make sure as the owner that `agent` routes the VIP here: start it at the first visit, and monitor it later.
 
         A new owner loses no time with a monitor, because a start changes nothing where all is right.
         """
         self._routed.add(agent.name)
         if self._seen[agent.name]["state"] != ResourceState.INIT:
-            await self._compare(agent)
+            await self._monitor_and_repair(agent)
             return
         self._repairs[agent.name] = 0
-        self._note_end(end := await self._calls.ask(agent, "start"))
+        self._record_call(end := await self._calls.ask(agent, "start"))
         if end.is_good:
             self._emit_about("module.routed", f"has its VIP routed here by agent {agent.name}")
 
-    async def _compare(self, agent: OcfAgent) -> None:
+    async def _monitor_and_repair(self, agent: OcfAgent) -> None:
         """Monitor the route of `agent`, and start the agent again if the route is wrong and this node is still the
         owner.
         """
@@ -242,20 +244,20 @@ class OcfAgents(Controller):
         if (
             not monitored.is_stopped or self._seen[agent.name]["state"] == ResourceState.UP
         ):  # Else a start has said more.
-            self._note_end(monitored)
+            self._record_call(monitored)
         if monitored.is_good:
             self._repairs[agent.name] = 0
         # A server that wakes from a pause may not know yet that it has been replaced.
-        if monitored.is_good or self._supervisor.is_paused or await self._duty_now() is not _Duty.OWNER:
+        if monitored.is_good or self._supervisor.is_paused or await self._current_duty() is not _Duty.OWNER:
             return
-        self._note_end(end := await self._calls.ask(agent, "start"))
+        self._record_call(end := await self._calls.ask(agent, "start"))
         if not (end.is_good and monitored.is_stopped):
             return
         self._repairs[agent.name] += 1
         if self._repairs[agent.name] < _MOST_REPAIRS:
             self._emit_about("module.route_repaired", f"has its VIP routed back here: {monitored.text}")
         else:
-            self._note(agent, ResourceState.DOWN, f"something undoes each repair: {monitored.text}")
+            self._record_state(agent, ResourceState.DOWN, f"something undoes each repair: {monitored.text}")
 
     async def _probe(self, agent: OcfAgent) -> None:
         """Monitor `agent` on a standby, and stop its resource if that runs here although it must not.
@@ -263,7 +265,7 @@ class OcfAgents(Controller):
         The expected answer is "not running", which shows that the agent and its tools work.
         """
         if self._is_elsewhere:  # Otherwise the module may come back at once, and needs its route.
-            await self._let_go(agent)
+            await self._release_route(agent)
         end = await self._calls.ask(agent, "monitor", is_probe=True)
         if end.is_stopped:
             self._seen_elsewhere.add(agent.name)
@@ -275,16 +277,18 @@ class OcfAgents(Controller):
             elif stop is not None:
                 end, is_fit = stop, False
         text = f"agent {agent.name} has passed its probe" if is_fit else end.text
-        self._note(agent, ResourceState.UP if is_fit else ResourceState.DOWN, text)
+        self._record_state(agent, ResourceState.UP if is_fit else ResourceState.DOWN, text)
 
     def _is_forbidden(self) -> bool:
         """Return whether the module must not run on this node, because it is an idle standby whose checks are not
         paused.
         """
         supervisor = self._supervisor
-        return supervisor.standing[0] is ModuleState.SECOND and not (supervisor.machine.runs or supervisor.is_paused)
+        return supervisor.displayed_state[0] is ModuleState.SECOND and not (
+            supervisor.machine.runs or supervisor.is_paused
+        )
 
-    async def _let_go(self, agent: OcfAgent) -> None:
+    async def _release_route(self, agent: OcfAgent) -> None:
         """Stop the routing `agent` after the next owner has taken the route, if this node had routed the VIP.
 
         The stop runs only once: a repeated stop could take the route from the next owner.
@@ -309,7 +313,7 @@ class OcfAgents(Controller):
                     await asyncio.sleep(pause_s)
                     pause_s = min(2 * pause_s, meta.monitor_every_s(agent))
 
-    async def _of_peers(self) -> list[Finding]:
+    async def _findings_of_peers(self) -> list[Finding]:
         """Return a finding for each peer whose agents fail their probes. The peers are asked every `_PEER_EVERY_S`.
 
         The peers are a mirror's other node, or else a few of the nodes on which the module is unhealthy.
@@ -318,30 +322,30 @@ class OcfAgents(Controller):
             self._peer_due_s = time.monotonic() + _PEER_EVERY_S
             peers = self._module.pair.nodes if self._module.pair else self._unwell
             asked = [peer for peer in peers if peer != self._me.name][:_MOST_PEERS]
-            causes = zip(asked, await asyncio.gather(*map(self._ask, asked)), strict=True)
+            causes = zip(asked, await asyncio.gather(*map(self._ask_why_unfit, asked)), strict=True)
             name = self._module.name
             self._peer_findings = [
                 PEER_AGENT_UNFIT(module=name, standby=peer, cause=cause) for peer, cause in causes if cause
             ]
         return self._peer_findings
 
-    async def _ask(self, peer: str) -> str:
+    async def _ask_why_unfit(self, peer: str) -> str:
         """Return why the agents on the node `peer` fail their probes; "" if they pass, or `peer` does not answer."""
         with suppress(FarmError):  # Other findings say that it is away.
             answer = await self._nodes.call(peer, "GET", f"{module_path(self._module.name)}/agents", within_s=_PEER_S)
             return str(answer.data["missing"])
         return ""
 
-    def _note_end(self, end: AgentEnd) -> None:
+    def _record_call(self, end: AgentEnd) -> None:
         """Record the result `end` of an agent's call. A start that moved the route here is saved as
         proof that it can.
         """
         if end.action == "start" and end.is_good and end.agent.name in self._seen_elsewhere:
             self._proven[end.agent.name] = _settings_of(end.agent)
             self._proofs.try_write(self._proven)
-        self._note(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
+        self._record_state(end.agent, ResourceState.UP if end.is_good else ResourceState.DOWN, end.text)
 
-    def _note(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
+    def _record_state(self, agent: OcfAgent, state: ResourceState, text: str) -> None:
         """Record the `state` of `agent` for the module's status, with the explanation `text`."""
         self._seen[agent.name] = CheckData(resource=f"ocf.{agent.name}", state=state, text=text)
 

@@ -123,12 +123,12 @@ class AllNodes(Placement, Controller):
         snapshot = Snapshot(self._config, report)
         is_current = report.has_lease and self._engine.goes_by_our_config(report)
         if not is_current:
-            self._take_turn(frozenset(), frozenset(), is_well_elsewhere=False)
+            self._decide_restart(frozenset(), frozenset(), is_well_elsewhere=False)
         elif report.started and (view := report.view):
             self._recheck(snapshot)
             serving = frozenset(member.id for member in snapshot.serving(self._group))
             out = view.unavailable[self._group] if view.unavailable else frozenset()
-            self._take_turn(serving, out, is_well_elsewhere=snapshot.others_serve(self._group))
+            self._decide_restart(serving, out, is_well_elsewhere=snapshot.others_serve(self._group))
             self._limit_weight(snapshot)
         if self._is_unwell() or supervisor.awaits_turn:
             supervisor.reconsider(has_turn=self._turn is Turn.RESTART)
@@ -174,14 +174,14 @@ class AllNodes(Placement, Controller):
             self._supervisor.checks.recheck(passing=False)
         self._unwell = unwell
 
-    def _take_turn(self, serving: frozenset[NodeId], out: frozenset[NodeId], *, is_well_elsewhere: bool) -> None:
+    def _decide_restart(self, serving: frozenset[NodeId], out: frozenset[NodeId], *, is_well_elsewhere: bool) -> None:
         """Decide whether this node may restart the application now, so that the nodes restart one at a time.
 
         `serving` are the nodes that have clients, and `out` those that the view marks unavailable.
         """
         now_s = asyncio.get_running_loop().time()
         self._has_share = self._config.me.id in serving
-        self._turns.see(now_s, serving, out)
+        self._turns.record_view(now_s, serving, out)
         supervisor = self._supervisor
         # Bad answers on all nodes have a common cause, which a restart does not mend.
         is_due = supervisor.awaits_turn and (is_well_elsewhere or not supervisor.still_answers)
@@ -212,6 +212,8 @@ async def is_listening(config: FarmConfig, rules: Sequence[Rule]) -> bool:
     if len(unserved(config, rules, sockets)) < len(rules):
         return True
     tried = (
-        refusal(config.reached(str(rule.vip)), rule.port, _CONNECT_S) for rule in rules if rule.protocol is Protocol.TCP
+        refusal(config.local_address_for(str(rule.vip)), rule.port, _CONNECT_S)
+        for rule in rules
+        if rule.protocol is Protocol.TCP
     )
     return None in await asyncio.gather(*tried)

@@ -102,7 +102,7 @@ class ModuleBackups:
         record, settings, now_s = self._record, self._settings, time.time()
         if record.is_held or self._restoring.exists():
             return None
-        is_lacking = record.is_lacking(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
+        is_lacking = record.is_backup_due(settings, self._command, now_s, time.localtime(now_s).tm_gmtoff)
         if is_lacking and (at_once or record.may_try(settings, self._command, now_s)):
             return BackupJob(settings.command, settings.timeout_s)
         return None
@@ -110,7 +110,7 @@ class ModuleBackups:
     async def allow(self) -> None:
         """Release the held backups on both nodes, because an administrator has confirmed the mirror's data."""
         if self._record.is_held:
-            self._keep(self._record.allowed(time.time()))
+            self._save_record(self._record.allowed(time.time()))
             self._emit("module.backups_allowed", "is backed up from now on: its data were confirmed", "", None)
             await self.share()
 
@@ -129,12 +129,12 @@ class ModuleBackups:
         self._result.unlink(missing_ok=True)
         ended_s = outcome.state_s + outcome.seconds
         if not outcome.failure:
-            self._keep(self._record.succeeded(self._command, outcome.state_s, ended_s))
+            self._save_record(self._record.succeeded(self._command, outcome.state_s, ended_s))
             self._emit(ModuleEventType.BACKUP_DONE, f"was backed up in {duration(outcome.seconds)}", "", None)
             return outcome.seconds
         if outcome.failure != self._record.failure:
             self._emit(ModuleEventType.BACKUP_FAILED, f"was not backed up: {outcome.failure}", outcome.failure, None)
-        self._keep(self._record.failed(self._command, outcome.failure, ended_s))
+        self._save_record(self._record.failed(self._command, outcome.failure, ended_s))
         return outcome.seconds
 
     async def share(self) -> None:
@@ -146,17 +146,17 @@ class ModuleBackups:
                     del body["is_held"]  # A peer of release 43bfc5d9 refuses the key.
                 answer = await self._nodes.call(self._peer, "POST", path, body, within_s=_ASK_S)
                 if answer.data:  # Else the peer does not have the new settings yet.
-                    self.hear(from_json(BackupRecord, answer.data))
+                    self.merge_peer_record(from_json(BackupRecord, answer.data))
 
-    def hear(self, theirs: BackupRecord) -> Mapping[str, Any]:
+    def merge_peer_record(self, theirs: BackupRecord) -> Mapping[str, Any]:
         """Adopt the peer's backup record `theirs` if it is newer, and return this node's record as JSON."""
         self._shared = theirs
         if theirs.is_newer_than(self._record):
-            self._keep(theirs)
+            self._save_record(theirs)
         record: Mapping[str, Any] = to_json(self._record)
         return record
 
-    def _keep(self, record: BackupRecord) -> None:
+    def _save_record(self, record: BackupRecord) -> None:
         """Make `record` this node's backup record and save it. Remove the hold's marker unless it is held."""
         self._record = record
         self._file.try_write(record)

@@ -12,14 +12,14 @@ from pathlib import Path
 from farmd.base.phrases import in_bytes, listed
 from farmd.config.edit import Set, edit
 from farmd.config.farm.values import FarmConfig
-from farmd.config.mirror.reader import size
-from farmd.config.module.pair import check_contents, check_directories
+from farmd.config.mirror.reader import parse_size
+from farmd.config.module.pair import check_directories, refuse_fixed_changes
 from farmd.config.module.reader import MODULE_FILE
 from farmd.config.module.values import ModuleConfig, PairConfig
 from farmd.config.toml_text import read_text
 from farmd.daemon.modules.owners import owner_ids
 from farmd.daemon.modules.pair import PrimaryStandby
-from farmd.daemon.modules.plan import examine_other, refuse_closed_ports, refuse_unfit_standby, undecided
+from farmd.daemon.modules.plan import examine_other, no_failover_warning, refuse_closed_ports, refuse_unfit_standby
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.mirror_changes import BAD_MIRROR_CHANGE, CHANGE_ON_STANDBY
 from farmd.findings.catalogue.module_commands import IMAGE_TOO_LARGE
@@ -43,8 +43,8 @@ async def plan_change(
         remedy = f"Change the package with `farmctl module edit {module.name}`, then run this command without options"
         raise BAD_MIRROR_CHANGE.error(option=f"module {module.name}", cause="it is a SafeKit package", remedy=remedy)
     standby = wanted.other or here.peer
-    new = changed(old, wanted, here.peer)
-    check_contents(module.name, old, new)
+    new = apply_mirror_options(old, wanted, here.peer)
+    refuse_fixed_changes(module.name, old, new)
     check_directories(replace(module, pair=new))
     data = MirrorChangePlan(text="", notes=[], restarts=False, loses="")
     if new.image_bytes > old.image_bytes:
@@ -62,7 +62,7 @@ async def plan_change(
         await refuse_closed_ports(config, standby, new.port)
         lacking = list(new.directories)
         data["notes"].append(f"{here.peer} stops being the standby, and keeps its files as they are then")
-        data["notes"] += [str(warning)] if (warning := undecided(config, module.name, new.nodes)) else []
+        data["notes"] += [str(warning)] if (warning := no_failover_warning(config, module.name, new.nodes)) else []
     if lacking:
         standby_data = await examine_other(nodes, standby, lacking, config.path, is_new=False)
         data["notes"].append(standby_data.note)
@@ -72,7 +72,7 @@ async def plan_change(
             ids = await owner_ids(nodes, standby, new.directories, module.services)
             new = replace(new, user_ids=ids.users, group_ids=ids.groups) if ids.is_known else new
             data["notes"] += ids.notes if (new.user_ids, new.group_ids) != (old.user_ids, old.group_ids) else []
-        data["text"] = await asyncio.to_thread(_text, module.file, old, new, wanted.image)
+        data["text"] = await asyncio.to_thread(_edited_module_toml, module.file, old, new, wanted.image)
     has_layout = ({*new.directories}, new.exclude) == ({*old.directories}, old.exclude)
     data["restarts"] = not has_layout or here.change.data()["is_due"]
     if data["restarts"]:
@@ -82,12 +82,12 @@ async def plan_change(
     return data
 
 
-def changed(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
+def apply_mirror_options(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
     """Return the mirror settings `old` with the options `wanted` applied. Raises BadRequest.
 
     `standby` is the present standby. Asking for what is so already is no error, because a command may be repeated.
     """
-    add, drop = _paths("--add-directory", wanted.add), _paths("--drop-directory", wanted.drop)
+    add, drop = _absolute_paths("--add-directory", wanted.add), _absolute_paths("--drop-directory", wanted.drop)
     remaining = [directory for directory in old.directories if posixpath.normpath(directory) not in drop]
     present = set(map(posixpath.normpath, old.directories))
     for option, given, existing in (
@@ -104,20 +104,20 @@ def changed(old: PairConfig, wanted: MirrorOptions, standby: str) -> PairConfig:
         exclude=tuple(
             dict.fromkeys(pattern for pattern in (*old.exclude, *wanted.exclude) if pattern not in wanted.include)
         ),
-        image_bytes=size(wanted.image) if wanted.image else old.image_bytes,
+        image_bytes=parse_size(wanted.image) if wanted.image else old.image_bytes,
         nodes=tuple(other if node == standby else node for node in old.nodes),
         default_primary=other if old.default_primary == standby else old.default_primary,
     )
 
 
-def _paths(option: str, given: Sequence[str]) -> list[str]:
+def _absolute_paths(option: str, given: Sequence[str]) -> list[str]:
     """Return the paths `given` to `option`, normalized and without duplicates. Raises BadRequest for a relative one."""
     for path in (candidate for candidate in given if not candidate.startswith("/")):
         raise BAD_MIRROR_CHANGE.error(option=option, cause=f"{path} is not a full path", remedy="Begin it with /")
     return list(dict.fromkeys(map(posixpath.normpath, given)))
 
 
-def _text(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
+def _edited_module_toml(file: Path, old: PairConfig, new: PairConfig, image: str) -> str:
     """Return the module.toml `file` edited from `old` to `new`, keeping its comments; "" if nothing changes."""
     keys = ("nodes", "directories", "exclude", "default_primary", "user_ids", "group_ids")
     values = {key: getattr(new, key) for key in keys if getattr(new, key) != getattr(old, key)}

@@ -87,9 +87,9 @@ class ApplicationFence(Controller):
         with suppress(FarmError):  # Without control groups no script runs, and a check looks like any client.
             folders = [folder for groups in self._groups for folder in await groups.folders()]
             return LocalPrograms(
-                frozenset(map(_id_of, folders)) - {0},
-                _id_of(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._supervisors else 0,
-                {group: _id_of(supervisor.checks.group.path) for group, supervisor in self._by_group.items()},
+                frozenset(map(_cgroup_id, folders)) - {0},
+                _cgroup_id(cgroups.mount() / cgroups.group_of("self").lstrip("/")) if self._supervisors else 0,
+                {group: _cgroup_id(supervisor.checks.group.path) for group, supervisor in self._by_group.items()},
                 frozenset(group for group, supervisor in self._by_group.items() if _may_start(supervisor)),
             )
         return LocalPrograms()
@@ -104,7 +104,7 @@ def _may_start(supervisor: ModuleSupervisor) -> bool:
     return supervisor.has_begun and (not machine.runs or (machine.allowed and supervisor.serving is False))
 
 
-def _id_of(folder: Path) -> int:
+def _cgroup_id(folder: Path) -> int:
     """Return the kernel's id of the control group `folder`, or 0 if it does not exist."""
     try:
         return folder.stat().st_ino

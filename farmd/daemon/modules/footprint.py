@@ -123,17 +123,17 @@ class FootprintMonitor(Controller):
             self._written.stop()
             self._seen, self._here, self._in_containers, self._there = None, [], [], []
             return StepResult()
-        ports = _listening(self._config)
+        ports = _ports_by_cgroup(self._config)
         situation = (self._supervisor.since, self._has_standby(), ports)
         is_due = situation != self._seen or time.monotonic() >= self._due_s
         if is_due:
             self._seen, self._due_s = situation, time.monotonic() + _REPAIRED_S
         if is_due or self._written.has_news:
             self._written.has_news = False
-            self._here = await self._check_here(ports)
+            self._here = await self._check_files_and_ports(ports)
         if is_due:
             self._in_containers = await self._check_containers()
-            self._there = await self._differences()
+            self._there = await self._compare_with_standby()
             if not self.findings:
                 self._due_s = time.monotonic() + _AGAIN_S
         elif self.findings:
@@ -153,7 +153,7 @@ class FootprintMonitor(Controller):
             return cast(InstallationData, (await self._nodes.call(self._peer, "GET", path, within_s=_ASK_S)).data)
         return None
 
-    async def _check_here(self, ports: dict[int, str]) -> list[Finding]:
+    async def _check_files_and_ports(self, ports: dict[int, str]) -> list[Finding]:
         """Return findings for files written outside the mirror, and for other programs at the module's `ports`.
 
         `ports` maps the id of each listening control group to its port.
@@ -164,7 +164,9 @@ class FootprintMonitor(Controller):
         scope = scope_of(config, [group for group in groups if group])
         self._written.watch(scope, self._supervisor.since)
         files = await self._written.current(scope)
-        findings = [unmirrored(files, scope.mirrored, await _linked(scope.mirrored), **about)] if files else []
+        findings = (
+            [unmirrored_finding(files, scope.mirrored, await _link_targets(scope.mirrored), **about)] if files else []
+        )
         # A module of scripts may start any unit, so nobody knows which processes are its own.
         if config.services and config.strict_scripts:
             groups_of_others = await asyncio.to_thread(foreign_groups, ports.keys(), scope.groups)
@@ -179,14 +181,14 @@ class FootprintMonitor(Controller):
         survey = await containers.ask(owner)
         return container_findings(survey, module=self._config.name, standby=self._peer, directory=owner.mirrored[0])
 
-    async def _differences(self) -> list[Finding]:
+    async def _compare_with_standby(self) -> list[Finding]:
         """Return findings for the settings and packages that differ on the standby; none if it cannot be compared."""
         if not self._has_standby():
             return []
         ours, theirs = await asyncio.gather(installation(self._config), self.standby_installation())
         if theirs is None or theirs.get("updating"):
             return []
-        return compared(ours, theirs, self._config.name, self._me, self._peer)
+        return installation_differences(ours, theirs, self._config.name, self._me, self._peer)
 
 
 class WrittenFiles:
@@ -200,7 +202,7 @@ class WrittenFiles:
         self._saved = self._file.read()
         self._by_folder: dict[str, dict[str, int]] = {}
         for path, inode in self._saved:
-            self._note(path, inode)
+            self._record_file(path, inode)
         self._emit = emit
         self._watching: asyncio.Task[None] | None = None
         self._watched: tuple[WriteScope, str] | None = None
@@ -226,24 +228,24 @@ class WrittenFiles:
 
         Files that are gone, mirrored or declared local by now are forgotten, and open files are added.
         """
-        known = self._all()
+        known = self._recorded_files()
         files = await writes.ask_open_files(scope, known)
-        meanwhile = [file for file in self._all() if file not in known]
+        meanwhile = [file for file in self._recorded_files() if file not in known]
         self._by_folder.clear()
         self._reported = {os.path.dirname(path) for path, _ in files}
         self.has_news = any(os.path.dirname(path) not in self._reported for path, _ in meanwhile)
         for path, inode in (*files, *meanwhile):
-            self._note(path, inode)
-        if self._all() != self._saved:
-            self._saved = self._all()
+            self._record_file(path, inode)
+        if self._recorded_files() != self._saved:
+            self._saved = self._recorded_files()
             self._file.try_write(self._saved)
         return [path for path, _ in files]
 
-    def _all(self) -> list[WrittenFile]:
+    def _recorded_files(self) -> list[WrittenFile]:
         """Return the path and inode of each recorded file."""
         return [entry for files in self._by_folder.values() for entry in files.items()]
 
-    def _note(self, path: str, inode: int) -> None:
+    def _record_file(self, path: str, inode: int) -> None:
         """Record that the file `path` was written, dropping other entries to keep the numbers of files and folders
         small.
         """
@@ -265,7 +267,7 @@ class WrittenFiles:
             try:
                 async for line in process.stdout:
                     if file := json.loads(line):
-                        self._note(*file)
+                        self._record_file(*file)
                         self.has_news |= os.path.dirname(file[0]) not in self._reported
                 if (
                     cause := (await process.stderr.read()).decode(errors="replace").strip()
@@ -308,7 +310,9 @@ async def _settings_places(unit: str, mirrored: Sequence[str]) -> list[str]:
     return [*settings_files.named_in(named), *listed, *([folder] if is_own else [])]
 
 
-def compared(ours: InstallationData, theirs: InstallationData, module: str, me: str, peer: str) -> list[Finding]:
+def installation_differences(
+    ours: InstallationData, theirs: InstallationData, module: str, me: str, peer: str
+) -> list[Finding]:
     """Return findings for the settings and package versions that differ between this node and the standby.
 
     A package that only one node has is ignored: it may be another major version that nothing uses.
@@ -331,14 +335,16 @@ def compared(ours: InstallationData, theirs: InstallationData, module: str, me: 
     return findings
 
 
-async def _linked(mirrored: Sequence[str]) -> list[str]:
+async def _link_targets(mirrored: Sequence[str]) -> list[str]:
     """Return the folders outside the `mirrored` directories to which links in them lead, such as tablespaces."""
     with suppress(FarmError):
         return cast(list[str], (await datafolders.ask("outside", *mirrored))[0])
     return []
 
 
-def unmirrored(files: Sequence[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str) -> Finding:
+def unmirrored_finding(
+    files: Sequence[str], mirrored: Sequence[str], linked: Sequence[str] = (), **about: str
+) -> Finding:
     """Return the finding that `files` are written outside the mirror, with the folders to add to it.
 
     A file is named itself if its folder is shared by many programs, or holds a mirrored directory.
@@ -374,7 +380,7 @@ def container_findings(survey: containers.ContainerSurvey, **about: str) -> list
     return findings
 
 
-def _listening(config: ModuleConfig) -> dict[int, str]:
+def _ports_by_cgroup(config: ModuleConfig) -> dict[int, str]:
     """Return "PORT/PROTOCOL" for each control group that listens at one of the module's ports, by the group's id.
 
     Ranges are left out, as other programs get their ephemeral ports from them.

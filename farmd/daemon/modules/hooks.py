@@ -64,11 +64,11 @@ class ModuleHooks(Controller):
             state, priority = self._waiting.popleft()
             for hook in sorted(self._config.hooks, key=lambda hook: not hook.on):
                 if command := hook_command(hook, self._config.name, state, priority):
-                    await self._run(f"hook-{state}", command, hook.user)
+                    await self._run_hook(f"hook-{state}", command, hook.user)
             self._file.try_write({self._key: state})
         return StepResult()
 
-    async def _run(self, name: str, command: str, user: str) -> None:
+    async def _run_hook(self, name: str, command: str, user: str) -> None:
         """Run a hook's `command` as `user`, and emit an event if it fails. `name` names the hook in messages."""
         with suppress(FarmError, OSError):  # If this hook hangs, all in its group is killed.
             self._scripts.group.release_daemons()

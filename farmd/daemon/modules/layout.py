@@ -138,7 +138,7 @@ class MirrorChange:
         status = await self._mirrors.status(self._name)
         if status["role"] != "primary":
             raise MIRROR_NOT_PRIMARY.error(mirror=self._name)
-        self._note(status)
+        self._record_status(status)
         self._is_grown, self._growth_failure, self._next_try_s = False, "", 0.0
         if self._in_force != self._layout:
             await self._mirrors.command(self._name, "check-change")
@@ -152,7 +152,7 @@ class MirrorChange:
         """
         if status["role"] in ("silent", "starting") or not status.get("directories"):
             return False
-        self._note(status)
+        self._record_status(status)
         if self._is_primary and self._wanted.image_bytes and not (self._is_grown or self._is_commanded):
             self._grow_if_due(status)
         if self._in_force == self._layout:
@@ -170,7 +170,7 @@ class MirrorChange:
         self._end_command()
         return False
 
-    def _note(self, status: AgentStatus) -> None:
+    def _record_status(self, status: AgentStatus) -> None:
         """Record the role and the layout from the agent's `status`."""
         if self._is_primary != (status["role"] == "primary"):
             self._is_primary, self._is_grown = not self._is_primary, False

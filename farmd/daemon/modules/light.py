@@ -123,9 +123,9 @@ class SingleInstance(Controller, Placement):
         follows = self.colocation is not None and self.colocation.followed in modules
         return follows and self.can_move and node in map(self._names.get, self._seen.able)
 
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state and readiness on this node as users see them, given the supervisor's."""
-        return self._owner.standing(state, readiness)
+        return self._owner.displayed_state(state, readiness)
 
     @property
     def can_move(self) -> bool:
@@ -146,13 +146,13 @@ class SingleInstance(Controller, Placement):
         faster for a while.
         """
         before = self._seen
-        await self._step(await self._report())
+        await self._follow_view(await self._report_or_freeze())
         self._freezer.follow(await self._groups.folders())
         if self._seen != before:
             self._hurries_until_s = time.monotonic() + _HURRY_S
         return StepResult(again_s=_HURRIED_S if time.monotonic() < self._hurries_until_s else None)
 
-    async def _report(self) -> EngineReport:
+    async def _report_or_freeze(self) -> EngineReport:
         """Return the engine's report. Freeze the job if there is no lease, or if a silent engine's lease may have
         ended.
         """
@@ -176,16 +176,16 @@ class SingleInstance(Controller, Placement):
         if machine.runs and not self._is_killed and (self._lease_ends_ns or 0) <= boot_ns():
             self._freezer.set_frozen(True)
 
-    async def _step(self, report: EngineReport) -> None:
+    async def _follow_view(self, report: EngineReport) -> None:
         """Decide from `report` whether the job may run here, and update this node's weight, health flag and hooks."""
         self._seen = seen = self._observe(report, allowed=self._supervisor.machine.allowed)
         if not self._supervisor.has_begun:
             if time.monotonic() > self._waits_until_s and seen.me in seen.able - seen.owners:
                 # So that other nodes do not wait for this node.
-                await self._tell(report, self._waits("farmd has not begun to manage it"))
+                await self._report_condition(report, self._waiting_condition("farmd has not begun to manage it"))
             return
         self._announce(report)
-        self._preference.weigh(self._supervisor.checks.for_rules())
+        self._preference.update_priority(self._supervisor.checks.states_for_rules())
         self._preference.follow(time.monotonic(), seen)
         self._owner.is_follower = bool(seen.owners) and self._supervisor.is_follower
         allowed = self._colocate(is_chosen=self._owner.poll(time.monotonic(), seen, self._names))
@@ -200,9 +200,9 @@ class SingleInstance(Controller, Placement):
             self._emit_about(ModuleEventType.TAKES_OVER, f"takes over: {cause}", cause, {FORMER_OWNERS: owners})
         self._before = seen.owners or self._before
         self._allow(allowed, has_lease=seen.has_lease)
-        self._supervisor.note_standby()
-        will = self._supervisor.last_will()
-        self._leave_will(will and self._freezer.kill_commands() + will)
+        self._supervisor.announce_standby()
+        will = self._supervisor.emergency_stop_script()
+        self._write_kill_script(will and self._freezer.kill_commands() + will)
         machine = self._supervisor.machine
         makes_way = self._yields_to_fitter() or self._is_cut_off() or self._lacks_followed()
         self._owner.is_last_resort = makes_way and not machine.waits_for
@@ -210,7 +210,7 @@ class SingleInstance(Controller, Placement):
         able = condition.state is not ConditionState.UNMET
         if not able and seen.me in seen.drained - seen.able:  # Maintenance is no failure, and earns no hold-down.
             condition = unknown("it is drained")
-        await self._tell(report, condition)
+        await self._report_condition(report, condition)
         if seen.has_lease:
             # The owner keeps its weight while its job runs. Otherwise: 1. The owner is told to stop and gives up the
             # weight, but its job needs a minute to end. 2. Another node starts the job beside it. For the same
@@ -252,23 +252,23 @@ class SingleInstance(Controller, Placement):
         if self.cut_off and self._is_cut_off():
             return unmet(self.cut_off)
         if self._preference.is_aside or self._owner.is_last_resort:
-            return self._waits("another node is preferred", is_planned=True)
+            return self._waiting_condition("another node is preferred", is_planned=True)
         if not machine.wanted:
             return unmet(STANDBY_STOPPED(module=self._supervisor.config.name))
         steps_back = machine.rests_for and self._seen.able - {self._seen.me}  # farmd lacks the means to start it here.
         if machine.waits_for or steps_back:
-            return self._waits(machine.waits_for or machine.rests_for)
+            return self._waiting_condition(machine.waits_for or machine.rests_for)
         return unknown("a check has not answered yet") if machine.unsure else MET
 
     def _is_cut_off(self) -> bool:
         """Return whether this node makes way for one that clients reach. The last able node serves whom it can."""
         return bool(self.cut_off and self._seen.able - {self._seen.me})
 
-    def _waits(self, cause: str, *, is_planned: bool = False) -> Condition:
+    def _waiting_condition(self, cause: str, *, is_planned: bool = False) -> Condition:
         """Return an unmet condition that says that the module waits on this node because of `cause`."""
         return unmet(MODULE_WAITS(module=self._supervisor.config.name, cause=cause), is_planned=is_planned)
 
-    async def _tell(self, report: EngineReport, condition: Condition) -> None:
+    async def _report_condition(self, report: EngineReport, condition: Condition) -> None:
         """Report the module's `condition` to the engine, and wait until the engine has it.
 
         That must happen before the weight is given up, or the other nodes would choose this node again.
@@ -283,7 +283,7 @@ class SingleInstance(Controller, Placement):
         """
         if self._seen.owners:
             self._owned_s = time.monotonic()
-        return bool(self._agents and self._agents.unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
+        return bool(self._agents and self._agents.why_unfit()) and time.monotonic() - self._owned_s < _LAST_RESORT_S
 
     def _allow(self, allowed: bool, *, has_lease: bool) -> None:
         """Tell the supervisor whether the job is `allowed` here, and thaw or kill a frozen job.
@@ -329,7 +329,7 @@ class SingleInstance(Controller, Placement):
         is_recovering = report.unavailability(seen.me, self._group) is Unavailability.RECOVERING
         is_steady = machine.wanted and not (machine.unsure or machine.waits_for or is_recovering)
         is_steady = is_steady and (self._agents is None or self._agents.have_passed)
-        if self._preference.challenges(time.monotonic(), seen, is_steady=is_steady):
+        if self._preference.should_preempt(time.monotonic(), seen, is_steady=is_steady):
             (owner,) = seen.owners
             cause = f"its priority is {self._preference.priority}, and {self._names[owner]}'s is {seen.owner_weight}"
             self._emit_about("module.fails_back", f"asks {self._names[owner]} to step down: {cause}", cause)
@@ -354,7 +354,7 @@ class SingleInstance(Controller, Placement):
             return HookState.BACKUP
         return HookState.MASTER if supervisor.serving and self._is_owner() else None
 
-    def _leave_will(self, text: str) -> None:
+    def _write_kill_script(self, text: str) -> None:
         """Write the shell script `text` that ends the job without farmd. An empty `text` removes the file.
 
         1. farmd is stopped, and the job goes on. 2. After 90 s the engine leaves the farm, and another node starts the

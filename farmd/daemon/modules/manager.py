@@ -56,7 +56,7 @@ from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
 from farmd.model.nodes import Role
 from farmd.modules import catalogue, memory
-from farmd.modules.application import end_old_settings
+from farmd.modules.application import remove_old_overrides
 from farmd.modules.colocation import followed_by
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import DaemonCalls, EmitWithCause
@@ -130,7 +130,7 @@ class ModuleManager(Controller):
             weights,
             self._pairs,
             self.emit_about,
-            lambda name, can: self.supervisors[name].note_others(can=can),
+            lambda name, can: self.supervisors[name].set_others_can_run(can=can),
         )
         self._folder = folder = config.state_dir / "modules"
         self._wills = config.engine_socket.with_name(WILLS)
@@ -142,14 +142,14 @@ class ModuleManager(Controller):
                 DaemonCalls(
                     emit=self._emitter(module.name),
                     note=self._noter(module.name),
-                    serve=partial(self.shares.want, module),
-                    module_state=self._for_check,
-                    reached=config.reached,
+                    serve=partial(self.shares.set_serving, module),
+                    module_state=self._state_for_check,
+                    reached=config.local_address_for,
                     socket=config.api_socket,
                     node=config.me.name,
                     commands=commands,
                 ),
-                partial(self._place, eligibility, weights, filter_, keys),
+                partial(self._make_placement, eligibility, weights, filter_, keys),
             )
             for module in config.modules
             if config.me.role is Role.NODE and module.is_on(config.me.name)
@@ -183,7 +183,7 @@ class ModuleManager(Controller):
         ]
         self.children = (self.shares, self._local_routes, *placements, *self._agents.values())
 
-    def _place(
+    def _make_placement(
         self,
         eligibility: Eligibility,
         weights: OwnWeights,
@@ -268,7 +268,7 @@ class ModuleManager(Controller):
             if folder.name not in self.supervisors:
                 memory.forget(folder, is_left=folder.name in former)
         known = {folder.name for folder in self._folder.glob("*/")}.difference(former)  # See `RemovedMirrors`.
-        await end_old_settings(
+        await remove_old_overrides(
             self._config.path, known, [supervisor.config for supervisor in self.supervisors.values()]
         )
         for will in self._wills.glob("*"):
@@ -282,11 +282,15 @@ class ModuleManager(Controller):
                 if self._former is not None:
                     tasks.create_task(self._former.run(), name="mirrors of former modules")
                 for name, supervisor in self.supervisors.items():
-                    tasks.create_task(self._begin(supervisor), name=f"module {name}")
+                    tasks.create_task(self._manage_module(supervisor), name=f"module {name}")
                     if isinstance(supervisor.placement, SingleInstance):  # It must not wait for `begin`.
-                        tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"owner of {name}")
+                        tasks.create_task(
+                            self._retry_until_done(supervisor, supervisor.placement.run), name=f"owner of {name}"
+                        )
                     elif isinstance(supervisor.placement, AllNodes):
-                        tasks.create_task(self._insist(supervisor, supervisor.placement.run), name=f"peers of {name}")
+                        tasks.create_task(
+                            self._retry_until_done(supervisor, supervisor.placement.run), name=f"peers of {name}"
+                        )
                 for name, agents in self._agents.items():
                     tasks.create_task(keep_running(agents, self._daemon.emit), name=f"agents of {name}")
                 for remote in self._far:
@@ -306,16 +310,16 @@ class ModuleManager(Controller):
                 supervisor.scripts.trim()
         return StepResult(again_s=None if self.supervisors else UNTIL_WOKEN)
 
-    async def _begin(self, supervisor: ModuleSupervisor) -> None:
+    async def _manage_module(self, supervisor: ModuleSupervisor) -> None:
         """Begin to manage the module of `supervisor`, and run its mirror's placement; unless it is not in force yet."""
         name = supervisor.config.name
         if name in self._early:
             return  # farmd restarts when the configuration comes into force, and begins the module then.
-        await self._insist(supervisor, supervisor.begin)
+        await self._retry_until_done(supervisor, supervisor.begin)
         if name in self._pairs:
-            await self._insist(supervisor, self._pairs[name].run)
+            await self._retry_until_done(supervisor, self._pairs[name].run)
 
-    async def _insist(self, supervisor: ModuleSupervisor, action: Callable[[], Awaitable[None]]) -> None:
+    async def _retry_until_done(self, supervisor: ModuleSupervisor, action: Callable[[], Awaitable[None]]) -> None:
         """Repeat `action` for the module of `supervisor` until it succeeds, and log each new error.
 
         An error may pass, and must not stop the other modules.
@@ -343,30 +347,30 @@ class ModuleManager(Controller):
     def standing_of(self, name: str) -> tuple[ModuleState, Readiness]:
         """Return the state and readiness of the module `name` on this node; stopped if it is for other nodes."""
         supervisor = self.supervisors.get(name)
-        return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.standing
+        return (ModuleState.STOP, Readiness.NOT_READY) if supervisor is None else supervisor.displayed_state
 
-    def _for_check(self, name: str) -> OtherModule:
+    def _state_for_check(self, name: str) -> OtherModule:
         """Return the state of the module `name`, for another module's check that depends on it."""
         if (supervisor := self.supervisors.get(name)) is None:
             return OtherModule("not a module of this node")
-        return OtherModule(supervisor.state, is_ready=supervisor.standing[1] is Readiness.READY)
+        return OtherModule(supervisor.state, is_ready=supervisor.displayed_state[1] is Readiness.READY)
 
-    async def _roles_known(self) -> None:
+    async def _wait_for_roles(self) -> None:
         """Just after farmd's start, wait until the mirrors have answered. Otherwise a serving
         primary shows as waiting.
         """
         for name in self._pairs.keys() - self._early:
             supervisor, pair = self.supervisors[name], self._pairs[name]
             while time.monotonic() < self._waits_until_s:
-                if supervisor.has_begun and not pair.doubts(supervisor.standing[0]):
+                if supervisor.has_begun and not pair.is_primary_unconfirmed(supervisor.displayed_state[0]):
                     break
                 await asyncio.sleep(_FIRST_POLL_S)
 
     async def show(self) -> ControllerStatus:
         """Return the status of all modules on this node, and their problems."""
-        await self._roles_known()
-        modules = list(map(self._data, self.supervisors.values()))
-        # Before `_completed`: a missing lease is not reported here.
+        await self._wait_for_roles()
+        modules = list(map(self._module_status, self.supervisors.values()))
+        # Before `_complete_statuses`: a missing lease is not reported here.
         unwell = {name for name, supervisor in self.supervisors.items() if supervisor.placement.serves_unwell}
         findings = [
             finding
@@ -385,21 +389,23 @@ class ModuleManager(Controller):
                 findings.append(colocation.finding)
             not_run = supervisor.checks.not_run()
             findings += [CHECK_NOT_RUN(module=name, check=check, cause=cause) for check, cause in not_run.items()]
-            blind = supervisor.checks.blind()
+            blind = supervisor.checks.redirect_only_checks()
             for check, url in blind.items():  # A redirect often repeats the check's query.
                 findings.append(CHECK_BLIND(module=name, check=check, url=with_private_query(url[:200])))
-        return ControllerStatus(await self._completed(modules), findings=findings)
+        return ControllerStatus(await self._complete_statuses(modules), findings=findings)
 
     async def modules(self) -> ModuleList:
         """Return the status of all modules on this node."""
-        await self._roles_known()
-        return ModuleList(modules=await self._completed(list(map(self._data, self.supervisors.values()))))
+        await self._wait_for_roles()
+        return ModuleList(
+            modules=await self._complete_statuses(list(map(self._module_status, self.supervisors.values())))
+        )
 
     async def module(self, name: str) -> ModuleData:
         """Return the status of the module `name`, with details of its mirror and followers. Raises FarmError."""
-        await self._roles_known()
-        data = self._data(self.supervisor(name))
-        await self._completed([data])
+        await self._wait_for_roles()
+        data = self._module_status(self.supervisor(name))
+        await self._complete_statuses([data])
         if name in self._pairs:
             data["peer"], data["first_on"] = self._pairs[name].peer, self._pairs[name].first_on
             moving = self._pairs[name].moving_together()
@@ -410,14 +416,14 @@ class ModuleManager(Controller):
                 if isinstance(supervisor.placement, SingleInstance)
                 and supervisor.placement.would_follow(moving, data["peer"])
             ]
-            data["settings"] = await asyncio.to_thread(catalogue.settings_of, data["services"])
+            data["settings"] = await asyncio.to_thread(catalogue.settings_digests, data["services"])
         return data
 
     def agents_unfit(self, name: str) -> str:
         """Return why the OCF agents of the module `name` would fail on this standby, or "" if nothing is known."""
-        return self._agents[name].unfit() if self.supervisor(name).config.name in self._agents else ""
+        return self._agents[name].why_unfit() if self.supervisor(name).config.name in self._agents else ""
 
-    async def _completed(self, modules: list[ModuleData]) -> list[ModuleData]:
+    async def _complete_statuses(self, modules: list[ModuleData]) -> list[ModuleData]:
         """Add the OCF agents' checks to the statuses `modules` in place, and return them.
 
         `serving` becomes False without a lease, or if another node is primary. All these have findings of their own.
@@ -489,15 +495,15 @@ class ModuleManager(Controller):
 
     async def plan_change(self, name: str, wanted: MirrorOptions) -> MirrorChangePlan:
         """Return the plan for changing the mirror of the module `name` as `wanted`, with the new module.toml."""
-        await self._roles_known()
+        await self._wait_for_roles()
         return await plan_change(self.supervisor(name).config, self.pair(name), wanted, self._config, self._nodes)
 
     async def change_state(self, name: str) -> MirrorChangeData:
         """Return how far the mirror of the module `name` on this node has followed its module.toml."""
-        await self._roles_known()
+        await self._wait_for_roles()
         return self.pair(self.supervisor(name).config.name).change.data()
 
-    def _data(self, supervisor: ModuleSupervisor) -> ModuleData:
+    def _module_status(self, supervisor: ModuleSupervisor) -> ModuleData:
         """Return the status of the module of `supervisor`, with its last drill and backup."""
         data = data_of(supervisor, self._decisions.of(supervisor.config.name))
         if supervisor.config.name in self._early:
@@ -507,7 +513,9 @@ class ModuleManager(Controller):
             if trial.backups:
                 data["backup"] = trial.backups.data
         pair, name = self._pairs.get(supervisor.config.name), supervisor.config.name
-        if pair is not None and pair.doubts(supervisor.standing[0]):  # For display only: other modules must go on.
+        if pair is not None and pair.is_primary_unconfirmed(
+            supervisor.displayed_state[0]
+        ):  # For display only: other modules must go on.
             data["state"], data["readiness"] = ModuleState.WAIT, Readiness.TRANSIENT
         if data["trouble"] and pair is not None and pair.is_standby():
             where = f"on this node. If it is in a replicated file, fix it on {pair.peer}"

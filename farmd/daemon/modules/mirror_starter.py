@@ -63,7 +63,7 @@ class MirrorStarter:
             await self._supervisor.stop_strays()
             await self._mirrors.keep_running(self._mirror)
         except (FarmError, OSError) as error:
-            reason = self._reason(error)
+            reason = self._explain_failure(error)
             before, self.wait_reason = (
                 self.wait_reason,
                 WaitReason(_FAILS, f"Fix this, then it starts by itself: {reason}"),
@@ -81,7 +81,7 @@ class MirrorStarter:
         except (FarmError, OSError) as error:  # A start at boot then fails, and does no other harm.
             self._emit_about("module.still_enabled", f"cannot disable its services: {reason_and_file(error)}")
 
-    def _reason(self, error: FarmError | OSError) -> str:
+    def _explain_failure(self, error: FarmError | OSError) -> str:
         """Return the text that says why the mirror failed to start with `error`, and what helps."""
         if isinstance(error, OSError):
             cause, remedy = reason_and_file(error), ""

@@ -100,10 +100,10 @@ async def owner_ids(nodes: ClusterNodes, standby: str, directories: Sequence[str
         names = listed(sorted({*users, *groups}))
         note = f"farmd could not find out which ids {standby} has for {names}. If they differ, `farmctl status` says so"
         return OwnerIds(notes=[note], is_known=False)
-    return compared((users, groups), (standby_ids["users"], standby_ids["groups"]), standby)
+    return differing_ids((users, groups), (standby_ids["users"], standby_ids["groups"]), standby)
 
 
-def compared(here: Sequence[Mapping[str, int]], there: Sequence[Mapping[str, int]], standby: str) -> OwnerIds:
+def differing_ids(here: Sequence[Mapping[str, int]], there: Sequence[Mapping[str, int]], standby: str) -> OwnerIds:
     """Return the users and groups whose ids differ between this node and `standby`, with notes for the plan.
 
     `here` and `there` each hold two mappings from name to id: the users, then the groups.

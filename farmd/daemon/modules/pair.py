@@ -22,7 +22,7 @@ from farmd.daemon.modules.footprint import FootprintMonitor
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.mirror_starter import MIRROR_STARTS, MirrorStarter
 from farmd.daemon.modules.pair_clients import PairClients
-from farmd.daemon.modules.plan import undecided
+from farmd.daemon.modules.plan import no_failover_warning
 from farmd.daemon.modules.readiness import PairReadiness
 from farmd.daemon.modules.replica import (
     BLANK,
@@ -30,7 +30,7 @@ from farmd.daemon.modules.replica import (
     beside_serving_peer,
     promote_command,
     refusal_seen,
-    seen_of,
+    replica_seen_from,
     without_register,
 )
 from farmd.daemon.modules.requests import (
@@ -209,9 +209,9 @@ class PrimaryStandby(Controller, Placement):
             return None
         return followed if followed.is_primary and self.is_primary and self._seen.wanted else None
 
-    def standing(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
+    def displayed_state(self, state: ModuleState, readiness: Readiness) -> tuple[ModuleState, Readiness]:
         """Return the module's state and readiness on this node as users see them, given the supervisor's."""
-        return self._machine.standing(state, readiness)
+        return self._machine.displayed_state(state, readiness)
 
     def is_updated(self) -> bool:
         """Return whether a package manager updates the application now."""
@@ -254,7 +254,7 @@ class PrimaryStandby(Controller, Placement):
         if self._seen.replica.role is ReplicaRole.PRIMARY and not self._seen.peer_wanted:
             yield self.readiness.unwilling_peer(self._peer_said, is_paused=self._supervisor.is_paused)
         name, pair = self._supervisor.config.name, self._supervisor.config.pair
-        if pair is not None and pair.by_itself and (manual := undecided(self._config, name, pair.nodes)):
+        if pair is not None and pair.by_itself and (manual := no_failover_warning(self._config, name, pair.nodes)):
             yield manual
 
     @property
@@ -271,7 +271,7 @@ class PrimaryStandby(Controller, Placement):
         """Return whether this node is the standby, and the other node the primary."""
         return self._machine.state is PairState.SECOND
 
-    def doubts(self, state: ModuleState) -> bool:
+    def is_primary_unconfirmed(self, state: ModuleState) -> bool:
         """Return whether the supervisor's `state` says PRIM only because the application runs.
 
         A starting farmd adopts a running application before it has asked the mirror. And an application that has
@@ -322,7 +322,7 @@ class PrimaryStandby(Controller, Placement):
 
     async def step(self) -> StepResult:
         """Run the takeover machine once. After a command to the mirror, the next step follows at once."""
-        return StepResult(again_s=0 if await self._step() else _SOON_S if self._expects_clients() else None)
+        return StepResult(again_s=0 if await self._run_machine() else _SOON_S if self._expects_clients() else None)
 
     def _expects_clients(self) -> bool:
         """Return whether this node serves as the primary, but its filter does not accept the module's clients yet."""
@@ -405,7 +405,7 @@ class PrimaryStandby(Controller, Placement):
         With `force`, an empty replica may replace the peer's files.
         """
         try:
-            status = await self._mirrors.started(self._mirror.name)
+            status = await self._mirrors.wait_until_started(self._mirror.name)
             if accept == "first" and status.get("generation") == status.get("peer", {}).get("generation") == BLANK:
                 accept = "stale"  # Both replicas are new, but the register may remember a removed module of this name.
             body = VerbOptions(accept, force=force) if accept else NO_OPTIONS
@@ -414,10 +414,10 @@ class PrimaryStandby(Controller, Placement):
             raise MIRROR_UNREACHABLE.error(module=self._supervisor.config.name, cause=error.cause) from error
         self.wake()
 
-    async def _step(self) -> bool:
+    async def _run_machine(self) -> bool:
         """Poll the takeover machine once and carry out its commands. Return whether one of them went to the mirror."""
         commands = self._machine.poll(time.monotonic(), self._after_checkpoint(await self._observe()))
-        self._supervisor.note_others(can=can_hand_over(self._seen))
+        self._supervisor.set_others_can_run(can=can_hand_over(self._seen))
         for command in commands:
             match command:
                 case AllowApplication(allowed, at_once):
@@ -433,7 +433,7 @@ class PrimaryStandby(Controller, Placement):
                         kind, news.text, cause, self._takeover_data() if kind == ModuleEventType.TAKES_OVER else data
                     )
                 case DirectMirror(verb):
-                    await self._direct(verb)
+                    await self._command_mirror(verb)
                 case AskForHandover(if_idle=True):
                     with suppress(FarmError):
                         await self._mirrors.command(self._mirror.name, "ask-if-idle")
@@ -488,7 +488,7 @@ class PrimaryStandby(Controller, Placement):
                 with suppress(FarmError):
                     await self._mirrors.command(self._mirror.name, "ask")
 
-    async def _direct(self, verb: MirrorVerb) -> None:
+    async def _command_mirror(self, verb: MirrorVerb) -> None:
         """Send `verb` to the mirror's agent, and tell the takeover machine whether it was refused."""
         refusal = None
         data: dict[str, object] = {"verb": verb.name.lower()}
@@ -579,7 +579,7 @@ class PrimaryStandby(Controller, Placement):
     def _replica_of(self, status: AgentStatus) -> ReplicaSeen:
         """Convert the agent's `status` to the replica's state as the takeover machine sees it."""
         is_consistent = not (status.get("split") or status.get("half_synced"))
-        return seen_of(status, (is_consistent and status.get("trouble")) or status["why"])
+        return replica_seen_from(status, (is_consistent and status.get("trouble")) or status["why"])
 
     async def _tend_mirror(self) -> ReplicaSeen:
         """Start the mirror if it does not run, and give a new mirror its first content. Returns the replica's state."""

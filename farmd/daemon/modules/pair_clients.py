@@ -92,14 +92,14 @@ class PairClients(Controller):
 
     def _save(self) -> None:
         """Save for the next farmd the clients that are connected here, or else also those that this node remembers."""
-        connected = _here(self._config, self._book)
-        if clients := frozenset(connected) if connected and self.are_here else self._take().union(connected):
+        connected = _local_connections(self._config, self._book)
+        if clients := frozenset(connected) if connected and self.are_here else self._pop_remembered().union(connected):
             self._file.try_write(clients)
 
     async def ask(self) -> None:
         """Fetch the peer's clients: wake them if this node has the module, or else remember them. Raises FarmError."""
         answer = await self._nodes.call(self._peer, "GET", self._path, within_s=_ASK_S)
-        peer_clients, self._shall_ask = frozenset(map(_parse, answer.data["clients"])), False
+        peer_clients, self._shall_ask = frozenset(map(_parse_connection, answer.data["clients"])), False
         if self.are_here:
             self._waking |= dict.fromkeys(peer_clients - self._open_here(), 0)
         else:
@@ -146,7 +146,7 @@ class PairClients(Controller):
     def _forget_nat(self) -> set[ClientConnection]:
         """Delete the module's NAT entries from conntrack, and return those of their clients that may still wait."""
         passed_on = conntrack.all_passed_on(self._config.vips)
-        for connection in (ours := _of_book(passed_on, self._book)):
+        for connection in (ours := _matching_rules(passed_on, self._book)):
             conntrack.forget(connection)
         return {connection for connection in ours if passed_on[connection]}
 
@@ -162,7 +162,7 @@ class PairClients(Controller):
 
     async def wake_all(self) -> int:
         """Wake the remembered clients after a takeover. Return how many have no socket here: only those are reset."""
-        clients = await asyncio.to_thread(self._take)
+        clients = await asyncio.to_thread(self._pop_remembered)
         await asyncio.to_thread(wake_each, clients)
         self._waking |= dict.fromkeys(lost := clients - self._open_here(), 0)
         return len(lost)
@@ -180,10 +180,10 @@ class PairClients(Controller):
     def _open_here(self) -> set[ClientConnection]:
         """Return the module's established connections on this node; empty if the kernel cannot be asked."""
         with suppress(FarmError, OSError):
-            return set(_here(self._config, self._book, only_established=True))
+            return set(_local_connections(self._config, self._book, only_established=True))
         return set()
 
-    def _take(self) -> frozenset[ClientConnection]:
+    def _pop_remembered(self) -> frozenset[ClientConnection]:
         """Return the remembered clients and those that the filter has recorded, and forget them all."""
         known, self._known, self._of_peer = self._known | self._of_peer, frozenset(), frozenset()
         return known.union(() if self._filter is None else self._filter.take_connections(self._book))
@@ -191,9 +191,9 @@ class PairClients(Controller):
 
 async def clients_here(config: FarmConfig, module: str, pair: PairClients | None = None) -> ModuleClients:
     """Return the connections of `module` on this node, and those that `pair` remembers. Raises KernelError."""
-    connected = await asyncio.to_thread(_here, config, rule_book(config, module))
+    connected = await asyncio.to_thread(_local_connections, config, rule_book(config, module))
     remembered = () if pair is None else await asyncio.to_thread(pair.remembered)
-    return ModuleClients(clients=[*map(_text, (*connected, *remembered))])
+    return ModuleClients(clients=[*map(_format_connection, (*connected, *remembered))])
 
 
 def rule_book(config: FarmConfig, module: str) -> RuleBook:
@@ -201,7 +201,7 @@ def rule_book(config: FarmConfig, module: str) -> RuleBook:
     return RuleBook([rule for rule in config.rules if config.groups[rule.group].name == module])
 
 
-def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
+def _local_connections(config: FarmConfig, book: RuleBook, *, only_established: bool = False) -> list[ClientConnection]:
     """Return the connections to the rules in `book` that have a socket here, or that NAT passes on.
 
     Raises KernelError.
@@ -219,7 +219,7 @@ def _here(config: FarmConfig, book: RuleBook, *, only_established: bool = False)
     ]
     with suppress(FarmError):
         connections += conntrack.passed_on(config.vips)
-    return _of_book(connections, book)
+    return _matching_rules(connections, book)
 
 
 def _end_connections(config: FarmConfig, module: str) -> None:
@@ -237,7 +237,7 @@ def _end_connections(config: FarmConfig, module: str) -> None:
     )
 
 
-def _of_book(connections: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
+def _matching_rules(connections: Collection[ClientConnection], book: RuleBook) -> list[ClientConnection]:
     """Return those of `connections` whose VIP and port match a TCP rule in `book`."""
     return [
         connection
@@ -248,20 +248,20 @@ def _of_book(connections: Collection[ClientConnection], book: RuleBook) -> list[
 
 def _decode(text: str) -> frozenset[ClientConnection]:
     """Parse the state file's `text`, which has one connection a line."""
-    return frozenset(map(_parse, text.splitlines()))
+    return frozenset(map(_parse_connection, text.splitlines()))
 
 
 def _encode(clients: frozenset[ClientConnection]) -> str:
     """Serialize `clients` for the state file, one connection a line."""
-    return "\n".join(map(_text, clients))
+    return "\n".join(map(_format_connection, clients))
 
 
-def _text(connection: ClientConnection) -> str:
-    """Format `connection` as "CLIENT PORT VIP PORT". The inverse of `_parse`."""
+def _format_connection(connection: ClientConnection) -> str:
+    """Format `connection` as "CLIENT PORT VIP PORT". The inverse of `_parse_connection`."""
     return f"{connection.client} {connection.client_port} {connection.vip} {connection.vip_port}"
 
 
-def _parse(text: str) -> ClientConnection:
+def _parse_connection(text: str) -> ClientConnection:
     """Parse a connection from "CLIENT PORT VIP PORT". Raises ValueError if `text` is malformed."""
     client, client_port, vip, vip_port = text.split()
     return ClientConnection(ip_address(client), int(client_port), ip_address(vip), int(vip_port))

@@ -21,7 +21,7 @@ from farmd.compat.balance import maybe_too_old
 from farmd.compat.handshake import drop_unknown_handshakes
 from farmd.config.edit import Append, Set, edit
 from farmd.config.farm.values import FarmConfig, Member
-from farmd.config.mirror.reader import size
+from farmd.config.mirror.reader import parse_size
 from farmd.config.module import sharing, store
 from farmd.config.module.pair import REGISTER_PORT, register_places
 from farmd.config.module.reader import MODULE_FILE, parse_module
@@ -103,7 +103,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         if module_plan.template in sharing.WEB_SERVERS:
             sites = await _propose_sites(data, module_plan.template, config, old)
             logs = sites.access_logs
-            shared = sharing.proposed(module_plan.template, module_plan.unit, sites.reloads, sites.roots)
+            shared = sharing.proposed_shared_paths(module_plan.template, module_plan.unit, sites.reloads, sites.roots)
             await _propose_shared(data, shared, sites.roots, module_plan.unit, config, nodes)
         _propose_balance(data, module_plan, logs, config, old)
     if wanted.image:
@@ -112,7 +112,7 @@ async def plan(name: str, wanted: ReadyOptions, config: FarmConfig, nodes: Clust
         await refuse_closed_ports(config, wanted.other, module_plan.mirror_port)
         other_data = await examine_other(nodes, wanted.other, module_plan.directories, config.path)
         data["notes"].append(other_data.note)
-        if manual := undecided(config, name, (config.me.name, wanted.other)):
+        if manual := no_failover_warning(config, name, (config.me.name, wanted.other)):
             data["notes"].append(str(manual))
         data["loses"] = other_data.loses
         ids = await owner_ids(nodes, wanted.other, module_plan.directories, [module_plan.unit])
@@ -280,7 +280,7 @@ async def free_port(config: FarmConfig, other: str, taken: Collection[int]) -> i
     return MIRROR_PORT + _MOST_PORTS
 
 
-def undecided(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
+def no_failover_warning(config: FarmConfig, module: str, pair: Sequence[str]) -> Finding | None:
     """Return a warning if the failure of a node of `pair` would leave no quorum for a failover of
     `module`; else None.
     """
@@ -296,17 +296,17 @@ async def refuse_unfit_image(image: str, directory: str) -> None:
 
     Without this check, farmd would stop the application for a mirror that cannot start.
     """
-    if why := await datafolders.ask("holds", directory, str(size(image))):
+    if why := await datafolders.ask("holds", directory, str(parse_size(image))):
         raise IMAGE_TOO_LARGE.error(image=image, directory=directory, cause=why)
     used_bytes, free_bytes = int(await datafolders.ask("weigh", directory)), await datafolders.ask("room", directory)
     needed = int(used_bytes * _IMAGE_SPARE)
-    if size(image) < (least := needed + _IMAGE_ROOM_BYTES):
+    if parse_size(image) < (least := needed + _IMAGE_ROOM_BYTES):
         raise IMAGE_TOO_SMALL.error(image=image, used=in_bytes(used_bytes), least_mb=(least >> 20) + 1)
     if free_bytes < needed:
         raise NO_ROOM_FOR_IMAGE.error(image=image, needed=in_bytes(needed), free=in_bytes(free_bytes))
 
 
-async def weigh(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
+async def measure_directories(directories: Sequence[str], farm_toml: Path) -> DirectoriesData:
     """Return the size and origin of the data in `directories` on this node. With very many files,
     the size is too low.
     """
@@ -330,7 +330,7 @@ async def examine_other(
     try:
         answer, local = await asyncio.gather(
             nodes.call(other, "POST", "/v1/directories", body, within_s=_WEIGH_S),
-            weigh(directories, farm_toml),
+            measure_directories(directories, farm_toml),
         )
     except FarmError as error:
         note = f"{other} sets aside what it has in these directories. farmd cannot find out how much: {error.cause}"
@@ -365,12 +365,14 @@ async def refuse_closed_ports(config: FarmConfig, other: str, mirror_port: int) 
     """Raise Refused if another node answers, but its firewall blocks a port that the mirror needs."""
     wanted = [(member, REGISTER_PORT) for member in config.members if member.id in register_places(config)]
     wanted += [(member, mirror_port) for member in config.members if member.name == other]
-    closed = await asyncio.gather(*(_is_closed(member, port) for member, port in wanted if member != config.me))
+    closed = await asyncio.gather(
+        *(_describe_if_blocked(member, port) for member, port in wanted if member != config.me)
+    )
     if blocked := [place for place in closed if place]:
         raise MIRROR_PORT_CLOSED.error(ports=blocked, nodes=[config.me.name, other], mirror_port=mirror_port)
 
 
-async def _is_closed(member: Member, port: int) -> str:
+async def _describe_if_blocked(member: Member, port: int) -> str:
     """Return "PORT of NAME" if a firewall blocks `port` on `member`, else "". A node that is off does not block."""
     if await _lets_through(member, port) or not await _lets_through(member, PORT):
         return ""

@@ -82,7 +82,7 @@ class ProxiedTurn:
 
     async def _count_requests(self, now: Snapshot, groups: Collection[int]) -> tuple[int, int]:
         """Return the number of `waiting`, and for how many of those requests the answer has begun."""
-        if not (names := self._names(groups)):
+        if not (names := self._proxied_names(groups)):
             return 0, 0
         config = self._config
         asked = {node.id: node.name for node in config.nodes if node.id in now.report.heard}
@@ -94,7 +94,7 @@ class ProxiedTurn:
             if isinstance(answer, FarmError):
                 count += any(now.serves(node, group.index) for group in config.groups if group.name in fronts)
                 continue
-            for _, data in _about(answer.data, names):
+            for _, data in _backend_nodes(answer.data, names):
                 if data["node"] == config.me.name:
                     count += max(data["waiting"], data["gets_requests"])
                     answering += data.get("answering", 0)
@@ -112,12 +112,12 @@ class ProxiedTurn:
 
         Raises Refused if no request of this node was measured.
         """
-        if not (names := self._names(groups)):
+        if not (names := self._proxied_names(groups)):
             return {}, {}
         own: dict[str, RequestCounts] = {}
         others: dict[str, RequestCounts] = {}
         for answer in (await self._nodes.call_all("GET", "/v1/proxies", within_s=_PEERS_S)).values():
-            for name, data in () if isinstance(answer, FarmError) else _about(answer.data, names):
+            for name, data in () if isinstance(answer, FarmError) else _backend_nodes(answer.data, names):
                 side = own if data["node"] == self._config.me.name else others
                 if "trial" in data:
                     side[name] = side.get(name, NO_REQUESTS) + RequestCounts(**data["trial"])
@@ -132,12 +132,12 @@ class ProxiedTurn:
         own, others = await self.votes(groups)
         return judge_canary(own, [others], "request")
 
-    def _names(self, groups: Collection[int]) -> set[str]:
+    def _proxied_names(self, groups: Collection[int]) -> set[str]:
         """Return the names of those of `groups` that are behind a proxy."""
         return {self._config.groups[group].name for group in groups if group in self._config.proxied}
 
 
-def _about(answer: ProxyList, applications: Collection[str]) -> Iterator[tuple[str, ProxiedNodeData]]:
+def _backend_nodes(answer: ProxyList, applications: Collection[str]) -> Iterator[tuple[str, ProxiedNodeData]]:
     """Yield (application, node's data) for each node behind those proxies in `answer` that front `applications`."""
     for proxy in answer["proxies"]:
         if proxy["application"] in applications:

@@ -19,7 +19,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError, NotFound
 from farmd.base.files.owners import is_lent, to_local, user_id
 from farmd.base.net.tcp_probe import refusal
 from farmd.client import module_path
-from farmd.config.mirror.reader import address
+from farmd.config.mirror.reader import parse_host_port
 from farmd.config.module.values import TLS, ModuleConfig
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.modules.services import ApplicationCheckpoint
@@ -139,7 +139,7 @@ class PairReadiness(Controller):
             kind = PEER_STOPPED_FOR_RESTORE if is_paused else PEER_STOPPED
         return kind(module=self._config.name, peer=self._peer)
 
-    async def missing(self) -> str:
+    async def missing_service_text(self) -> str:
         """Return which of the application's services systemd would not even try to start here, and why; or ""."""
         return finding.text if (finding := await self._missing_service()) else ""
 
@@ -165,7 +165,7 @@ class PairReadiness(Controller):
                 raise
             return False
 
-    async def _said(self, path: str, field: str) -> object:
+    async def _peer_field(self, path: str, field: str) -> object:
         """Ask the other node for the API path `path`, and return `field` of its answer; None if it cannot be asked."""
         with suppress(FarmError):
             return (await self._nodes.call(self._peer, "GET", path, within_s=_FOLLOWS_S)).data.get(field)
@@ -174,8 +174,8 @@ class PairReadiness(Controller):
     async def has_rival(self) -> bool:
         """Return whether the other node says that its replica is primary, and that the module should run there."""
         name = self._config.name
-        is_primary = await self._said(f"/v1/mirrors/{name}", "role") == ReplicaRole.PRIMARY
-        return is_primary and bool(await self._said(module_path(name), "wanted"))
+        is_primary = await self._peer_field(f"/v1/mirrors/{name}", "role") == ReplicaRole.PRIMARY
+        return is_primary and bool(await self._peer_field(module_path(name), "wanted"))
 
     async def refuse_second_primary(self, *, has_lease: bool, peer_has_clients: bool = False) -> None:
         """Refuse a promotion if the other node runs the module, or may do so because this node is cut off.
@@ -191,12 +191,12 @@ class PairReadiness(Controller):
                 await self._mirrors.is_replaced(name, by_register=True)
         except FarmError as error:
             raise PROMOTION_WITHOUT_TIEBREAKER.error(module=name, cause=error.cause) from error
-        if (state := await self._said(module_path(name), "state")) is None and peer_has_clients:
+        if (state := await self._peer_field(module_path(name), "state")) is None and peer_has_clients:
             raise PROMOTION_BESIDE_SILENT_PEER.error(module=name, peer=peer)
         if state in (ModuleState.PRIM, ModuleState.ALONE):
             raise PEER_IS_PRIMARY.error(module=name, peer=peer)
 
-    async def as_standby(self) -> str:
+    async def check_as_standby(self) -> str:
         """Check now why the application could not start on this standby. Return "" if nothing is found in time."""
         with suppress(FarmError, OSError):
             async with asyncio.timeout(_STANDBY_S):
@@ -206,7 +206,7 @@ class PairReadiness(Controller):
     async def blocked_mirror(self) -> str:
         """Return the address of the peer's replica if a firewall drops new connections to it; else ""."""
         place = str((await self._mirrors.status(self._config.name)).get("peer", {}).get("address", ""))
-        return place if place and is_silence(await refusal(*address(place), _KNOCK_S)) else ""
+        return place if place and is_silence(await refusal(*parse_host_port(place), _KNOCK_S)) else ""
 
     async def refuse_unfit_peer(self, firewall: ProblemData | None = None) -> None:
         """Refuse a switchover if the other node could not be promoted, lacks data, or could not serve clients.
@@ -220,7 +220,11 @@ class PairReadiness(Controller):
             async with asyncio.timeout(_VALIDATION_S):
                 await self._check_as_primary(validates=True)
         if self._held and self._needs_links:
-            raise self._not_copied().variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}").as_error()
+            raise (
+                self._unmirrored_data_finding()
+                .variant(about="module {module}", text=f"it {DATA_NOT_MIRRORED.text}")
+                .as_error()
+            )
         if self._validation_error:
             text, remedy = f"it {SETTINGS_INVALID.text}", f"The module stays here. {SETTINGS_INVALID.remedy}"
             raise self._validation_error.variant(about="module {module}", text=text, remedy=remedy).as_error()
@@ -243,7 +247,7 @@ class PairReadiness(Controller):
 
     async def _check_as_secondary(self) -> str:
         """Check why the application could not start on this standby, update the finding, and return its text or ""."""
-        self._show(finding := await self._unfit(), "could not start on this node: ")
+        self._set_finding(finding := await self._find_start_obstacle(), "could not start on this node: ")
         return finding.text if finding else ""
 
     async def _check_as_primary(self, *, validates: bool) -> None:
@@ -256,12 +260,12 @@ class PairReadiness(Controller):
         if before and not self._held:
             # Until a checkpoint, a recovery makes a dropped tablespace again, and fails without its folder.
             await ApplicationCheckpoint(self._config.services, lambda: None).write()
-        outside = self._not_copied() if self._held else self._not_here(lacking)
+        outside = self._unmirrored_data_finding() if self._held else self._linked_data_missing(lacking)
         self._validation_error = await self._wrong_settings() if validates and not outside else None
         finding = outside or self._validation_error or await self._outdated()
-        self._show(finding or (await self._unsynced() if self._serves() else None))
+        self._set_finding(finding or (await self._unsynced() if self._serves() else None))
 
-    def _show(self, problem: Finding | None, lead: str = "") -> None:
+    def _set_finding(self, problem: Finding | None, lead: str = "") -> None:
         """Show `problem` in the status after the words `lead`, and emit an event if it is new. None
         clears the problem.
         """
@@ -272,7 +276,7 @@ class PairReadiness(Controller):
             if self.finding != before:
                 self._emit_about("module.unfit", lead + problem.text, f"it {lead}{problem.text}", problem.as_event())
 
-    def _not_here(self, lacking: list[str]) -> Finding | None:
+    def _linked_data_missing(self, lacking: list[str]) -> Finding | None:
         """Return a finding if links lead to the folders `lacking`, which the application needs and this node lacks."""
         if lacking and self._needs_links:
             return LINKED_DATA_MISSING(module=self._config.name, folders=lacking, standby=self._peer)
@@ -283,7 +287,7 @@ class PairReadiness(Controller):
         named = self._config.pair.directories if self._config.pair else ()
         return tuple(directory for directory in named if directory not in self._not_yet_mirrored())
 
-    def _not_copied(self) -> Finding:
+    def _unmirrored_data_finding(self) -> Finding:
         """Return the finding that this node has data outside the mirror, in the folders that the last check found."""
         return (DATA_NOT_MIRRORED if self._needs_links else LINK_NOT_MIRRORED)(
             module=self._config.name,
@@ -335,7 +339,7 @@ class PairReadiness(Controller):
                 return RESTART_AFTER_UPDATE(module=self._config.name, program=program.removesuffix(_REPLACED))
         return None
 
-    async def _unfit(self) -> Finding | None:
+    async def _find_start_obstacle(self) -> Finding | None:
         """Return why the application could not start on this standby: a missing unit or owner, or a taken port.
 
         Returns None if nothing is wrong. Raises FarmError if the mirror does not answer.

@@ -81,9 +81,9 @@ class RemovedMirrors(Controller):
         """Remove all former mirrors. A mirror that programs still use is tried again until they have ended."""
         for name in (remaining := self.names()):
             try:
-                units = [] if name in self._tried else await self._unstopped(name)
+                units = [] if name in self._tried else await self._services_to_keep(name)
                 self._tried.add(name)
-                await self._drop(name, units)
+                await self._remove_mirror(name, units)
             except FarmError as error:
                 if name not in self._logged:
                     text = f"is no longer a module, but its mirror stays: {error}"
@@ -93,13 +93,13 @@ class RemovedMirrors(Controller):
                 self._logged.add(name)
         return StepResult(again_s=_DROP_S if remaining else UNTIL_WOKEN)
 
-    async def _unstopped(self, name: str) -> list[str]:
+    async def _services_to_keep(self, name: str) -> list[str]:
         """Return the services of the former module `name` that must run on here without its mirror.
 
         Raises FarmError while nobody knows which node is primary.
         """
         if name in self._moved:
-            await self._leave(self._moved[name])
+            await self._give_up_replica(self._moved[name])
             return []
         remembered = memory.load(self._folder / name)
         # `trouble`: farmd, not a person, stopped the module. Start its application, too: it may work without farmd.
@@ -107,13 +107,13 @@ class RemovedMirrors(Controller):
         ran_here = boot_id() in (remembered.ran_in, remembered.displaced_in)
         if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, remembered):
             with suppress(FarmError):
-                return list(load_any(store.earlier(self._farm_toml, name)).services)
-        # Forget the module now, or else: 1. `_drop` stops the agent, which alone can ask the register; 2. farmd is
+                return list(load_any(store.previous_version(self._farm_toml, name)).services)
+        # Forget the module now, or else: 1. `_remove_mirror` stops the agent, which alone can ask the register; 2. farmd is
         # reloaded, decides again, and starts the application on this server, too.
         memory.forget(self._folder / name)
         return []
 
-    async def _leave(self, module: ModuleConfig) -> None:
+    async def _give_up_replica(self, module: ModuleConfig) -> None:
         """Stop and forget `module` here, because its standby has moved to another node.
 
         Raises Refused if this node's replica is the one that counts.
@@ -155,7 +155,9 @@ class RemovedMirrors(Controller):
             return False
         status = await self._mirrors.status(name)
         if status["role"] == "stopped":
-            return not status["wanted"]  # Either `_drop` has stopped the agent before a reload, or the agent has died.
+            return not status[
+                "wanted"
+            ]  # Either `_remove_mirror` has stopped the agent before a reload, or the agent has died.
         return not await self._mirrors.is_replaced(name)  # A primary that was cut off does not know it by itself.
 
     def _units(self, name: str) -> tuple[str, ...]:
@@ -163,10 +165,10 @@ class RemovedMirrors(Controller):
         it did not run here.
         """
         with suppress(FarmError):
-            return (self._moved.get(name) or load_any(store.earlier(self._farm_toml, name))).units
+            return (self._moved.get(name) or load_any(store.previous_version(self._farm_toml, name))).units
         return ()
 
-    async def _drop(self, name: str, units: list[str]) -> None:
+    async def _remove_mirror(self, name: str, units: list[str]) -> None:
         """Remove the mirror `name`, stopping `units` before and starting them again afterwards. Raises FarmError."""
         failure, disabled = None, disabled_units(self._mirrors.folder(name)) if units else []
         try:

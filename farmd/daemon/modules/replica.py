@@ -72,7 +72,7 @@ def _unconnected(peer: str, mirror: MirrorConfig) -> WaitReason:
     return WaitReason(why, advice)
 
 
-def seen_of(status: AgentStatus, why: str) -> ReplicaSeen:
+def replica_seen_from(status: AgentStatus, why: str) -> ReplicaSeen:
     """Convert a mirror's `status` to the facts that the takeover machine needs. `why` explains a wait."""
     role = _ROLES.get(status["role"], ReplicaRole.AWAY)
     if role in (ReplicaRole.AWAY, ReplicaRole.SILENT):

@@ -23,7 +23,7 @@ from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.daemon.network.kept import KeptConnections
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.policy.health import shared_groups
-from farmd.daemon.policy.rolling import canary_percent, concerned, group_standing, on_all_nodes
+from farmd.daemon.policy.rolling import canary_percent, concerned, group_state, on_all_nodes
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEvent, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -117,7 +117,7 @@ class RollingNode(Controller):
         self._file = StateFile.of_type(RollLease, config.run_dir / "roll.json", RollLease())
         stored = self._file.read()
         self._lease = stored if stored.boot == boot_id() else RollLease()
-        self._apply()
+        self._apply_lease()
 
     async def step(self) -> StepResult:
         """Give up the rolling operation's lease once it has expired, unless its script still runs."""
@@ -125,24 +125,24 @@ class RollingNode(Controller):
         if lease.ident and boot_ns() >= lease.until_ns and not self._script_runs():
             if lease.until_ns:
                 self._emit("roll.lapsed", f"the {lease.what} by {lease.by} has gone silent, and is given up")
-            self._hold(RollLease())
+            self._set_lease(RollLease())
         return StepResult(again_s=_STEP_S if self._lease.ident else None)
 
     async def show(self) -> ControllerStatus:
         """Report the rolling operation that holds this node, with a finding while the node is drained or a canary."""
         lease = self._lease
-        rolls = [{"what": lease.what, "by": lease.by, "groups": list(self._groups())}] if lease.ident else []
+        rolls = [{"what": lease.what, "by": lease.by, "groups": list(self._concerned_groups())}] if lease.ident else []
         return ControllerStatus(rolls, [] if lease.stage is RollStage.SERVING else [self._finding()])
 
     # -- what follows from the lease --------------------------------------------------------------------------------
 
-    def _hold(self, lease: RollLease) -> None:
+    def _set_lease(self, lease: RollLease) -> None:
         """Make `lease` the present lease: save it, apply it, and reset the measurements if it is
         another operation's.
         """
         before = self._lease
         if (before.stage is RollStage.OUT) != (lease.stage is RollStage.OUT):
-            self._note_turn(has_begun=lease.stage is RollStage.OUT)
+            self._log_step(has_begun=lease.stage is RollStage.OUT)
         if lease.ident != before.ident:
             self._script = None
             self._proxied.measure(())
@@ -150,15 +150,17 @@ class RollingNode(Controller):
                 self._balancing.measure(())
         self._lease = lease
         self._file.try_write(lease)
-        self._apply()
+        self._apply_lease()
         self.wake()
 
-    def _apply(self) -> None:
+    def _apply_lease(self) -> None:
         """Withdraw groups, limit weights and mark modules as being rolled, as the present lease's stage demands."""
         lease = self._lease
         before = self._withdrawn
         is_away = lease.stage in (RollStage.DRAINING, RollStage.OUT)
-        self._withdrawn = {group for name, group in self._groups().items() if is_away and name not in lease.keeps}
+        self._withdrawn = {
+            group for name, group in self._concerned_groups().items() if is_away and name not in lease.keeps
+        }
         for group in self._withdrawn:
             self._eligibility.tolerate(group, _ROLL, lease.stage is RollStage.DRAINING)
             self._eligibility.report(group, _ROLL, unmet(self._finding(), is_planned=True))
@@ -166,13 +168,13 @@ class RollingNode(Controller):
             self._eligibility.report(group, _ROLL, MET)
             self._eligibility.skip_hold_down(group)
         if self._kept is not None:
-            self._kept.roll(self._withdrawn if lease.stage is RollStage.DRAINING else set())
+            self._kept.set_rolled_groups(self._withdrawn if lease.stage is RollStage.DRAINING else set())
         for group in shared_groups(self._config):
             self._weights.limit(group, _ROLL, self._limit(group))
         for name, supervisor in self._modules.supervisors.items():
             supervisor.set_rolled(lease.stage in _ON_TRIAL and name in (*lease.concerned, *lease.checked))
 
-    def _note_turn(self, *, has_begun: bool) -> None:
+    def _log_step(self, *, has_begun: bool) -> None:
         """Log that this node's step in the operation has begun or ended, and reset the balancing's history.
 
         The events tell the stories that what happens now is planned.
@@ -184,9 +186,9 @@ class RollingNode(Controller):
                 text = f"{name} {'has' if has_begun else 'has had'} its turn in the {lease.what}"
                 self._emit(kind, text, {"module": name, "by": lease.by})
         if self._balancing is not None:
-            self._balancing.forget(self._groups().values())
+            self._balancing.forget(self._concerned_groups().values())
 
-    def _groups(self) -> dict[str, int]:
+    def _concerned_groups(self) -> dict[str, int]:
         """Return the index of each shared group that the operation concerns, by name."""
         config = self._config
         used = sorted({*config.proxied, *(rule.group for rule in config.rules)}.intersection(shared_groups(config)))
@@ -194,7 +196,7 @@ class RollingNode(Controller):
 
     def _is_all_proxied(self) -> bool:
         """Return whether the operation concerns some groups, and all of them are behind a proxy."""
-        return bool(groups := set(self._groups().values())) and groups <= self._config.proxied.keys()
+        return bool(groups := set(self._concerned_groups().values())) and groups <= self._config.proxied.keys()
 
     def _vacated(self, now: Snapshot) -> list[int]:
         """Return the withdrawn groups whose new clients go to other nodes already."""
@@ -238,7 +240,7 @@ class RollingNode(Controller):
 
     # -- the API ----------------------------------------------------------------------------------------------------
 
-    def _held(self, request: Request) -> RollLease:
+    def _require_lease(self, request: Request) -> RollLease:
         """Return the lease of the operation that `request` names. Raises FarmError if it has lapsed."""
         if request.path_params["roll"] != self._lease.ident or not self._lease.until_ns:
             raise rolling.ROLL_LAPSED.error(me=self._config.me.name, lease_s=ROLL_LEASE_S)
@@ -262,20 +264,22 @@ class RollingNode(Controller):
         checked = tuple(name for name in supervisors if name in names | neighbours)
         lease = other if other.ident else RollLease(ident, boot_id(), by=request.state.caller.name)
         what = body.what[:_LONGEST_TEXT]
-        self._hold(replace(lease, until_ns=_deadline_ns(), what=what, concerned=tuple(sorted(names)), checked=checked))
+        self._set_lease(
+            replace(lease, until_ns=_deadline_ns(), what=what, concerned=tuple(sorted(names)), checked=checked)
+        )
         return await self._get(request)
 
     async def _get(self, request: Request) -> RollData:
         """Return this node's stage, weights, remaining connections and script in a rolling operation."""
         now = await self._snapshot()
-        lease = self._held(request)
-        groups = self._groups().values()
+        lease = self._require_lease(request)
+        groups = self._concerned_groups().values()
         connections: int | None = 0
         if lease.stage is RollStage.DRAINING and (vacated := self._vacated(now)):
-            connections = await self._count(now, vacated)
+            connections = await self._count_remaining(now, vacated)
         return RollData(
             stage=lease.stage,
-            groups=[group_standing(now, group) for group in groups],
+            groups=[group_state(now, group) for group in groups],
             modules=list(lease.checked),
             is_drained=now.report.view is not None and self._config.me.id in now.report.view.drained,
             is_primary=any(
@@ -289,7 +293,7 @@ class RollingNode(Controller):
             script_failure=self._script.result() if self._script is not None and self._script.done() else None,
         )
 
-    async def _count(self, now: Snapshot, groups: list[int]) -> int | None:
+    async def _count_remaining(self, now: Snapshot, groups: list[int]) -> int | None:
         """Return how many connections and proxied requests of `groups` are left; None behind an external balancer."""
         requests = await self._proxied.waiting(now, groups)
         if not any(rule.group in groups for rule in self._config.rules):
@@ -298,7 +302,7 @@ class RollingNode(Controller):
 
     async def _renew(self, request: Request, body: NoBody) -> Operation:
         """Renew a rolling operation's lease on this node."""
-        self._hold(replace(self._held(request), until_ns=_deadline_ns()))
+        self._set_lease(replace(self._require_lease(request), until_ns=_deadline_ns()))
         return Operation(accepted=True, text=f"the lease lasts for {ROLL_LEASE_S} s")
 
     async def _enter(self, request: Request, body: StageBody) -> Operation:
@@ -308,9 +312,9 @@ class RollingNode(Controller):
         if not 0 <= (share := body.share_percent) < 100:
             raise OUT_OF_RANGE.error(name="share_percent", text=share, span="whole number from 0 to 99")
         now = await self._snapshot()
-        groups = self._groups() if share else {}
+        groups = self._concerned_groups() if share else {}
         lease = replace(
-            self._held(request),
+            self._require_lease(request),
             stage=RollStage(body.stage),
             turn=body.turn[:_LONGEST_TEXT],
             keeps=tuple(map(str, body.keeps or ())),
@@ -318,8 +322,8 @@ class RollingNode(Controller):
                 name: canary_percent(now, group, self._ceiling(now, group), share) for name, group in groups.items()
             },
         )
-        self._hold(lease)
-        await self._eligibility.flush(now.report, *self._groups().values())
+        self._set_lease(lease)
+        await self._eligibility.flush(now.report, *self._concerned_groups().values())
         if body.cuts:
             await asyncio.to_thread(self._clients.end_all, self._vacated(now))
             await asyncio.to_thread(self._proxied.end_all, self._vacated(now))
@@ -329,14 +333,14 @@ class RollingNode(Controller):
         """End a rolling operation's lease on this node. A script that still runs keeps the clients
         away until it ends.
         """
-        lease = self._held(request)
-        self._hold(replace(lease, until_ns=0) if self._script_runs() else RollLease())
+        lease = self._require_lease(request)
+        self._set_lease(replace(lease, until_ns=0) if self._script_runs() else RollLease())
         return Operation(accepted=True, text=f"the {lease.what} is over")
 
     async def _start_script(self, request: Request, body: ScriptBody) -> Operation:
         """Start one of a module's own scripts, once for each lease."""
         await self._modules.module(body.module)  # It raises if there is none.
-        self._held(request)
+        self._require_lease(request)
         supervisor = self._modules.supervisors[body.module]
         if supervisor.config.has_one_owner:
             raise rolling.ROLL_NEEDS_ALL_NODES.error(module=body.module)
@@ -346,13 +350,13 @@ class RollingNode(Controller):
         if body.dry_run:
             return Operation(accepted=True, text=f"{body.module} is about to run its script {body.script}")
         if self._script is None:
-            self._script = asyncio.create_task(_run(supervisor, body), name=f"script of {body.module}")
+            self._script = asyncio.create_task(_run_script(supervisor, body), name=f"script of {body.module}")
         return Operation(accepted=True, text=f"{body.module} runs its script {body.script}")
 
     async def _measure(self, request: Request, body: NoBody) -> Operation:
         """Begin to measure how this node's clients fare, for a canary's verdict."""
-        self._held(request)
-        groups = self._groups().values()
+        self._require_lease(request)
+        groups = self._concerned_groups().values()
         if self._balancing is not None:
             self._balancing.measure(groups)
         elif not self._is_all_proxied():
@@ -362,7 +366,7 @@ class RollingNode(Controller):
 
     async def _votes(self, request: Request) -> dict[str, list[Votes]]:
         """Return, by group and symptom, how many of this node's measured clients have had it, of how many."""
-        self._held(request)
+        self._require_lease(request)
         if self._balancing is None or not self._balancing.trial:
             raise rolling.CANARY_UNMEASURED.error(me=self._config.me.name)
         return {self._config.groups[group].name: measured.votes() for group, measured in self._balancing.trial.items()}
@@ -372,9 +376,9 @@ class RollingNode(Controller):
 
         The other nodes count later, so a fault that all have is not blamed on the canary.
         """
-        self._held(request)
+        self._require_lease(request)
         if self._is_all_proxied():
-            return await self._proxied.judge(self._groups().values())
+            return await self._proxied.judge(self._concerned_groups().values())
         own = await self._votes(request)
         answers = await self._nodes.call_all("GET", f"{roll_path(self._lease.ident)}/votes", within_s=_PEERS_S)
         peer_answers = (
@@ -383,7 +387,7 @@ class RollingNode(Controller):
         peers = [
             {name: [Votes(*counts) for counts in by_group[name]] for name in by_group} for by_group in peer_answers
         ]
-        own_requests, other_requests = await self._proxied.votes(self._groups().values())
+        own_requests, other_requests = await self._proxied.votes(self._concerned_groups().values())
         verdict = judge_canary(own | own_requests, [*peers, other_requests])
         trials = self._balancing.trial.items() if self._balancing else ()
         verdict["without_statuses"] = without_statuses(
@@ -398,7 +402,7 @@ def _is_script(supervisor: ModuleSupervisor, name: str) -> bool:
     return "/" not in name and os.path.isfile(path) and os.access(path, os.X_OK)
 
 
-async def _run(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
+async def _run_script(supervisor: ModuleSupervisor, body: ScriptBody) -> str:
     """Run the module's script that `body` names, and return how it failed, or "".
 
     It runs outside the application's control group, so that it may restart the application.

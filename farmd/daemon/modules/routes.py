@@ -82,7 +82,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             raise NOT_A_STATE.error(state=repr(state), known=ResourceState)
         if "." not in resource:
             raise NOT_A_RESOURCE.error(resource=repr(resource))
-        host.supervisor(module).checks.set(resource, ResourceState(state))
+        host.supervisor(module).checks.set_resource_state(resource, ResourceState(state))
         return Operation(accepted=True, text=f"{resource} is {state}")
 
     async def say(module: str, *, severity: str = "info", text: str = "") -> Operation:
@@ -91,7 +91,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             raise NOT_A_SEVERITY.error(severity=repr(severity), known=_SEVERITIES)
         scripts, text = host.supervisor(module).scripts, printable_line(text[:2000])
         if severity == "error":
-            scripts.complain(text)
+            scripts.record_error(text)
         host.emit_about(module, f"module.script_{severity}", f"says: {text}")
         return Operation(accepted=True, text="recorded")
 
@@ -111,7 +111,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
             ip_address(vip)
         except ValueError:
             raise NOT_A_VIP.error(vip=repr(vip)) from None
-        wanted = ReadyOptions(vip, service, _ports(ports), with_, _lines(directories), image, to)
+        wanted = ReadyOptions(vip, service, _parse_ports(ports), with_, _lines(directories), image, to)
         return await module_plan.plan(module, wanted, config, nodes)
 
     async def plan_change(
@@ -141,7 +141,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
 
     async def weigh(body: DirectoriesBody) -> DirectoriesData:
         """Return the size and origin of the data in the named directories on this node."""
-        return await module_plan.weigh(_lines(body.directories), config.path)
+        return await module_plan.measure_directories(_lines(body.directories), config.path)
 
     async def examine_mirror(*, directories: str, with_: str, mirror_port: int) -> Mapping[str, Any]:
         """Return what a new mirror of `directories`, one a line, would do to the data on the other node."""
@@ -155,7 +155,7 @@ def paths(host: ModuleManager, config: FarmConfig, nodes: ClusterNodes) -> tuple
     async def backup_record(module: str, body: BackupRecord) -> Mapping[str, Any]:
         """Merge the other node's record of backups, and return the newer of the two."""
         backups = host.trial(module).backups
-        return backups.hear(body) if backups else {}
+        return backups.merge_peer_record(body) if backups else {}
 
     async def allow_backups(module: str) -> Operation:
         """Confirm the data of a new mirror, so that its backups begin."""
@@ -196,7 +196,7 @@ async def _catalogue(host: ModuleManager) -> CatalogueData:
     """Return the module templates, and which of their applications run on this node without a module."""
     entries = catalogue.entries()
     taken = {unit for supervisor in host.supervisors.values() for unit in supervisor.config.services}
-    running_here = await catalogue.found_here(taken)
+    running_here = await catalogue.running_template_units(taken)
     modes = {entry.name: entry.mode for entry in entries}
     return CatalogueData(modules={entry.name: entry.title for entry in entries}, modes=modes, here=running_here)
 
@@ -210,7 +210,7 @@ async def _change(host: ModuleManager, module: str) -> Operation:
 async def _fitness(host: ModuleManager, module: str) -> ModuleFitnessData:
     """Check what would keep this node from taking a mirror module over."""
     pair = host.pair(module)
-    check = pair.readiness.as_standby() if pair.is_standby() else pair.readiness.missing()
+    check = pair.readiness.check_as_standby() if pair.is_standby() else pair.readiness.missing_service_text()
     trial = host.trial(module)
     missing, failure, blocked = await asyncio.gather(check, trial.known_failure(), pair.readiness.blocked_mirror())
     return ModuleFitnessData(missing=missing or failure or host.agents_unfit(module), blocked=blocked)
@@ -246,7 +246,7 @@ def _unreplicated(host: ModuleManager, module: str) -> list[Finding]:
 
 async def _stamp(host: ModuleManager, module: str) -> dict[str, object]:
     """Return the fingerprint of what a standby drill depends on and only this primary can see."""
-    stamp = await host.trial(module).primary_stamp()
+    stamp = await host.trial(module).primary_fingerprint()
     return {**stamp, "has_unreplicated": bool(_unreplicated(host, module))}
 
 
@@ -264,7 +264,7 @@ async def _before_update(host: ModuleManager, module: str) -> Operation:
     return await host.command(module, "swap", "its package is updated")
 
 
-def _ports(text: str) -> tuple[str, ...]:
+def _parse_ports(text: str) -> tuple[str, ...]:
     """Parse the ports in `text`, such as "80 53/udp", into "PORT/PROTOCOL". Raises FarmError for an invalid one."""
     ports = tuple(f"{word}/tcp" if word.isdecimal() else word for word in text.split())
     for port in ports:

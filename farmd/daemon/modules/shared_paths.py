@@ -89,7 +89,7 @@ class SharedPaths(Controller):
             ApiRoute("/v1/sync/history", "SyncHistory", self._history),
         )
         self._config, self._ring, self._engine = config, ring, engine
-        self._settings = _settings(config, ring)
+        self._settings = _agent_settings(config, ring)
         self._file = config.state_dir / "sync" / "settings.json"
         program = LastingProcess(UNIT, "farmd.sync.agent", (str(self._file),), self._file.with_name("log"))
         self._process = KeptProcess(
@@ -127,7 +127,7 @@ class SharedPaths(Controller):
         The gate comes first, because the agent may be slow to answer.
         """
         if not self._settings.shared:
-            return await self._clear_up()
+            return await self._end_leftover_agent()
         try:
             report = await self._engine.report()
         except FarmError:
@@ -143,7 +143,7 @@ class SharedPaths(Controller):
             findings.append(SYNC_AGENT_DOWN(me=me, cause=error.cause))
         else:
             await self._apply_gate(await self._engine.report())
-            findings += await self._follow_console()
+            findings += await self._update_console_certificate()
         return StepResult([*self._gate.findings(me, has_lease=bool(members)), *findings], [self._data()])
 
     # -- the gate ---------------------------------------------------------------------------------------------------
@@ -185,7 +185,7 @@ class SharedPaths(Controller):
             self._eligibility.report(group, _CONDITION, MET if runs_here else condition)
         await self._eligibility.flush(report, *self._gated)
 
-    async def _clear_up(self) -> StepResult:
+    async def _end_leftover_agent(self) -> StepResult:
         """End a sync agent that an earlier configuration with shared paths has left running."""
         if not await asyncio.to_thread(os.path.exists, self._settings.socket):
             return StepResult(again_s=UNTIL_WOKEN)
@@ -212,7 +212,7 @@ class SharedPaths(Controller):
         its settings are old.
         """
         status = await calls.GetSyncStatus(members, self._gate.away_ns).send(self._process.ask, within_s=_ANSWER_S)
-        self._gate.hear(status)
+        self._gate.record_status(status)
         self._is_ending = status["settings"] != self._settings.digest()
         self._is_ready = not self._is_ending
         if self._is_ending:
@@ -238,14 +238,14 @@ class SharedPaths(Controller):
         version = max((path["version"] for path in paths), default=0)
         return SyncData(version=version, paths=paths, nodes=nodes | ({self._config.me.name: version} if paths else {}))
 
-    async def _follow_console(self) -> list[Finding]:
+    async def _update_console_certificate(self) -> list[Finding]:
         """Give the console the certificate from certbot's shared path when that has a new version.
         Return any problem.
         """
         paths = [path for path in self._data()["paths"] if path["is_certbots"] and path["state"] == "current"]
         if (versions := [path["version"] for path in paths]) != self._console[0] or self._console[1]:
             folders = [Path(path["directory"], CONSOLE_LINK) for path in paths]
-            self._console = versions, await asyncio.to_thread(_show_in_console, folders, self._config.path)
+            self._console = versions, await asyncio.to_thread(_install_console_certificate, folders, self._config.path)
         return self._console[1]
 
     # -- the API ----------------------------------------------------------------------------------------------------
@@ -257,10 +257,10 @@ class SharedPaths(Controller):
                 members = self._members(await self._engine.report())
                 await self._ask_agent(members)
             if self._gate.said is None:
-                raise self._process.absence()
+                raise self._process.not_running_error()
         return self._data()
 
-    async def _ask(self, call: calls.SyncAgentCall[Any]) -> Mapping[str, Any]:
+    async def _call_agent(self, call: calls.SyncAgentCall[Any]) -> Mapping[str, Any]:
         """Send `call` to the sync agent and return its answer. Raises FarmError if nothing is shared or it is not
         ready.
         """
@@ -300,22 +300,22 @@ class SharedPaths(Controller):
         sync_request = calls.SyncRequest(
             paths, accept, note[:200], by, scan, version, source, owner, roll, prefers_turns
         )
-        return await self._ask(calls.BeginSyncJob(action, sync_request))
+        return await self._call_agent(calls.BeginSyncJob(action, sync_request))
 
     async def _job(self, request: Request, job: str) -> Mapping[str, Any]:
         """Return the steps of a sync job, skipping the first `after`. Waits up to a second for a new step."""
         after = Query(request, {"after"}).number("after", int, 0, low=0)
-        return await self._ask(calls.GetSyncJob(job, after))
+        return await self._call_agent(calls.GetSyncJob(job, after))
 
     async def _steer(self, job: str, *, command: str, node: str = "", cause: str = "") -> Mapping[str, Any]:
         """Give a prepared deployment its next command. It rolls back by itself if nobody polls its job."""
         if command not in calls.STEERING:
             raise UNKNOWN_SYNC_WORD.error(name="command", word=repr(command), known=calls.STEERING)
-        return await self._ask(calls.SteerSyncJob(job, command, node, cause[:_LONGEST_CAUSE]))
+        return await self._call_agent(calls.SteerSyncJob(job, command, node, cause[:_LONGEST_CAUSE]))
 
     async def _history(self) -> Mapping[str, Any]:
         """Return the versions of the shared paths that this node can go back to."""
-        return await self._ask(calls.GetSyncHistory())
+        return await self._call_agent(calls.GetSyncHistory())
 
 
 def _gated_groups(config: FarmConfig) -> frozenset[int]:
@@ -328,7 +328,7 @@ def _gated_groups(config: FarmConfig) -> frozenset[int]:
     return frozenset(group.index for group in config.groups if group.name not in ungated)
 
 
-def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
+def _agent_settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
     """Return the sync agent's settings for `config`, with its folders and seeds derived from the key `ring`."""
     folder = config.state_dir / "sync"
     cluster = hashlib.blake2b(b"sync", digest_size=4, key=ring.hash_key).hexdigest()
@@ -350,7 +350,7 @@ def _settings(config: FarmConfig, ring: KeyRing) -> SyncSettings:
     )
 
 
-def _show_in_console(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
+def _install_console_certificate(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
     """Install for the console the certificate that the first link among `folders` leads to, if there is one.
 
     Returns a finding if it cannot be read or its key does not fit.
@@ -362,7 +362,7 @@ def _show_in_console(folders: Sequence[Path], farm_toml: Path) -> list[Finding]:
             if not certificates.belong_together(chain, key):
                 raise ValueError("its key does not fit")
             if not (target / NAMED).exists() or (target / NAMED).read_text() != chain:
-                founding.show(target, {NAMED_KEY: key, NAMED: chain})
+                founding.write_for_web(target, {NAMED_KEY: key, NAMED: chain})
         except (OSError, ValueError) as error:
             return [SYNC_CONSOLE_CERTIFICATE(folder=folder, cause=reason_and_file(error))]
         break

@@ -79,12 +79,12 @@ class ModuleShares(Controller):
         self._groups = {group.name: group.index for group in config.groups}
         self._tasks = Tasks()
         self._taking: set[int] = set()
-        """Groups for which a `_take` task runs now."""
+        """Groups for which a `_take_clients` task runs now."""
         self._intents: dict[str, _Intent] = {}
         self._begun: set[str] = set()
         eligibility.subscribe(self.wake)  # The weight must come back with the health.
 
-    def want(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
+    def set_serving(self, module: ModuleConfig, serves: bool, reason: str, *, is_commanded: bool) -> None:
         """Record whether this node `serves` the clients of `module`, log the `reason`, and report
         the module's health.
         """
@@ -112,14 +112,14 @@ class ModuleShares(Controller):
             return StepResult(again_s=UNTIL_WOKEN)
         if self._engine.goes_by_our_config(report := await self._engine.report()):
             for name, intent in tuple(self._intents.items()):  # More modules may begin meanwhile.
-                await self._bring(self._groups[name], intent, report)
+                await self._apply_intent(self._groups[name], intent, report)
         return StepResult()
 
-    async def _bring(self, group: int, intent: _Intent, report: EngineReport) -> None:
+    async def _apply_intent(self, group: int, intent: _Intent, report: EngineReport) -> None:
         """Apply a module's `intent` to `group`: flush its health and limit its weight, or move a mirror's clients."""
         if intent.module.has_one_owner:
             if intent.module.pair is not None:
-                await self._bring_pair(group, intent, report)
+                await self._apply_mirror_intent(group, intent, report)
             return
         self._note_others(intent.module.name, Snapshot(self._config, report).others_serve(group))
         me = self._config.me.id
@@ -131,7 +131,7 @@ class ModuleShares(Controller):
             is_last = is_unavailable and bool(report.view.weight(group, me))
             self._weights.limit(group, MODULE, self._limit(intent, is_last=is_last))
 
-    async def _bring_pair(self, group: int, intent: _Intent, report: EngineReport) -> None:
+    async def _apply_mirror_intent(self, group: int, intent: _Intent, report: EngineReport) -> None:
         """Give up or take a mirror's clients. Taking runs as a task: it asks the register, which may be slow."""
         if not intent.serves or not owner_weights(self._config, report, group, serves=True):
             self.yielded.discard(intent.module.name)
@@ -139,10 +139,10 @@ class ModuleShares(Controller):
             await own_group(self._engine, self._config, report, group, False)
         elif group not in self._taking and owner_weights(self._config, report, group, serves=True):
             self._taking.add(group)
-            task = self._tasks.start(self._take(group, intent.module.name))
+            task = self._tasks.start(self._take_clients(group, intent.module.name))
             task.add_done_callback(lambda _: self._taking.remove(group))
 
-    async def _take(self, group: int, name: str) -> None:
+    async def _take_clients(self, group: int, name: str) -> None:
         """Take the clients of the mirror module `name`, unless the register says that the peer has taken over.
 
         Without that check: 1. This primary is cut off, and the peer takes over. 2. This node is back in the view before
@@ -159,13 +159,13 @@ class ModuleShares(Controller):
                 is_replaced = Snapshot(self._config, report).others_serve(group) or _is_doubted(
                     self._config, report, group
                 )
-            is_replaced = is_replaced or await self._yields(group, name, report)
+            is_replaced = is_replaced or await self._yields_to_rival(group, name, report)
             if not is_replaced and self._intents[name].serves:
                 await own_group(self._engine, self._config, report, group, True)
                 if not self._intents[name].serves:  # The module failed meanwhile: give the clients back at once.
                     self.wake()
 
-    async def _yields(self, group: int, name: str, report: EngineReport) -> bool:
+    async def _yields_to_rival(self, group: int, name: str, report: EngineReport) -> bool:
         """Return whether the clients of the module `name` stay with another primary, also while it restarts.
 
         Otherwise two primaries would take the clients by turns, and each replica would get a part of their commits.

@@ -54,8 +54,8 @@ _DECISIONS = 50
 def data_of(supervisor: ModuleSupervisor, decided: list[DecisionData]) -> ModuleData:
     """Return the API's status of the module of `supervisor`, with `decided`, the recent decisions about it."""
     machine, config = supervisor.machine, supervisor.config
-    state, readiness = supervisor.standing
-    checks, seen = supervisor.checks, supervisor.checks.seen()
+    state, readiness = supervisor.displayed_state
+    checks, seen = supervisor.checks, supervisor.checks.last_messages()
     if supervisor.serving is False and checks.awaits_answer():  # None: a new farmd has adopted a running application.
         readiness = Readiness.TRANSIENT
     missing = supervisor.waits_for
@@ -103,18 +103,18 @@ def module_findings(
     name = module["name"]
     if module.get("paused"):
         yield CHECKS_PAUSED(module=name)
-    if finding := _gravest(module, weighted, is_in_force=is_in_force):
+    if finding := _gravest_finding(module, weighted, is_in_force=is_in_force):
         yield (
             MODULE_SERVES_UNWELL(**finding.values) if serves_unwell and finding.kind is MODULE_NOT_SERVING else finding
         )
-    if finding := _of_backup(module):
+    if finding := _backup_finding(module):
         yield finding
     for check in module["checks"]:
         if check.get("untried") and check["state"] == "down":
             yield CHECK_NEVER_PASSED(module=name, check=check["resource"], cause=check["text"])
 
 
-def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool) -> Finding | None:
+def _gravest_finding(module: ModuleData, weighted: Collection[str], *, is_in_force: bool) -> Finding | None:
     """Return the gravest problem in the status `module`, or None if it has none."""
     name, remedy = module["name"], module.get("way_out", "")
     if module["trouble"]:
@@ -130,7 +130,11 @@ def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool
         return STANDBY_STOPPED(module=name)
     if module["wanted"] and not module["serving"] and module["state"] != ModuleState.SECOND:
         return _not_serving(module)
-    if module["state"] == ModuleState.SECOND and "trial" in module and (finding := _of_trial(name, module["trial"])):
+    if (
+        module["state"] == ModuleState.SECOND
+        and "trial" in module
+        and (finding := _drill_finding(name, module["trial"]))
+    ):
         return finding
     failing = [check for check in module["checks"] if check["state"] == "down" and not check.get("untried")]
     if module["wanted"] and (cause := next((check["text"] for check in failing if check["resource"] in weighted), "")):
@@ -138,7 +142,7 @@ def _gravest(module: ModuleData, weighted: Collection[str], *, is_in_force: bool
     return CHECK_FAILS(module=name, cause=failing[0]["text"]) if module["serving"] and failing else None
 
 
-def _of_backup(module: ModuleData) -> Finding | None:
+def _backup_finding(module: ModuleData) -> Finding | None:
     """Return a finding if the module's backup is held, has failed or is overdue; else None.
 
     Only the primary reports it, because the standby may be gone.
@@ -160,7 +164,7 @@ def _of_backup(module: ModuleData) -> Finding | None:
     return BACKUP_UNFINISHED(module=name, age=age)
 
 
-def _of_trial(module: str, trial: TrialData) -> Finding | None:
+def _drill_finding(module: str, trial: TrialData) -> Finding | None:
     """Return a finding if the last standby drill of `module` failed, or an automatic one could not be run.
 
     Only automatic drills keep their result current, so only their failure makes the cluster unhealthy.

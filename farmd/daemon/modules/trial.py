@@ -24,7 +24,7 @@ from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file
 from farmd.base.files.handles import scoped
 from farmd.base.net.codec import from_json, to_json
-from farmd.base.net.rpc_format import opened, request_line
+from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
@@ -93,7 +93,7 @@ class StandbyTrial(Controller):
         self._folder = folder
         self._launcher = launcher
         self._nodes = nodes
-        self._reached = cluster.reached
+        self._reached = cluster.local_address_for
         self._emit_about = emit
         self._replicas = [(directory.path, replica_path(folder, directory)) for directory in mirror.directories]
         foreign = [shared.path for module in cluster.modules if module.name != config.name for shared in module.shared]
@@ -102,7 +102,7 @@ class StandbyTrial(Controller):
         self._program = LastingProcess(unit, "farmd.mirror.node.trial", (str(folder),), folder / "trial.errors")
         self._file = StateFile.of_type(TrialRecord, folder / "trials.json", TrialRecord())
         self._record = self._file.read()
-        self._is_running = self._goes_on() or (folder / TRIAL_RESULT).exists()
+        self._is_running = self._has_pending_job() or (folder / TRIAL_RESULT).exists()
         self._is_asked = False
         """Whether somebody has asked for a drill that has not begun yet."""
         self.siblings: Iterable[StandbyTrial] = ()
@@ -143,7 +143,7 @@ class StandbyTrial(Controller):
         It replaces a running automatic drill, which may predate a repair.
         """
         name = self._supervisor.config.name
-        if self._supervisor.standing != _STANDBY:
+        if self._supervisor.displayed_state != _STANDBY:
             raise NOT_A_STANDBY.error(module=name, state=self._supervisor.state)
         with suppress(OSError):  # The trial reports that.
             await job_of(self._supervisor, self._reached)
@@ -157,14 +157,18 @@ class StandbyTrial(Controller):
         with suppress(TimeoutError):
             async with asyncio.timeout(_ASK_S):
                 record = self._record
-                if self._pair.tries_standby and record.failure and not record.has_changed(await self._take_stamps()):
+                if (
+                    self._pair.tries_standby
+                    and record.failure
+                    and not record.has_changed(await self._take_fingerprints())
+                ):
                     return (
                         f"it {record.failure} (`farmctl module drill {self._supervisor.config.name} --standby` "
                         f"tries again)"
                     )
         return ""
 
-    async def primary_stamp(self) -> dict[str, str]:
+    async def primary_fingerprint(self) -> dict[str, str]:
         """Return this primary's fingerprint for the standby's drills under the key "stamp"; empty unless it serves."""
         with suppress(OSError):
             if self._supervisor.serving:
@@ -178,7 +182,7 @@ class StandbyTrial(Controller):
         if not self._is_running:
             await self._request_what_is_due()
         if self._is_running:
-            await self._finish()
+            await self._run_to_end()
             if self.backups:
                 await self.backups.share()
             # The first fingerprint is slow, and its long rest must not delay the drill after a repair.
@@ -194,11 +198,11 @@ class StandbyTrial(Controller):
         if is_drill or (backup and self._pair.tries_standby and not self._record.impossible):
             await self._request_drill(backup)
         if backup and not self._is_running:
-            await self._request(replace(bare_job(self._supervisor), backup=backup))
+            await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
 
     def _is_free(self) -> bool:
         """Return whether this node is a ready standby whose application is not being updated."""
-        return self._supervisor.standing == _STANDBY and not self._supervisor.placement.is_updated()
+        return self._supervisor.displayed_state == _STANDBY and not self._supervisor.placement.is_updated()
 
     def _follow_role(self) -> None:
         """Stop a drill before the real application starts, which needs the memory and may look for its processes.
@@ -210,7 +214,7 @@ class StandbyTrial(Controller):
             if self._is_running:
                 self._stop()
         if self._supervisor.serving:
-            self._keep(self._record.served())
+            self._save_record(self._record.served())
 
     def _stop(self) -> None:
         """Tell the drill's process to stop, through its pipe. Does nothing if none runs."""
@@ -234,20 +238,20 @@ class StandbyTrial(Controller):
             self._nightly_s = min(self._nightly_s, now_s + left_s + 1.0)  # Make sure that the minute has begun.
         if not self._pair.tries_standby or now_s < self._stamps_due_s:
             return False
-        fingerprints = await self._take_stamps()
+        fingerprints = await self._take_fingerprints()
         rest_s = _STAMP_REST_FACTOR * (time.monotonic() - now_s)
         self._stamps_due_s = now_s + min(max(_STAMP_S, rest_s), _LONGEST_STAMP_S)
         if self._record.is_due(time.time(), fingerprints, is_daily=not self._pair.trial_at):
             return not self._does_another_run()
         if self._record.stamps:  # Fill in those that could not be taken before the trial.
-            self._keep(replace(self._record, stamps={**fingerprints, **self._record.stamps}))
+            self._save_record(replace(self._record, stamps={**fingerprints, **self._record.stamps}))
         return False
 
     def _does_another_run(self) -> bool:
         """Return whether a drill of any module runs on this node."""
         return any(sibling.last["running"] for sibling in self.siblings)
 
-    async def _take_stamps(self) -> dict[str, str]:
+    async def _take_fingerprints(self) -> dict[str, str]:
         """Return the fingerprints of what a drill depends on, on this standby and on the primary, by kind.
 
         Those that cannot be taken are left out.
@@ -281,47 +285,47 @@ class StandbyTrial(Controller):
         If the job cannot be worked out, the drill ends with that error.
         """
         record = replace(self._record, makes_backup=False, is_drill=True)
-        self._keep(replace(record, began_s=time.time(), is_automatic=not self._is_asked))
+        self._save_record(replace(record, began_s=time.time(), is_automatic=not self._is_asked))
         self._is_running = True
         self._is_asked = False
         self._nightly_s = math.inf
-        fingerprints = await self._take_stamps() if self._pair.tries_standby else {}
-        self._keep(replace(self._record, trying=fingerprints))
+        fingerprints = await self._take_fingerprints() if self._pair.tries_standby else {}
+        self._save_record(replace(self._record, trying=fingerprints))
         try:
             job = await job_of(self._supervisor, self._reached)
         except FarmError as error:
-            await self._conclude(error, time.time())
+            await self._record_outcome(error, time.time())
         except OSError as error:
-            await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
+            await self._record_outcome(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
         else:
-            self._keep(replace(self._record, impossible=""))
-            await self._request(replace(job, backup=backup))
+            self._save_record(replace(self._record, impossible=""))
+            await self._submit_job(replace(job, backup=backup))
 
-    async def _request(self, job: SandboxJob) -> None:
+    async def _submit_job(self, job: SandboxJob) -> None:
         """Write `job` into the file from which the drill's process reads it."""
         self._is_running = True
         is_automatic = self._record.is_automatic or not job.is_drill
-        self._keep(
+        self._save_record(
             replace(self._record, makes_backup=bool(job.backup), is_drill=job.is_drill, is_automatic=is_automatic)
         )
         try:
             await asyncio.to_thread(replace_file, self._folder / TRIAL_WANTED, request_line("trial", 1, to_json(job)))
         except OSError as error:
-            await self._conclude(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
+            await self._record_outcome(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
 
-    async def _finish(self) -> None:
+    async def _run_to_end(self) -> None:
         """Start the drill's process, wait for its result, and record it. After a kill, a start only
         removes the clone.
         """
         try:
-            if self._goes_on():
+            if self._has_pending_job():
                 await self._launcher.start(self._program)
         except FarmError as error:
             (self._folder / TRIAL_WANTED).unlink(missing_ok=True)
-            await self._conclude(error, time.time())
+            await self._record_outcome(error, time.time())
             return
         polls = 0
-        while self._goes_on():
+        while self._has_pending_job():
             polls += 1
             is_backing_up = self._record.makes_backup and self.backups and not self.backups.has_result
             is_replaced = self._is_asked and not is_backing_up
@@ -330,10 +334,10 @@ class StandbyTrial(Controller):
             if polls % _POLLS_PER_LOOK == 0 and not await self._launcher.runs(self._program):
                 return
             await asyncio.sleep(_POLL_S)
-        await self._conclude(*self._read_result())
+        await self._record_outcome(*self._read_result())
         (self._folder / TRIAL_RESULT).unlink(missing_ok=True)
 
-    def _goes_on(self) -> bool:
+    def _has_pending_job(self) -> bool:
         """Return whether the files of the drill's process show a job that is waiting or running."""
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
 
@@ -341,16 +345,16 @@ class StandbyTrial(Controller):
         """Return the outcome or error that the drill's process has left, and the time at which it ended."""
         with suppress(OSError, ValueError, KeyError):
             file = self._folder / TRIAL_RESULT
-            outcome = opened(json.loads(file.read_text()))
+            outcome = answer_or_error(json.loads(file.read_text()))
             return outcome if isinstance(outcome, FarmError) else from_json(TrialOutcome, outcome), file.stat().st_mtime
         return STANDBY_TEST_INTERRUPTED.error(), time.time()
 
-    async def _conclude(self, outcome: TrialOutcome | FarmError, ended_s: float) -> None:
+    async def _record_outcome(self, outcome: TrialOutcome | FarmError, ended_s: float) -> None:
         """Record the `outcome` of a drill or backup that ended at `ended_s`, and log it if it is news."""
         if self._record.makes_backup and self.backups:
             # The drills' rest does not grow with the backup's time.
             began_s = self._record.began_s + self.backups.conclude(outcome if isinstance(outcome, FarmError) else None)
-            self._keep(replace(self._record, makes_backup=False, began_s=began_s))
+            self._save_record(replace(self._record, makes_backup=False, began_s=began_s))
         if not self._record.is_drill:
             self._is_running = False
             return
@@ -364,27 +368,31 @@ class StandbyTrial(Controller):
         self._is_running = False
         before = self._record
         if before.is_automatic and isinstance(outcome, FarmError) and TRIAL_GAVE_WAY.matches(outcome):
-            self._keep(replace(before.charged(ended_s), stamps={}))
+            self._save_record(replace(before.charged(ended_s), stamps={}))
             return
         if before.is_automatic and isinstance(outcome, FarmError) and NO_STANDBY_TEST.matches(outcome):
-            self._keep(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=outcome.cause))
+            self._save_record(TrialRecord(began_s=ended_s, stamps=fingerprints, impossible=outcome.cause))
             return
-        record = _judged(replace(before.charged(ended_s), stamps=fingerprints), outcome, ended_s, lacks_data=lacks_data)
-        self._keep(record)
+        record = _with_outcome(
+            replace(before.charged(ended_s), stamps=fingerprints), outcome, ended_s, lacks_data=lacks_data
+        )
+        self._save_record(record)
         event_data = {"automatic": record.is_automatic}
         if not record.misses:
             self._emit_about(PASSED, record.text, "", event_data)
         elif not (record.is_automatic and self._pair.tries_standby) or (record.failure and not before.failure):
             self._emit_about(FAILED, record.text, f"it {record.text}", event_data)
 
-    def _keep(self, record: TrialRecord) -> None:
+    def _save_record(self, record: TrialRecord) -> None:
         """Make `record` the record of drills, and save it if it has changed."""
         if record != self._record:
             self._record = record
             self._file.try_write(record)
 
 
-def _judged(record: TrialRecord, outcome: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool) -> TrialRecord:
+def _with_outcome(
+    record: TrialRecord, outcome: TrialOutcome | FarmError, now_s: float, *, lacks_data: bool
+) -> TrialRecord:
     """Return `record` updated with a drill's `outcome`: passed, failed, or without a verdict.
 
     `lacks_data` says that the primary has data outside the mirror, so an answer does not count as a pass.

@@ -48,7 +48,7 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
     if scripts.has(WHOLE_SCRIPT):
         return SandboxJob(replace(request, script=(config.scripts / WHOLE_SCRIPT).read_text(errors="replace")))
     application = await _application(supervisor, reached)
-    query = catalogue.trial_script(config.services)
+    query = catalogue.drill_script(config.services)
     if scripts.has(QUERY_SCRIPT):
         query = (config.scripts / QUERY_SCRIPT).read_text(errors="replace")
     environment = dict(scripts.environment)

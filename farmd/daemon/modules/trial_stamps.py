@@ -49,16 +49,17 @@ class StampReader:
         skipped = " -o ".join(f"-path {shlex.quote(pattern)}" for pattern in self._skipped)
         commands = [f"find {shlex.join(_OF_THE_SERVER)} -xdev \\( {skipped} \\) -prune -o ! -type d {_LIST}"]
         commands.append(f"cat {shlex.quote(str(config.scripts))}/trial*")
-        commands += [_list_settings(*replica) for replica in replicas]
+        commands += [_list_settings_command(*replica) for replica in replicas]
         module = (config.services, config.unit_settings, config.environment, config.rules, config.checks, config.pair)
-        return _digest(boot_id(), _packages(), module, await self._checksum(commands))
+        return _digest(boot_id(), _package_list_mtimes(), module, await self._checksum(commands))
 
     async def of_primary(self) -> str:
         """Return a fingerprint of what the standby cannot see: the primary's packages, and the settings in an image."""
         pair = self._config.pair
         in_image = pair.directories[:1] if pair and pair.image_bytes else ()
         return _digest(
-            _packages(), await self._checksum([_list_settings(directory, Path(directory)) for directory in in_image])
+            _package_list_mtimes(),
+            await self._checksum([_list_settings_command(directory, Path(directory)) for directory in in_image]),
         )
 
     async def of_files(self, paths: Sequence[str]) -> str:
@@ -82,7 +83,7 @@ class StampReader:
         return checksum
 
 
-def _list_settings(directory: str, place: Path) -> str:
+def _list_settings_command(directory: str, place: Path) -> str:
     """Return a shell command that lists the settings files of the mirrored `directory`, which is
     readable at `place`.
     """
@@ -94,7 +95,7 @@ def _list_settings(directory: str, place: Path) -> str:
     return f"find {top} -maxdepth 2 \\( {names} \\) {_LIST}; find {catalogues} -maxdepth 0 {_LIST}"
 
 
-def _packages() -> list[int]:
+def _package_list_mtimes() -> list[int]:
     """Return the modification times of the package databases, which change with each installation."""
     return [os.stat(file).st_mtime_ns for file in _PACKAGE_LISTS if os.path.exists(file)]
 

@@ -94,14 +94,16 @@ class AddressConflicts(Controller):
         """Listen for claims, and ask the network for rivals, until cancelled."""
         # Two tasks: a step takes seconds, and the answer to a claim must not wait for that.
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._hear(), name="address claims")
+            tasks.create_task(self._watch_claims(), name="address claims")
             await super().run()
 
-    async def _hear(self) -> None:
+    async def _watch_claims(self) -> None:
         """Read address claims as they come, contradict them with announcements, and report the rivals. Runs forever."""
         while self.config.filters:
             with suppress(TimeoutError):
-                async with asyncio.timeout(_RIVALS_S):  # Wake without a new claim, too: `_believe` judges old ones.
+                async with asyncio.timeout(
+                    _RIVALS_S
+                ):  # Wake without a new claim, too: `_foreign_claims` judges old ones.
                     await readable(self._claims)
             await asyncio.sleep(_HEAR_S)  # The pause keeps a flood of claims from occupying farmd.
             config = self.config
@@ -119,7 +121,7 @@ class AddressConflicts(Controller):
                     await self._engine.call(AnnounceVips(is_claimed=True, spokesman_only=may_be_a_move))
             # In a directed farm a claim may be a node's with a new MAC address. Only `claims.rivals` can tell.
             if config.delivery is not Delivery.DIRECTED:
-                await self._name_rivals(self._believe(vip_claims))
+                await self._report_rivals(self._foreign_claims(vip_claims))
 
     async def step(self) -> StepResult:
         """Ask the network which hosts have the VIPs, and report those that are not nodes of the cluster."""
@@ -136,7 +138,7 @@ class AddressConflicts(Controller):
             # A peer's filter answers with its former MAC address until that peer's farmd has seen the new one.
             former, self._peers = self._peers, peer_macs(config)
             ours = former | self._peers
-            await self._name_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - ours})
+            await self._report_rivals({(vip, mac) for vip, macs in answers.items() for mac in macs - ours})
         return StepResult(again_s=max(again_at_s - monotonic(), 0.0))
 
     def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
@@ -149,7 +151,7 @@ class AddressConflicts(Controller):
                 for name, frame in announcements(Whereabouts((address,), (interface_of(address),), None)):
                     wire.sendto(frame, (name, 0))
 
-    def _believe(self, heard: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
+    def _foreign_claims(self, heard: set[claims.AddressClaim]) -> set[claims.AddressClaim]:
         """Return those of the claims `heard`, and of earlier doubtful ones, that come from outside the cluster.
 
         A claim for the spare virtual MAC counts only after `_MOVE_S`, because a peer may have moved there first.
@@ -163,7 +165,7 @@ class AddressConflicts(Controller):
             del self._doubtful[claim]
         return {claim for claim in heard if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
-    async def _name_rivals(self, rival_claims: set[claims.AddressClaim]) -> None:
+    async def _report_rivals(self, rival_claims: set[claims.AddressClaim]) -> None:
         """Record each of `rival_claims` as a problem, and emit an event for those that are new."""
         with suppress(FarmError):
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.

@@ -187,7 +187,7 @@ class LoadBalancing(Controller):
         for group in self._restarted & self._groups.keys():
             before = self._groups[group].state
             self._groups[group] = GroupBalancer(self._config.me.id)
-            self._act(group, before, "its application is back")
+            self._apply_share(group, before, "its application is back")
         self._restarted.clear()
         for group, balancer in self._groups.items():
             new = news.get(group, NO_NEWS)
@@ -197,7 +197,7 @@ class LoadBalancing(Controller):
         is_calm = self._is_busy and not is_alert and not self._is_asked
         pause_s = CALM_S if is_calm else _BUSY_S * (ceil(len(view.members) / _NODES_AT_FULL_PACE) - 1)
         if now_s - self._exchanged_s > pause_s:
-            await self._compare(now_s, view, is_alert=is_alert)
+            await self._compare_with_peers(now_s, view, is_alert=is_alert)
         again_s = to_next(_BUSY_S, _BUSY_S / 4) if self._is_busy else None
         return StepResult(list(self._findings()), list(self._data()), again_s)
 
@@ -222,7 +222,7 @@ class LoadBalancing(Controller):
         """Return whether the balancer of any group is on alert, and so wants the peers' reports at once."""
         return any(balancer.is_alert for balancer in self._groups.values())
 
-    async def _compare(self, now_s: float, view: View, *, is_alert: bool) -> None:
+    async def _compare_with_peers(self, now_s: float, view: View, *, is_alert: bool) -> None:
         """Send this node's reports to the peers, and decide on its shares from theirs.
 
         Only the groups that have clients, or weight to take back, are included.
@@ -273,9 +273,9 @@ class LoadBalancing(Controller):
         balancer = self._groups[group]
         before = balancer.state
         balancer.decide(own, peers)
-        self._act(group, before, _cause(before, balancer.state))
+        self._apply_share(group, before, _describe_change(before, balancer.state))
 
-    def _act(self, group: int, before: ShareState, cause: str) -> None:
+    def _apply_share(self, group: int, before: ShareState, cause: str) -> None:
         """Apply and log the share of `group` that its balancer wants, if that differs from
         `before`. `cause` says why.
         """
@@ -341,7 +341,7 @@ def _peers(
     return peers
 
 
-def _cause(before: ShareState, state: ShareState) -> str:
+def _describe_change(before: ShareState, state: ShareState) -> str:
     """Return in words why this node's share has changed from `before` to `state`."""
     if state.evidence is not None and state.percent < before.percent:
         return state.evidence.text

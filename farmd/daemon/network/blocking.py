@@ -113,14 +113,14 @@ class ClientBlocks(Controller):
         if self._nodes.others and now_s >= self._round_s:
             self._round_s = now_s + _ROUND_S
             self._unasked.add(next(self._turns))
-        away = await self._away()
+        away = await self._silent_peers()
         self._unasked |= away
         if self.replica.has_changes:
             self._untold |= away
-        await asyncio.gather(*map(self._try_fetch, self._unasked - away), *map(self._tell, self._untold - away))
+        await asyncio.gather(*map(self._try_fetch, self._unasked - away), *map(self._notify_peer, self._untold - away))
         return self._unasked | self._untold <= away
 
-    async def _away(self) -> set[str]:
+    async def _silent_peers(self) -> set[str]:
         """Return the names of the other nodes that send no heartbeats; none while the engine restarts."""
         heard = await self._heard()  # Nobody, while the engine restarts.
         silent = {member.name for member in self._config.members if heard and member.id not in heard}
@@ -143,7 +143,7 @@ class ClientBlocks(Controller):
             await self._fetch(peer)
             self._unasked.discard(peer)
 
-    async def _tell(self, peer: str) -> None:
+    async def _notify_peer(self, peer: str) -> None:
         """Notify `peer` that the block list has changed, so that it fetches it. After a failure, the peer stays due."""
         self._untold.discard(peer)
         try:
@@ -181,8 +181,8 @@ class ClientBlocks(Controller):
             if body.file_entries:
                 self._note_own_addresses()
             result = await asyncio.to_thread(carry_out, body, request.state.caller.name, self._config, self.replica)
-            self._untold |= (away := await self._away())
-            await asyncio.gather(self._try_save(), *map(self._tell, set(self._nodes.others) - away))
+            self._untold |= (away := await self._silent_peers())
+            await asyncio.gather(self._try_save(), *map(self._notify_peer, set(self._nodes.others) - away))
         finally:
             self.wake()
         if pending := sorted(self._untold):

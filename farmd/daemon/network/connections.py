@@ -143,12 +143,12 @@ class OldConnections:
         """The view in which the lease was lost, and the time. None: no loss is left to deal with."""
         self._had: tuple[list[sockets.Connection], list[ClientConnection]] | None = None
 
-    def begin(self, epoch: int) -> None:
+    def on_lease_lost(self, epoch: int) -> None:
         """Record that this node has lost its lease in the view `epoch`."""
         if self._config.delivery is not Delivery.EXTERNAL:
             self._lost, self._had = (epoch, boot_ns()), None
 
-    def regained(self, epoch: int) -> None:
+    def on_lease_regained(self, epoch: int) -> None:
         """Record that this node has its lease back in the view `epoch`. The next `poll` may come
         several views later.
         """
@@ -163,20 +163,20 @@ class OldConnections:
         is_member = self._config.me.id in report.view.members
         serves = is_member and report.started and report.has_lease
         if self._had is None:
-            self._had = self._listed()
+            self._had = self._list_connections()
             if boot_ns() - lost_ns > _CERTAIN_NS or serves:
                 self._lost = None
                 return
         if not is_member or report.view.epoch > epoch + 1:  # A skipped view may have left this node out.
             self._lost = None
-            self._end(*self._had)
+            self._reset(*self._had)
         elif serves:
             self._lost = None
 
     def is_drain_over(self, report: EngineReport) -> bool:
         """Return whether this node is drained and holds no bucket any more, according to `report`."""
         is_drained = report.view is not None and self._config.me.id in report.view.drained
-        return is_drained and report.started and report.has_lease and not _holds(report)
+        return is_drained and report.started and report.has_lease and not _holds_buckets(report)
 
     def end_overdue(self, connections: list[Connection], report: EngineReport, hash_key: bytes) -> int:
         """Reset those of `connections` that a drain has left over, so that no idle client hangs. Return how many.
@@ -196,7 +196,7 @@ class OldConnections:
                 return False
             return not shares[rule.group] >> bucket_of(hash_key, rule.affinity, connection.client, connection.cport) & 1
 
-        return self._end(list(filter(is_cut, connections)), [])
+        return self._reset(list(filter(is_cut, connections)), [])
 
     def stranded_groups(self, report: EngineReport) -> set[int]:
         """Return the groups of floating VIPs that this node still holds, though their packets go to the new owner.
@@ -217,7 +217,7 @@ class OldConnections:
 
     def end_groups(self, groups: Collection[int]) -> None:
         """Reset the connections at the floating VIPs of `groups`, so that idle clients notice. Raises KernelError."""
-        self._end(sockets.connections(tuple({rule.vip for rule in self._config.rules if rule.group in groups})), [])
+        self._reset(sockets.connections(tuple({rule.vip for rule in self._config.rules if rule.group in groups})), [])
 
     def end_all(self) -> None:
         """Reset all client connections after this node has left the cluster. Raises KernelError.
@@ -225,13 +225,13 @@ class OldConnections:
         A client that only waits would not notice otherwise.
         """
         if self._config.filters:
-            self._end(*self._listed())
+            self._reset(*self._list_connections())
 
-    def _listed(self) -> tuple[list[sockets.Connection], list[ClientConnection]]:
+    def _list_connections(self) -> tuple[list[sockets.Connection], list[ClientConnection]]:
         """Return the connections at the VIPs: those with a socket here, and those that NAT passes on."""
         return sockets.connections(self._config.vips), list(conntrack.passed_on(self._config.vips))
 
-    def _end(self, connections: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
+    def _reset(self, connections: list[sockets.Connection], passed_on: list[ClientConnection]) -> int:
         """Reset `connections` and `passed_on`, and return the number of sockets that were reset.
 
         Those of fenced modules are spared, because this node may have the only replica of their data.
@@ -293,9 +293,9 @@ class SocketCensus(Controller):
         Without the lease, other nodes may take this node's clients and reset their connections.
         """
         if kind == EventType.LEASE_LOST:
-            self._old.begin(int(data["epoch"]))
+            self._old.on_lease_lost(int(data["epoch"]))
         elif kind == EventType.LEASE_REGAINED:
-            self._old.regained(int(data["epoch"]))
+            self._old.on_lease_regained(int(data["epoch"]))
         self._has_moved |= kind in self.wakes_on
         super().on_event(kind, data)
 
@@ -309,17 +309,17 @@ class SocketCensus(Controller):
             has_moved = self._has_moved
             self._has_moved = False
             self._report_due_s = 0.0
-            pause_s = await self._follow(await self._engine.report())
+            pause_s = await self._handle_report(await self._engine.report())
             # This node may open its share only a moment after the view's start.
             self._report_due_s = clock() + (_QUICK_S if has_moved else to_next(pause_s))
-        if self._report is None or (ballot := self._transition(self._report)) is None:
+        if self._report is None or (ballot := self._transition_ballot(self._report)) is None:
             return StepResult(again_s=max(0.0, self._report_due_s - clock()))
         with suppress(*self.tolerates):
             async with self._counting:
                 await asyncio.to_thread(self._nat.poll, ballot, boot_ns())
         return StepResult(again_s=max(0.0, min(to_next(_QUICK_S), self._report_due_s - clock())))
 
-    async def _follow(self, report: EngineReport) -> float:
+    async def _handle_report(self, report: EngineReport) -> float:
         """End the connections that `report` shows to be lost, and count the rest unless the last count was too costly.
 
         Returns the seconds until the next report is due.
@@ -334,10 +334,14 @@ class SocketCensus(Controller):
             if rest_s <= 0 and self._engine.goes_by_our_config(report):
                 self._counted_s = clock()
                 self._cost_s = 0.0
-                await self._count(report)
-        if is_drained and (_holds(report) or self._has_connections or rest_s > 0):
+                await self._count_and_report(report)
+        if is_drained and (_holds_buckets(report) or self._has_connections or rest_s > 0):
             return _QUICK_S
-        return _AFTER_MOVE_S if rest_s > 0 or (_holds(report) and not self._has_heard_all(report)) else self.every_s
+        return (
+            _AFTER_MOVE_S
+            if rest_s > 0 or (_holds_buckets(report) and not self._has_heard_all(report))
+            else self.every_s
+        )
 
     def _note_release(self, report: EngineReport) -> None:
         """Store `report`, and record the time if this node has given buckets away since the last one.
@@ -361,7 +365,7 @@ class SocketCensus(Controller):
         """Return whether buckets were given away so long ago that every live UDP session has been seen since."""
         return report.at_ns - self._released_ns > _SESSION_NS
 
-    def _transition(self, report: EngineReport) -> Ballot | None:
+    def _transition_ballot(self, report: EngineReport) -> Ballot | None:
         """Return the ballot of the view in `report` if the filter has buckets in transition under
         our rules; else None.
         """
@@ -375,7 +379,7 @@ class SocketCensus(Controller):
         Raises FarmError, OSError or RuntimeError.
         """
         async with self._counting:
-            return await asyncio.to_thread(self._take, report)
+            return await asyncio.to_thread(self._count_blocking, report)
 
     async def update_filter(self, config: FarmConfig, hash_key: bytes) -> None:
         """Tell the filter which connections NAT passes on here, because `config` is in force and buckets may move.
@@ -384,12 +388,12 @@ class SocketCensus(Controller):
         """
         with suppress(FarmError, OSError, RuntimeError):
             async with self._counting:
-                watch = self._nat.under(config, hash_key)
+                watch = self._nat.for_config(config, hash_key)
                 await asyncio.to_thread(watch.poll, None, boot_ns())
                 if watch.finds:  # The filter now notes new connections itself, but some began during the first poll.
-                    await asyncio.to_thread(watch.under(config, hash_key).poll, None, boot_ns())
+                    await asyncio.to_thread(watch.for_config(config, hash_key).poll, None, boot_ns())
 
-    async def _count(self, report: EngineReport) -> None:
+    async def _count_and_report(self, report: EngineReport) -> None:
         """Count the connections, report the number to the engine, and release the held buckets that are empty."""
         census = await self.take(report)
         proxied = await self.count_proxied(report) if self.count_proxied else 0
@@ -432,12 +436,12 @@ class SocketCensus(Controller):
         elif self._old.is_drain_over(later):
             self._swept_in = report.view.ballot
 
-    def _take(self, report: EngineReport) -> Census:
+    def _count_blocking(self, report: EngineReport) -> Census:
         """Count the sockets, UDP sessions and NAT connections for the buckets in `report`. Blocks."""
         if self._behind_balancer is not None:
             with self._costing():
                 return Census(self._behind_balancer.count(), 0, tuple(bitmap.held for bitmap in report.bitmaps))
-        if (ballot := self._transition(report)) is None:
+        if (ballot := self._transition_ballot(report)) is None:
             heard = self._nat.count()
         else:
             self._nat.poll(ballot, report.at_ns)  # It keeps a pace of its own.
@@ -456,6 +460,6 @@ class SocketCensus(Controller):
         self._cost_s += thread_time() - began_s
 
 
-def _holds(report: EngineReport) -> bool:
+def _holds_buckets(report: EngineReport) -> bool:
     """Return whether this node still holds any bucket that has moved to another node."""
     return any(bitmap.held for bitmap in report.bitmaps)

@@ -40,7 +40,7 @@ class BalancerFence(Controller):
             return
         try:
             refuse_time_namespace()
-            self._ifindexes = self._present()
+            self._ifindexes = self._interfaces_to_fence()
             self.fence = LoneFence(config.pin_dir, self._ifindexes)
         except (FarmError, OSError) as error:
             why = f"{error.subject}: {error.cause}" if isinstance(error, FarmError) else str(error)
@@ -52,7 +52,7 @@ class BalancerFence(Controller):
         """Attach the fence to interfaces that were recreated, or that a new route uses."""
         if self.fence is None:
             return StepResult(again_s=UNTIL_WOKEN)
-        if (ifindexes := self._present()) != self._ifindexes:
+        if (ifindexes := self._interfaces_to_fence()) != self._ifindexes:
             self.fence.follow(ifindexes)
             self._ifindexes = ifindexes
         return StepResult()
@@ -61,7 +61,7 @@ class BalancerFence(Controller):
         """Return a warning if the fence could not be loaded."""
         return ControllerStatus(findings=self._findings)
 
-    def _present(self) -> set[int]:
+    def _interfaces_to_fence(self) -> set[int]:
         """Return the indexes of the interfaces to fence: those towards clients, and fenced ones that still exist."""
         # An interface stays fenced when its route goes: the route may come back while farmd hangs.
         return client_interfaces(self._config) | (self._ifindexes & dict(socket.if_nameindex()).keys())

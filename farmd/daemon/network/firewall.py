@@ -148,8 +148,8 @@ class FirewallMonitor(Controller):
         """Test the next node's ports, fetch the previous node's results about this one, and find
         untestable NAT ports.
         """
-        ring = others_in_turn(self._config, await self._engine.report())
-        self._heard = await self._ask(ring[-1]) if ring else []
+        ring = others_in_ring_order(self._config, await self._engine.report())
+        self._heard = await self._own_closed_ports(ring[-1]) if ring else []
         closed, self._refusals = await self._try_ports(ring[0]) if ring else ([], [])
         before = {earlier["port"] for earlier in self._found}
         self._found = [_closed_port(ring[0].name, port) for port in closed]
@@ -177,7 +177,7 @@ class FirewallMonitor(Controller):
             return None
         return MIRROR_PORT_CLOSED(module=module.name, me=me.name, port=pair.port, peer=peer.name)
 
-    async def _ask(self, member: Member) -> list[_ClosedPort]:
+    async def _own_closed_ports(self, member: Member) -> list[_ClosedPort]:
         """Return this node's ports that `member` has found closed, or that reject it although they accept this node.
 
         Empty if `member` cannot be asked, as in a cluster that was set up by hand.
@@ -207,7 +207,7 @@ class FirewallMonitor(Controller):
         if silent := [port for port, error in errors.items() if is_silence(error)]:
             await asyncio.sleep(_AGAIN_S)
             silent = [port for port in silent if await _is_dropped(member, port)]
-        if others_in_turn(self._config, await self._engine.report())[:1] != [member]:
+        if others_in_ring_order(self._config, await self._engine.report())[:1] != [member]:
             return [], []  # If `member` has just died, its silence proves nothing.
         if self._is_link_full():
             silent = []
@@ -231,7 +231,7 @@ async def firewall_problem(config: FarmConfig, module: ModuleConfig, member: Mem
     return None
 
 
-def others_in_turn(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
+def others_in_ring_order(config: FarmConfig, report: EngineReport) -> Sequence[Member]:
     """Return the other live nodes in the order of a ring that begins after this node. Each node checks the next."""
     if report.view is None or not config.filters:  # An outside balancer does its own checks.
         return []

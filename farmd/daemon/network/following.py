@@ -43,7 +43,7 @@ class InterfaceFollower(Controller):
         before, self._seen = self._seen, self._used
         with watch.subscribe() as news:
             self._seen = interfaces.for_clients(self._written)  # Raises while no interface has the address.
-            while self._seen == self._used and not watch.forget(news):
+            while self._seen == self._used and not watch.drain_changes(news):
                 await readable(news)
         if not before == self._seen != self._used:
             return StepResult()

@@ -22,11 +22,11 @@ from farmd.base.errors import KernelError
 from farmd.base.net.packet_socket import queued
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.routes import KernelRoutes
-from farmd.filter.tables import marker
+from farmd.filter.tables import forwarding_mac_prefix
 from farmd.findings.catalogue.network import FORWARDED_FRAMES_DROPPED
 from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import accept_if, bytes_at, hear
+from farmd.host.frames.packet_filter import accept_if, bytes_at, open_capture
 from farmd.host.frames.reach import FRAME_BYTES, Seals
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
@@ -70,7 +70,7 @@ class ForwardingProbes:
     def __init__(self, config: FarmConfig, key: bytes) -> None:
         """Prepare the probes, which are authenticated with `key`, a secret of the nodes."""
         self._config = config
-        self._marker = marker(config.farm)
+        self._marker = forwarding_mac_prefix(config.farm)
         self._seals = Seals(key)
         self._wires: list[tuple[InterfaceFacts, socket.socket, LoneProbes]] = []
         self._due_s = 0.0
@@ -82,7 +82,7 @@ class ForwardingProbes:
         self.close()
         for link in links:
             self._wires.append(
-                (link, hear(link.name, ETH_P_FARM, list(accept_if(bytes_at(0, link.mac)))), LoneProbes())
+                (link, open_capture(link.name, ETH_P_FARM, list(accept_if(bytes_at(0, link.mac)))), LoneProbes())
             )
 
     def poll(self) -> None:
@@ -96,12 +96,12 @@ class ForwardingProbes:
                 peers = [(node, routes.mac_at(place, node.id)) for node in config.nodes if node != config.me]
                 macs = {mac for _, mac in peers if any(mac)}
                 older = macs & {mac for node, mac in peers if not routes.reads_ttl(place, node.id)}
-                reaching = {mac for node, mac in peers if mac not in older or self._marked(node.id) in heard}
+                reaching = {mac for node, mac in peers if mac not in older or self._marked_mac(node.id) in heard}
                 lost = lone.end_round(macs & heard, reaching)
                 if lost:
                     self._dropped[link.name] = [node.name for node, mac in peers if mac in lost]
                 for mac in macs:
-                    self._send(wire, mac, [link.mac, self._marked(config.me.id)] if mac in older else [link.mac])
+                    self._send(wire, mac, [link.mac, self._marked_mac(config.me.id)] if mac in older else [link.mac])
 
     def findings(self) -> list[Finding]:
         """Return a finding for each interface on which peers' marked frames do not arrive."""
@@ -117,7 +117,7 @@ class ForwardingProbes:
             wire.close()
         self._wires, self._dropped = [], {}
 
-    def _marked(self, node: NodeId) -> bytes:
+    def _marked_mac(self, node: NodeId) -> bytes:
         """Return the marked source MAC that a client's frame has after `node` has forwarded it once.
 
         Probes use the same address, so that they cost the switch no further table entry.

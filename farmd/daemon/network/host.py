@@ -84,7 +84,7 @@ class HostController(Controller):
         """
         super().__init__(emit)
         emit_unreadable = partial(emit, "host.unreadable")
-        self._config = reach.recall(config, emit_unreadable)
+        self._config = reach.with_saved_virtual_mac(config, emit_unreadable)
         self._hash_key = hash_key
         self._filter = filter_
         self._facts = {link.name: link for link in facts}
@@ -129,7 +129,7 @@ class HostController(Controller):
 
         def changed() -> None:
             """Wake the controller if the kernel has reported a relevant change of the network."""
-            if watch.forget(news):
+            if watch.drain_changes(news):
                 self.wake()
 
         loop.add_reader(news, changed)
@@ -146,16 +146,18 @@ class HostController(Controller):
 
     async def show(self) -> ControllerStatus:
         """Return for every rule whether its clients are served on this node, and all problems of this host."""
-        return ControllerStatus([self._service(rule) for rule in self._config.rules], findings=list(self._findings()))
+        return ControllerStatus(
+            [self._service_status(rule) for rule in self._config.rules], findings=list(self._findings())
+        )
 
-    def _service(self, rule: Rule) -> ServiceData:
+    def _service_status(self, rule: Rule) -> ServiceData:
         """Return whether the clients of `rule` are served on this node, and if not, the first reason."""
         if rule in self._unserved.silent:
-            problems = [self._nothing_on(self._unserved.silent)]
+            problems = [self._no_listener_finding(self._unserved.silent)]
         elif self._is_deaf:
-            problems = [self._deafness()]
+            problems = [self._mac_unheard_finding()]
         else:
-            problems = [] if self._has_moved else self._thefts()
+            problems = [] if self._has_moved else self._impostor_findings()
             problems += [self._conflicts.finding(claim) for claim in self._conflicts.seen.now() if claim[0] == rule.vip]
         return ServiceData(rule=rule.name, served=not problems, why=problems[0].text if problems else "")
 
@@ -169,12 +171,12 @@ class HostController(Controller):
         yield from self._safeguards.findings
         yield from map(self._conflicts.finding, self._conflicts.seen.now())
         if self._unserved.unreported:
-            yield self._nothing_on(self._unserved.unreported)
+            yield self._no_listener_finding(self._unserved.unreported)
         if self._error is not None:
             yield HOST_SETUP_FAILED(**parts_of(self._error))
-        yield from self._thefts()
+        yield from self._impostor_findings()
         if self._is_deaf:
-            yield self._deafness()
+            yield self._mac_unheard_finding()
         yield from self._probes.findings()
         yield from (INTERFACE_IN_BRIDGE(interface=name, bridge=bridge) for name, bridge in self._bridges)
 
@@ -190,11 +192,11 @@ class HostController(Controller):
         led = () if self._config.delivery is Delivery.EXTERNAL else self._unserved.led
         return [Listener(rule.protocol, rule.vip, rule.port) for rule in led]
 
-    def _nothing_on(self, rules: Sequence[Rule]) -> Finding:
+    def _no_listener_finding(self, rules: Sequence[Rule]) -> Finding:
         """Return the finding that nothing listens on this node for `rules`."""
         return NO_LISTENER_YET(me=self._config.me.name, rules=named(rules))
 
-    def _deafness(self) -> Finding:
+    def _mac_unheard_finding(self) -> Finding:
         """Return the finding that frames for the virtual MAC no longer reach this node."""
         *head, last = self._usual_mac
         return VIRTUAL_MAC_UNHEARD(other_mac=bytes((*head, last ^ 2)).hex(":"))
@@ -211,19 +213,19 @@ class HostController(Controller):
             self._reach.begin_anew()  # No peer could be heard anyway, so the silence proves nothing.
         self._is_deaf = self._reach.is_lost
         if self._is_deaf and self._moves.see(VIRTUAL_MAC_UNHEARD.code):
-            self._emit("virtual-mac.lost", self._deafness().text)
+            self._emit("virtual-mac.lost", self._mac_unheard_finding().text)
         if mac == self._config.virtual_mac:
             return
         config = replace(self._config, virtual_mac=mac)
         if self._filter is not None:
-            await asyncio.to_thread(self._filter.follow, config, self._hash_key, tuple(self._facts.values()))
+            await asyncio.to_thread(self._filter.follow_interfaces, config, self._hash_key, tuple(self._facts.values()))
         await self._engine.move(mac)
         self._config = config
         self._conflicts.move(config)
         if not self._has_moved:  # The switches flood again, so they have forgotten those hosts.
             self._impostors = Offenders[str](_SHOWN_S)
-        reach.note(config)
-        text = next((finding.text for finding in self._thefts()), "VIPs are at the usual virtual MAC again")
+        reach.save_virtual_mac(config)
+        text = next((finding.text for finding in self._impostor_findings()), "VIPs are at the usual virtual MAC again")
         if self._moves.see(text):  # Log each text once: a forger can make the farm move every few seconds.
             self._emit("virtual-mac.moved", text)
 
@@ -245,7 +247,7 @@ class HostController(Controller):
         """Whether the VIPs are at the spare virtual MAC now."""
         return self._config.virtual_mac != self._usual_mac
 
-    def _thefts(self) -> list[Finding]:
+    def _impostor_findings(self) -> list[Finding]:
         """Return a finding for each foreign host that sends from the cluster's virtual MAC."""
         hosts, mac = self._impostors.now(), self._usual_mac.hex(":")
         if not self._has_moved:
@@ -265,7 +267,7 @@ class HostController(Controller):
         is_stirred = self._changes.may_have_happened(monotonic())
         for _ in range(_TRIES):
             known, self._seen = None if is_stirred else self._seen, None
-            picture = await asyncio.to_thread(self._picture, known)
+            picture = await asyncio.to_thread(self._observe_host, known)
             if self._filter is not None and self._filter.forget_lost({ifindex for _, ifindex, _ in picture.links}):
                 self._good = None
             if picture == self._good:
@@ -285,7 +287,7 @@ class HostController(Controller):
     async def _prove_safeguards(self) -> None:
         """Verify that filter and fence still act, repair them if possible, and log repairs and new problems."""
         before = self._safeguards.findings
-        if changes := await asyncio.to_thread(self._safeguards.prove, self._config, self.interfaces()):
+        if changes := await asyncio.to_thread(self._safeguards.check_and_repair, self._config, self.interfaces()):
             self._emit(EventType.HOST_MENDED, f"something else had changed this host: {'; '.join(changes)}")
         for finding in self._safeguards.findings:
             if finding not in before:
@@ -302,7 +304,7 @@ class HostController(Controller):
         if before and not self._answers.faults:
             self._emit(EventType.HOST_MENDED, "this host can answer its clients again")
 
-    def _picture(self, known: HostPicture | None = None) -> HostPicture:
+    def _observe_host(self, known: HostPicture | None = None) -> HostPicture:
         """Return the present state of this host's interfaces and VIPs. Blocks.
 
         `known` is an earlier state since which the kernel has reported no change. It is reused if the kernel settings
@@ -334,7 +336,7 @@ class HostController(Controller):
             self._emit(EventType.HOST_MENDED, f"something else had changed this host: {done}")
         self._error = None
         # An interface that has appeared just now is handled by the next check.
-        self._good = _as_wanted(self._facts[name] for name in self._config.interfaces if name in self._facts)
+        self._good = _good_picture(self._facts[name] for name in self._config.interfaces if name in self._facts)
         if self._config.delivery is Delivery.DIRECTED and self._facts != before:
             await self._engine.call(AnnounceVips())  # Neighbours may have cached an old MAC address for the VIPs.
         return True
@@ -348,7 +350,7 @@ class HostController(Controller):
             filtered = {attachment.interface for attachment in self._filter.attachments}
             bare = [name for name in present if name in self._facts and name not in filtered]
             if bare or facts != self._facts:
-                self._filter.follow(config, self._hash_key, tuple(facts.values()))
+                self._filter.follow_interfaces(config, self._hash_key, tuple(facts.values()))
         before, self._facts = self._facts, facts
         changes = [f"{name} had lost its filter" for name in bare]
         changes += [f"{name} is there now" for name in present if name not in before]
@@ -417,7 +419,7 @@ class HostController(Controller):
             self._reach.close()
 
 
-def _as_wanted(facts: Iterable[InterfaceFacts]) -> HostPicture:
+def _good_picture(facts: Iterable[InterfaceFacts]) -> HostPicture:
     """Return the picture of a host that has the interfaces `facts` and nothing wrong with it."""
     all_facts = list(facts)
     links = tuple((link.name, link.ifindex, link.mac) for link in all_facts)

@@ -91,7 +91,7 @@ class KeptConnections(Controller):
         self._rolled: Collection[int] = ()
         self._departures: dict[int, _Departure] = {}
 
-    def roll(self, groups: Collection[int]) -> None:
+    def set_rolled_groups(self, groups: Collection[int]) -> None:
         """Set the `groups` in which a rolling operation waits for the connections to end."""
         if groups != self._rolled:
             self._rolled = groups
@@ -115,7 +115,7 @@ class KeptConnections(Controller):
         report = await self._engine.report()
         reasons = self._reasons(report)
         for group in self._departures.keys() - reasons.keys():
-            self._tell_of_resets(group)
+            self._log_resets(group)
             del self._departures[group]
         if not reasons:
             return StepResult()
@@ -124,12 +124,12 @@ class KeptConnections(Controller):
             departure = self._departures.setdefault(group, _Departure())
             fails = reason in (LeaveReason.FAILS, LeaveReason.HANGS)
             departure.failing_since_s = min(departure.failing_since_s, now_s) if fails else inf
-        leaving, cost_s = await asyncio.to_thread(self._list, report, reasons)
+        leaving, cost_s = await asyncio.to_thread(self._list_leaving, report, reasons)
         is_hurried = False
         for group, reason in reasons.items():
             departure = self._departures[group]
             group_sockets = [socket for socket in leaving if socket.rule.group == group]
-            await self._say_goodbye(group, group_sockets, now_s)
+            await self._reload_gracefully(group, group_sockets, now_s)
             if report.view is not None and self._config.me.id in report.view.drained:
                 self._find_streams(group, group_sockets, now_s)
             for socket in group_sockets if reason is LeaveReason.ROLL else ():
@@ -141,7 +141,7 @@ class KeptConnections(Controller):
             if group_sockets and 0 <= now_s - departure.failing_since_s < _HURRY_S:
                 is_hurried = True
             else:
-                self._tell_of_resets(group)
+                self._log_resets(group)
         pause_s = max(_HURRIED_STEP_S, _REST * cost_s) if is_hurried else max(_STEP_S, _CALM_REST * cost_s)
         return StepResult(again_s=pause_s)
 
@@ -157,7 +157,7 @@ class KeptConnections(Controller):
             is_well = report.unavailability(me, group) is Unavailability.NONE
             if group in self._rolled:
                 reasons[group] = LeaveReason.ROLL
-            elif self._asked(group) is MoveConnections.NONE:
+            elif self._move_setting(group) is MoveConnections.NONE:
                 continue
             elif me in report.view.drained:
                 reasons[group] = LeaveReason.PLANNED
@@ -165,15 +165,21 @@ class KeptConnections(Controller):
                 reasons[group] = self._balancing.leave_reason(group)
         return reasons
 
-    def _asked(self, group: int) -> MoveConnections:
+    def _move_setting(self, group: int) -> MoveConnections:
         """Return the `move_connections` setting of the module of `group`; HTTP for a group without a module."""
         module = self._modules[group]
         return module.move_connections if module else MoveConnections.HTTP
 
-    def _list(self, report: EngineReport, reasons: Mapping[int, LeaveReason]) -> tuple[list[ClientSocket], float]:
+    def _list_leaving(
+        self, report: EngineReport, reasons: Mapping[int, LeaveReason]
+    ) -> tuple[list[ClientSocket], float]:
         """Return the connections that should leave for `reasons`, and the processor time that it took to find them."""
         began_s = thread_time()
-        groups = [group for group, reason in reasons.items() if reason is not LeaveReason.PLANNED or self._units(group)]
+        groups = [
+            group
+            for group, reason in reasons.items()
+            if reason is not LeaveReason.PLANNED or self._graceful_units(group)
+        ]
         held = []
         for socket in self._clients.sockets(groups) if groups else ():
             if report.bitmaps[socket.rule.group].held >> socket.bucket & 1:
@@ -182,26 +188,26 @@ class KeptConnections(Controller):
         totals = self._meter.totals(rules) if rules else {}
         movable = set()
         for index, rule in rules.items():
-            is_wanted = reasons[rule.group] is LeaveReason.ROLL or self._asked(rule.group) is MoveConnections.ALL
+            is_wanted = reasons[rule.group] is LeaveReason.ROLL or self._move_setting(rule.group) is MoveConnections.ALL
             if is_wanted or totals[index].statuses or rule in self._config.https_rules:
                 movable.add(index)
         return [socket for socket in held if socket.rule.index in movable], thread_time() - began_s
 
-    def _units(self, group: int) -> list[str]:
+    def _graceful_units(self, group: int) -> list[str]:
         """Return the services of `group` that close their keep-alive connections gracefully at a reload."""
         module = self._modules[group]
         if module is None or module.move_connections is MoveConnections.NONE or not systemd.present():
             return []
         return [unit for unit in module.services if re.split(r"@|\.service$", unit)[0] in _GRACEFUL_SERVERS]
 
-    async def _say_goodbye(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
+    async def _reload_gracefully(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
         """Reload the web server of `group` gracefully if `kept` has a connection that no reload was for yet.
 
         It is only once for each connection, because a reload leaves old workers while they have streams.
         """
         departure = self._departures[group]
         is_new = any(socket.connection.cookie not in departure.told_s for socket in kept)
-        if not is_new or now_s - departure.goodbye_s < _GOODBYE_S or not (units := self._units(group)):
+        if not is_new or now_s - departure.goodbye_s < _GOODBYE_S or not (units := self._graceful_units(group)):
             return
         departure.told_s = {
             socket.connection.cookie: departure.told_s.get(socket.connection.cookie, now_s) for socket in kept
@@ -253,7 +259,7 @@ class KeptConnections(Controller):
 
         return sockets.end(are_due())
 
-    def _tell_of_resets(self, group: int) -> None:
+    def _log_resets(self, group: int) -> None:
         """Emit an event for the unreported resets in `group`, if this node fails its clients there."""
         departure = self._departures[group]
         if departure.resets and departure.failing_since_s < inf:

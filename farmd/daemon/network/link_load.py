@@ -47,14 +47,14 @@ class LinkLoad(Controller):
         now_s = asyncio.get_running_loop().time()
         if now_s - self._found_s > _SHOWN_S:
             self._findings = []
-        mbit, interface = self._busiest(now_s)
+        mbit, interface = self._busiest_interface(now_s)
         if mbit >= _LEAST_MBIT and (report := await self._engine.report()).is_losing:
             percent = round(100 * min(report.losses))
             self._findings = [LINK_FULL(node=self._config.me.name, interface=interface, mbit=mbit, percent=percent)]
             self._found_s = now_s
         return StepResult(self._findings)
 
-    def _busiest(self, now_s: float) -> tuple[int, str]:
+    def _busiest_interface(self, now_s: float) -> tuple[int, str]:
         """Return the highest receive rate of a client interface since the last call, in Mbit/s, and that interface."""
         received = received_bytes()
         busiest = (0, "")

@@ -123,7 +123,7 @@ class LinkProbes(Controller):
                     and node not in tried.peers.values()
                 ):
                     tried.peers[address] = node
-            self._learn(tried, known)
+            self._add_hosts(tried, known)
             believed = tried.macs | macs if tried.record.hears_peer else macs | tried.macs
             tried.macs = {host: believed[host] for host in tried.hosts if host in believed}
 
@@ -137,14 +137,14 @@ class LinkProbes(Controller):
         due = {links[(self._turn + place) % len(links)] for place in range(_LINKS_A_STEP) if links}
         self._turn += _LINKS_A_STEP
         doubted = {link for group in self.were_cut_off for link in self._of_group.get(group, ())}
-        judged = {link for link in due if self._ask(self._links[link], is_doubted=link in doubted)}
+        judged = {link for link in due if self._probe_round(self._links[link], is_doubted=link in doubted)}
         dead = {link for link, tried in self._links.items() if tried.record.is_dead}
         news = {group: not own & dead for group, own in self._of_group.items() if (own & dead or own) & judged}
         await self._on_round(news)
         # A whole pause also after a late step: the answers need their time.
         return StepResult(again_s=self.every_s)
 
-    def _ask(self, link: TriedLink, *, is_doubted: bool) -> bool:
+    def _probe_round(self, link: TriedLink, *, is_doubted: bool) -> bool:
         """Read the answers on `link` and send its next probes. Return whether it has proved to work, or to be dead.
 
         While the link `is_doubted`, only a peer's answer shows that it works.
@@ -154,17 +154,17 @@ class LinkProbes(Controller):
         if not link.peers:
             link.record = LinkRecord()
             return False
-        self._learn(link, overheard)
+        self._add_hosts(link, overheard)
         link.has_reached_peers |= not answered.isdisjoint(link.peers)
         if is_doubted and not link.has_reached_peers:
             answered.clear()
-        link.record.note(answered)
+        link.record.record_answers(answered)
         peer, *others = link.peers
         hosts = link.record.to_ask(peer, [*others[:1], *link.hosts, *others[1:]])
         link.probe.ask(hosts, overhears=link.record.needs_third)
         return bool(answered) or link.record.is_dead
 
-    def _learn(self, link: TriedLink, hosts: Iterable[Address]) -> None:
+    def _add_hosts(self, link: TriedLink, hosts: Iterable[Address]) -> None:
         """Add those of `hosts` that are in the network of `link`, and are no nodes or VIPs, to the hosts it may ask."""
         near = (host for host in dict.fromkeys((*hosts, *link.hosts)) if host in link.probe.own.network)
         foreign = (host for host in near if host not in self._vips and host not in self._of_nodes)

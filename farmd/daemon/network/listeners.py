@@ -13,7 +13,7 @@ from farmd.base.net.tcp_probe import refusal
 from farmd.cluster.engine.calls import SetSilent
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.policy.health import silence, unserved
+from farmd.daemon.policy.health import no_listener_text, unserved
 from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
@@ -44,35 +44,35 @@ class ListenerMemory:
         self._set_listened = set_listened
         self._known = set(self._file.read())
         for rule in self._rules:
-            if _name(rule) in self._known:
+            if _rule_key(rule) in self._known:
                 set_listened(rule.index, True)
 
     def see(self, silent: Collection[Rule]) -> None:
         """Record that every rule except those in `silent` has a listener now."""
-        self._keep(self._known | {_name(rule) for rule in self._rules if rule not in silent})
+        self._store(self._known | {_rule_key(rule) for rule in self._rules if rule not in silent})
 
     def miss(self, rules: Collection[Rule]) -> None:
         """Record that `rules` should have a listener: neither a socket nor NAT serves them on this node."""
-        self._keep(self._known | {_name(rule) for rule in rules})
+        self._store(self._known | {_rule_key(rule) for rule in rules})
 
     def forget(self, rules: Collection[Rule]) -> None:
         """Forget `rules`: NAT now leads their clients to a service, so they need no listener."""
-        self._keep(self._known - {_name(rule) for rule in rules})
+        self._store(self._known - {_rule_key(rule) for rule in rules})
 
-    def _keep(self, known: set[str]) -> None:
+    def _store(self, known: set[str]) -> None:
         """Make `known` the keys of the rules that need a listener, and update the filter and the
         file if they changed.
         """
         if known == self._known:
             return
         for rule in self._rules:
-            if _name(rule) in known ^ self._known:
-                self._set_listened(rule.index, _name(rule) in known)
+            if _rule_key(rule) in known ^ self._known:
+                self._set_listened(rule.index, _rule_key(rule) in known)
         self._known = known
         self._file.try_write(sorted(known))  # The filter knows anyway; the file matters only after a reboot.
 
 
-def _name(rule: Rule) -> str:
+def _rule_key(rule: Rule) -> str:
     """Return a key for `rule` that stays the same when rules are renumbered."""
     udp = "/udp" * (rule.protocol is Protocol.UDP)  # TCP has no suffix, as in older files.
     return f"{rule.vip} {rule.ports_text}{udp}"
@@ -119,7 +119,7 @@ class UnservedRules:
         if empty:
             report = await self._engine.report()
             has_clients = _has_clients(report, self._config)
-            empty = await self._without_led(empty, has_clients)
+            empty = await self._without_nat_served(empty, has_clients)
             # When an application ends, the engine learns only of the port that a client tried first. Tell it the rest.
             gone = {rule.group for rule in self._config.rules if rule.index in report.missing} - self._moving
             silent_indexes = {
@@ -136,7 +136,7 @@ class UnservedRules:
         self.unreported = tuple(rule for rule in self.silent if rule.index not in missing)
         for rule in self.unreported:
             if rule not in self._missed:
-                self._emit(EventType.SERVICE_SILENT, silence(self._config, rule), {"rule": rule.name})
+                self._emit(EventType.SERVICE_SILENT, no_listener_text(self._config, rule), {"rule": rule.name})
         for rule in self._missed:
             if rule not in empty:
                 self._emit(EventType.SERVICE_HEARD, f"rule {rule.name}: a node serves it again", {"rule": rule.name})
@@ -152,7 +152,9 @@ class UnservedRules:
         has_share = self._config.weights[rule.group].get(me, 0) > 0 and rule.group not in self._moving
         return not is_in and has_share and report.unavailability(me, rule.group) is Unavailability.NONE
 
-    async def _without_led(self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]) -> tuple[Rule, ...]:
+    async def _without_nat_served(
+        self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]
+    ) -> tuple[Rule, ...]:
         """Return the rules `empty` without those that NAT leads to a service. Only a test connection can find those."""
         # Skip a module that runs on another server now: that server would answer.
         testable = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]

@@ -78,7 +78,7 @@ class LocalRoutes(Controller):
         self._due_s = 0.0
         self._error = ""
 
-    def place(self, name: str, is_here: bool) -> None:
+    def set_is_here(self, name: str, is_here: bool) -> None:
         """Record whether the module `name` runs on this node, or is about to."""
         if self._is_here.get(name) is not is_here:
             self._is_here[name] = is_here
@@ -87,19 +87,22 @@ class LocalRoutes(Controller):
     def watch(self, name: str, supervisor: ModuleSupervisor | None) -> None:
         """Follow the `supervisor` of the module `name` to learn whether it runs here. With None, it never does."""
         if supervisor is None:
-            self.place(name, False)
+            self.set_is_here(name, False)
         else:
-            supervisor.subscribe(lambda: self.place(name, supervisor.machine.runs))
+            supervisor.subscribe(lambda: self.set_is_here(name, supervisor.machine.runs))
 
     async def step(self) -> StepResult:
         """Bring the routes up to date. They stay in the kernel when farmd ends."""
-        wanted = dict(self._is_here), WayOut(self._config.interfaces, self._config.me.addresses, await self._mac())
+        wanted = (
+            dict(self._is_here),
+            WayOut(self._config.interfaces, self._config.me.addresses, await self._destination_mac()),
+        )
         if self._done is None or (self._rules and (wanted != self._done or time.monotonic() >= self._due_s)):
-            await self._follow(*wanted)
+            await self._set_routes(*wanted)
             self._done, self._due_s = wanted, time.monotonic() + _AGAIN_S
         return StepResult(again_s=None if self._rules else UNTIL_WOKEN)
 
-    async def _follow(self, is_here: Mapping[str, bool], way: WayOut) -> None:
+    async def _set_routes(self, is_here: Mapping[str, bool], way: WayOut) -> None:
         """Route the VIPs of the modules that run elsewhere out by `way`, and log a new failure.
 
         `is_here` says where each module runs. The routes of modules that it lacks stay as they are.
@@ -115,7 +118,7 @@ class LocalRoutes(Controller):
             self._emit(EventType.HOST_TROUBLE, failure)
         self._error = failure
 
-    async def _mac(self) -> bytes | None:
+    async def _destination_mac(self) -> bytes | None:
         """Return the MAC address to which local packets for VIPs are sent, or None if it is unknown.
 
         With directed forwarding any peer's MAC will do, because the peer forwards them.

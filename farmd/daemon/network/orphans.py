@@ -69,14 +69,14 @@ class OrphanedClients(Controller):
         A bucket's owner wakes its clients, whichever node had them. In `directed` the owner may not have seen them, so
         every node wakes those of a lost node.
         """
-        if (place := self._place(connection)) is None:
+        if (place := self._group_and_bucket(connection)) is None:
             return False
         group, bucket = place
         if view.owners[group][bucket] == self._config.me.id:
             return True
         return self._config.delivery is Delivery.DIRECTED and before.owners[group][bucket] not in view.members
 
-    def _place(self, connection: ClientConnection) -> tuple[int, int] | None:
+    def _group_and_bucket(self, connection: ClientConnection) -> tuple[int, int] | None:
         """Return the group and the bucket of `connection`, or None if no rule covers it."""
         rule = self._book.find(connection.vip, Protocol.TCP, connection.vip_port)
         if rule is None:
@@ -97,6 +97,6 @@ class OrphanedClients(Controller):
         """
         due = []
         for client in clients:
-            if (place := self._place(client)) and not report.bitmaps[place[0]].fresh >> place[1] & 1:
+            if (place := self._group_and_bucket(client)) and not report.bitmaps[place[0]].fresh >> place[1] & 1:
                 due.append(client)
         wake_each(due)

@@ -30,7 +30,7 @@ from farmd.daemon.policy.probe_verdict import NETWORKS, is_port
 from farmd.host.frames import client_probe
 from farmd.host.frames.client_probe import ClientProbe, Outcome
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, accept_if, hear
+from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, accept_if, open_capture
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.nodes import NodeId
 from farmd.model.rules import Address, ClientConnection, Rule
@@ -126,7 +126,7 @@ class ProbePeers:
     def _open(self, link: InterfaceFacts, first: bytes) -> socket.socket:
         """Open a socket on `link` that receives this cluster's probe frames whose body begins with the byte `first`."""
         ours = accept_if([(LOAD_WORD, _TAG.start, int.from_bytes(self._tag)), (LOAD_BYTE, _BODY.start, first[0])])
-        return hear(link.name, ETH_P_FARM, list(ours))
+        return open_capture(link.name, ETH_P_FARM, list(ours))
 
     def close(self) -> None:
         """Cancel the running probes, and close all sockets."""
@@ -137,7 +137,7 @@ class ProbePeers:
         """Broadcast this node's `sources` and the `hosts` that peers can probe in each network: see
         `ProbePeer.sources`.
         """
-        near = [_some(addresses, _MOST_NEAR) for addresses in (sources, hosts)]
+        near = [_first_addresses(addresses, _MOST_NEAR) for addresses in (sources, hosts)]
         for link in self._wires if self.has_second_way else ():
             self._send(link, _EVERYBODY, {"near": near}, is_news=False)
 
@@ -153,15 +153,15 @@ class ProbePeers:
         `addresses` are those from which this node can probe, by interface.
         """
         results = {
-            "passed": _bits(passed),
-            "suspect": _bits(suspect),
+            "passed": _encode_subjects(passed),
+            "suspect": _encode_subjects(suspect),
             "ports": [sorted(filter(is_port, subjects)) for subjects in (passed, suspect)],
             "failed": sorted(failed.items())[:_MOST_FAILED],
         }
         for link in self._wires:
             self._read(link)
             before = self._announced.get(link.name)
-            message = results | {"addresses": _some(addresses.get(link.name, ()), _MOST_ADDRESSES)}
+            message = results | {"addresses": _first_addresses(addresses.get(link.name, ()), _MOST_ADDRESSES)}
             self._announced[link.name] = message
             self._send(link, _EVERYBODY, message, is_news=message != before)
 
@@ -190,9 +190,9 @@ class ProbePeers:
                 if hmac.compare_digest(frame[_SEAL], self._seal(frame[:12], frame[_BODY])):
                     frames.append((frame[:6], frame[6:12], json.loads(frame[_BODY])))
         for to, mac, message in sorted(frames, key=lambda entry: entry[2]["n"]):
-            self._hear(link, to, mac, message)
+            self._handle_message(link, to, mac, message)
 
-    def _hear(self, link: InterfaceFacts, to: bytes, mac: bytes, message: dict[str, Any]) -> None:
+    def _handle_message(self, link: InterfaceFacts, to: bytes, mac: bytes, message: dict[str, Any]) -> None:
         """Handle a `message` from the MAC `mac`: a probe request, an answer, hosts, or results. Replays are ignored."""
         node, run = NodeId(message["node"]), (link.name, message["run"])
         if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or message["n"] <= self._newest.get(run, 0):
@@ -207,9 +207,9 @@ class ProbePeers:
                 sources, hosts = (tuple(map(ip_address, addresses)) for addresses in message["near"])
                 self._peers[node, link.name] = replace(peer, sources=sources, hosts=hosts)
         elif "passed" in message:
-            self._hear_results(link, mac, message)
+            self._store_results(link, mac, message)
 
-    def _hear_results(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
+    def _store_results(self, link: InterfaceFacts, mac: bytes, message: dict[str, Any]) -> None:
         """Store the probe results in a peer's `message`, and call `on_news` for a new peer or new suspects."""
         node = NodeId(message["node"])
         passed_ports, suspect_ports = message.get("ports", ((), ()))
@@ -219,8 +219,8 @@ class ProbePeers:
             link.name,
             mac,
             addresses=tuple(map(ip_address, message["addresses"])),
-            passed=_subjects(message["passed"]).union(passed_ports),
-            suspect=_subjects(message["suspect"]).union(suspect_ports),
+            passed=_decode_subjects(message["passed"]).union(passed_ports),
+            suspect=_decode_subjects(message["suspect"]).union(suspect_ports),
             failed={subject: Outcome(outcome) for subject, outcome in message["failed"]},
             heard_s=time.monotonic(),
             knows_ports="ports" in message,
@@ -275,18 +275,18 @@ def probe_of(rule: Rule, source: Address, port: int) -> ClientProbe:
     return ClientProbe(rule.protocol, ClientConnection(source, port, rule.vip, rule.port))
 
 
-def _some(addresses: Sequence[Address], most: Mapping[int, int]) -> list[str]:
+def _first_addresses(addresses: Sequence[Address], most: Mapping[int, int]) -> list[str]:
     """Return the first `addresses` of each IP version as texts, at most `most[version]` of each."""
     by_version = {version: [str(address) for address in addresses if address.version == version] for version in most}
     return [text for version, texts in by_version.items() for text in texts[: most[version]]]
 
 
-def _bits(subjects: Iterable[int]) -> str:
-    """Encode the `subjects` that are not ports as a bit mask in hex. The inverse of `_subjects`."""
+def _encode_subjects(subjects: Iterable[int]) -> str:
+    """Encode the `subjects` that are not ports as a bit mask in hex. The inverse of `_decode_subjects`."""
     return f"{sum(1 << subject for subject in subjects if not is_port(subject)):x}"
 
 
-def _subjects(bits: str) -> frozenset[int]:
-    """Decode the hex bit mask `bits` into a set of subjects. The inverse of `_bits`."""
+def _decode_subjects(bits: str) -> frozenset[int]:
+    """Decode the hex bit mask `bits` into a set of subjects. The inverse of `_encode_subjects`."""
     number = int(bits, 16)
     return frozenset(subject for subject in range(number.bit_length()) if number >> subject & 1)

@@ -128,23 +128,23 @@ class ModuleProxy:
         is_busy = False
         self._is_running = False
         with suppress(OSError):  # Its module's checks look after a HAProxy that does not answer.
-            is_busy = self._count(await runtime.read(self.site))
+            is_busy = self._record_reading(await runtime.read(self.site))
             self._is_running = True
-        self._route()
+        self._update_routing()
         if self._files is None or monotonic() >= self._files_due_s:
             self._files = await self._find_files()
         if self._is_running and (reading := self._reading):
             commands = list(runtime.commands_for(self.site, reading, self._routing, self._files.challenges))
             await runtime.ask(self.site, commands)
-            await self.hangs.repeat_waiting()
-            await self._keep_files(reading)
+            await self.hangs.retry_waiting_requests()
+            await self._sync_files(reading)
             if commands:  # A reload may have come between, and a roll waits for the truth.
-                self._count(await runtime.read(self.site))
+                self._record_reading(await runtime.read(self.site))
         return is_busy
 
     async def install(self) -> None:
         """Write all of HAProxy's files anew, for its start. Raises FarmError and OSError."""
-        self._route()
+        self._update_routing()
         self._certificates_due_s = -inf
         self._installed = None
         self._files = await self._find_files()
@@ -197,7 +197,7 @@ class ModuleProxy:
             return bool(answer.data["groups"])
         return False
 
-    def _count(self, reading: ProxyReading) -> bool:
+    def _record_reading(self, reading: ProxyReading) -> bool:
         """Record the requests since the last `reading` for the outlier and hang detection. Return whether any are
         active.
         """
@@ -213,7 +213,7 @@ class ModuleProxy:
         self._down_since_s = {node: self._down_since_s.get(node, now_s) for node in servers if servers[node].is_down}
         return any(server.waiting for server in servers.values()) or any(new.ended for new in news.values())
 
-    def _route(self) -> None:
+    def _update_routing(self) -> None:
         """Compute the routing from the view's weights without the ejected nodes, and log each new ejection."""
         before = self._routing
         ejected = dict.fromkeys([*self.hangs.since_s, *self.outliers.ejected(monotonic())])
@@ -233,7 +233,7 @@ class ModuleProxy:
             return ProxiedState.UNREACHABLE
         if now_s - self.hangs.since_s.get(node, now_s) > _TOLD_AFTER_S / 5:
             return ProxiedState.HANGS
-        if failures := self.outliers.failures(node, now_s):
+        if failures := self.outliers.recent_failures(node, now_s):
             return ProxiedState.FAILS if now_s < failures.ejected_until_s + RECENT_S else ProxiedState.FLAKY
         return ProxiedState.UP
 
@@ -258,7 +258,7 @@ class ModuleProxy:
             await asyncio.to_thread(files.write_routing, self.site.folder, self.site, wanted, routing)
         self._installed = (wanted, routing)
 
-    async def _keep_files(self, reading: ProxyReading) -> None:
+    async def _sync_files(self, reading: ProxyReading) -> None:
         """Write the files that have changed, and reload HAProxy if `reading` shows old settings.
         Failures are retried.
         """

@@ -167,10 +167,10 @@ class ClientSampler:
         if is_due and (groups := self._unscanned | self._unread):
             self._scanned_s = now_s
             self._unscanned = set()
-            self._scanning = asyncio.get_running_loop().run_in_executor(None, self._scan, groups)
+            self._scanning = asyncio.get_running_loop().run_in_executor(None, self._scan_unread, groups)
         return {} if last is None else last.result()
 
-    def _scan(self, groups: Collection[int]) -> dict[int, Outcomes]:
+    def _scan_unread(self, groups: Collection[int]) -> dict[int, Outcomes]:
         """Return for each of `groups` the buckets whose requests the application has left unread
         for a second. Blocks.
         """

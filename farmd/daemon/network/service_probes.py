@@ -133,12 +133,12 @@ class ServiceProbes(Controller):
         report = await self._engine.report()
         if is_due or any(subject not in NETWORKS for subject in verdicts.suspect - verdicts.failed.keys()):
             if self._inherited:  # What the last farmd has found must not wait for the probes.
-                await self._conclude(report)
+                await self._give_up_failing(report)
             self._due_s = time.monotonic() + _ROUND_S
             await asyncio.gather(self._probe_rules(report), self._probe_routers())
             self._announce()
             report = await self._engine.report()
-        await self._conclude(report)
+        await self._give_up_failing(report)
         data = list(self._meanings.data(verdicts.outcomes))
         return StepResult([*self._findings(report), *self._nftables_findings], data)
 
@@ -164,11 +164,11 @@ class ServiceProbes(Controller):
             return
         report = await self._engine.report()
         for subject, outcome in outcomes.items():
-            self._verdicts.note(subject, outcome)
+            self._verdicts.record_outcome(subject, outcome)
         if not report.has_lease:
             self._verdicts.forget(outcomes)
         self._announce()
-        await self._conclude(report)
+        await self._give_up_failing(report)
 
     def _announce(self) -> None:
         """Broadcast this node's probe results and addresses to the peers."""
@@ -199,7 +199,7 @@ class ServiceProbes(Controller):
     async def _probe_rules(self, report: EngineReport) -> None:
         """Have peers probe this node's served rules and owner ports through the VIPs, and record the outcomes."""
         now_s = time.monotonic()
-        rules, ports = await self._wanted(report)
+        rules, ports = await self._rules_to_probe(report)
         subjects = {rule: rule.index for rule in rules}
         still_valid = {*subjects.values(), *map(port_subject, ports)} if now_s - self._answered_s <= _STALE_S else set()
         self._verdicts.forget(
@@ -221,7 +221,7 @@ class ServiceProbes(Controller):
             return
         await self._prepare_nftables()
         results = await asyncio.gather(
-            *(self._ask(peer, source, client_ports) for (_, source), (peer, client_ports) in asked.items())
+            *(self._probe_by_peer(peer, source, client_ports) for (_, source), (peer, client_ports) in asked.items())
         )
         after = await self._engine.report()
         if not (after.has_lease and after.boot == report.boot):
@@ -231,11 +231,11 @@ class ServiceProbes(Controller):
             if outcome is Outcome.SILENT and self._is_link_full():
                 continue
             if rule in rules:
-                self._verdicts.note(rule.index, outcome.for_client)
+                self._verdicts.record_outcome(rule.index, outcome.for_client)
             if rule in ports and (counted := self._ports.counted(rule, outcome, now_s)):
-                self._verdicts.note(port_subject(rule), counted.for_client)
+                self._verdicts.record_outcome(port_subject(rule), counted.for_client)
 
-    async def _wanted(self, report: EngineReport) -> tuple[list[Rule], list[Rule]]:
+    async def _rules_to_probe(self, report: EngineReport) -> tuple[list[Rule], list[Rule]]:
         """Return the rules that should get clients here and look served from inside, and the `OwnerPorts` to probe."""
         view = report.view
         if view is None or not self._engine.goes_by_our_config(report):
@@ -272,7 +272,7 @@ class ServiceProbes(Controller):
         except KernelError as error:
             self._nftables_findings = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
 
-    async def _ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[Rule, Outcome]:
+    async def _probe_by_peer(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[Rule, Outcome]:
         """Have `peer` probe the rules in `ports` from `source`, and return the outcomes by rule, as far as they are
         known.
         """
@@ -308,17 +308,17 @@ class ServiceProbes(Controller):
             self._routers[version] = [router for router, _ in hops]
             if results := await asyncio.gather(*(answers(*hop) for hop in hops)):
                 if all(results) or not self._is_link_full():
-                    self._verdicts.note(subject, Outcome.ANSWERED if all(results) else Outcome.SILENT)
+                    self._verdicts.record_outcome(subject, Outcome.ANSWERED if all(results) else Outcome.SILENT)
             else:
                 self._verdicts.forget([subject])
 
-    def _others(self, report: EngineReport) -> list[ProbePeer]:
+    def _peers_in_view(self, report: EngineReport) -> list[ProbePeer]:
         """Return the newest announcement of each peer that is in the view of `report`."""
         return [peer for peer in self._peers.latest if report.view is not None and peer.node in report.view.members]
 
-    async def _conclude(self, report: EngineReport) -> None:
+    async def _give_up_failing(self, report: EngineReport) -> None:
         """Give up the modules and rules whose probes fail on this node and pass on another."""
-        others = self._others(report)
+        others = self._peers_in_view(report)
         now_s = time.monotonic()
         is_young = now_s - self._began_s < _INHERITED_S * self._config.timing.slack
         self._inherited = self._inherited - self._verdicts.passed if is_young else set()
@@ -340,7 +340,7 @@ class ServiceProbes(Controller):
     def _findings(self, report: EngineReport) -> Iterator[Finding]:
         """Yield the findings from the probes of this node, its peers and the links, and for ended floating services."""
         me = self._config.me
-        others = self._others(report)
+        others = self._peers_in_view(report)
         passed_elsewhere = {subject for peer in others for subject in peer.passed}
         findings = list(self._meanings.findings(me.id, self._verdicts.failed, self._worse))
         for peer in others:

@@ -35,9 +35,9 @@ def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[Int
     # A full disk may have lost the text that is in force. `waits` is then False although farm.toml differs.
     if configs.waits or configs.serving not in (None, NO_CONFIG, configs.newest.id):
         write_ahead(configs.newest, filter_, facts, config)
-    recalled = reach.recall(config)  # Not earlier: the virtual MAC goes into the configuration's id.
+    recalled = reach.with_saved_virtual_mac(config)  # Not earlier: the virtual MAC goes into the configuration's id.
     if recalled != config:
-        filter_.follow(recalled, configs.current.ring.hash_key, facts)
+        filter_.follow_interfaces(recalled, configs.current.ring.hash_key, facts)
     if failure := other_interfaces.close(config):
         text = f"clients can bypass the filter through interfaces other than {', '.join(config.interfaces)}"
         log(config.me.name, "host.open", f"{text}: {failure}. Install nftables")
@@ -102,4 +102,6 @@ def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceF
     places = addresses.places()  # A floating VIP may go back to keepalived, which has put it on an interface.
     homes = addresses.VIP_HOMES
     retired = [vip for vip in current.vips if vip in current.shared_vips or homes.issuperset(places.get(vip, ()))]
-    filter_.stage(config, newest.ring.hash_key, facts, retired=retired, vips_at=reach.recall(config).virtual_mac)
+    filter_.stage(
+        config, newest.ring.hash_key, facts, retired=retired, vips_at=reach.with_saved_virtual_mac(config).virtual_mac
+    )

@@ -71,16 +71,17 @@ class SurveyRoutes(Controller):
             raise SURVEY_MALFORMED.error(vips=MAX_VIPS, services=MOST_SERVICES) from None
         async with self._one_at_a_time:
             with refusals("survey of VIPs"):
-                survey = await asyncio.to_thread(_here, vips)
-                for host, host_vips in (await asyncio.to_thread(_neighbours, vips)).items():
+                survey = await asyncio.to_thread(_survey_this_node, vips)
+                for host, host_vips in (await asyncio.to_thread(_find_vip_holders, vips)).items():
                     survey["resolved"] |= {str(vip): str(host.source) for vip in host_vips}
                     survey["answered"] += map(
-                        str, await _answered(host, [service for service in services if service.vip in host_vips])
+                        str,
+                        await _answering_services(host, [service for service in services if service.vip in host_vips]),
                     )
         return survey
 
 
-def _here(vips: Sequence[Address]) -> VipSurveyData:
+def _survey_this_node(vips: Sequence[Address]) -> VipSurveyData:
     """Return a survey with the `vips` that are on this node's interfaces, and the services that listen at them."""
     survey = VipSurveyData(held=[], hidden={}, listening=[], ephemeral=[], resolved={}, answered=[])
     holders = places()
@@ -101,7 +102,7 @@ def _here(vips: Sequence[Address]) -> VipSurveyData:
     return survey
 
 
-def _neighbours(vips: Sequence[Address]) -> dict[_Neighbour, set[Address]]:
+def _find_vip_holders(vips: Sequence[Address]) -> dict[_Neighbour, set[Address]]:
     """Ask the network who has `vips`, and return the other hosts that answer, each with its VIPs."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as kernel:
         links = [link for link in interfaces.every() if carrier_of(link.name, kernel) == (True, True)]
@@ -123,7 +124,7 @@ def _neighbours(vips: Sequence[Address]) -> dict[_Neighbour, set[Address]]:
     return vips_by_host
 
 
-async def _answered(host: _Neighbour, services: Sequence[VipService]) -> list[VipService]:
+async def _answering_services(host: _Neighbour, services: Sequence[VipService]) -> list[VipService]:
     """Probe `services` at `host` as a client would, and return those that answer."""
     outcomes = dict.fromkeys(services, Outcome.SILENT)
     for _ in range(_TRIES):

@@ -88,7 +88,7 @@ def explain(
         NotFound: no rule serves that VIP and port, or the client's address family has no VIP.
         BadRequest: there is no such packet.
     """
-    case = _case(config, question)
+    case = _complete_question(config, question)
     rule = case.rule
     digest = siphash13(key, client_message(key, case.affinity, question.client, case.extra))
     bucket = digest % BUCKETS
@@ -96,7 +96,7 @@ def explain(
     outside = config.delivery is Delivery.EXTERNAL
     owner = None if view is None or outside or case.lost else view.owner(case.group, bucket)
     bitmaps = report.bitmaps[case.group] if report.bitmaps else CLOSED
-    bits = _bits(bitmaps, bucket)
+    bits = _bucket_flags(bitmaps, bucket)
     with_ports = None if case.packet is PacketKind.ECHO else case
     refused = ""
     if rule is not None and owner is not None and case.packet is PacketKind.OPENING:
@@ -115,13 +115,13 @@ def explain(
         hash=f"0x{digest:016x}",
         bucket=bucket,
         group=config.groups[case.group].name,
-        owner=None if owner is None else _name(config, owner),
-        why=_LOST if case.lost else refused + _why(config, report, case.group, owner),
+        owner=None if owner is None else _node_name(config, owner),
+        why=_LOST if case.lost else refused + _explain_owner(config, report, case.group, owner),
         planes=bits,
         limits=_limits(config, rule, question.client),
         proof=None
         if probe is None
-        else _prove(config, case, probe, bits, owner, lease_valid=report.deadline_ns > now_ns),
+        else _check_with_filter(config, case, probe, bits, owner, lease_valid=report.deadline_ns > now_ns),
     )
 
 
@@ -143,7 +143,7 @@ def _limits(config: FarmConfig, rule: Rule | None, client: Address) -> ClientLim
     return None
 
 
-def _case(config: FarmConfig, question: Question) -> _Case:
+def _complete_question(config: FarmConfig, question: Question) -> _Case:
     """Fill in the defaults for all that `question` leaves open, and find the rule that steers its packet."""
     named = _named_rule(config, question)
     protocol = question.protocol or (named.protocol if named else Protocol.TCP)
@@ -216,7 +216,7 @@ def _key_text(case: _Case, question: Question) -> str:
     return client
 
 
-def _bits(bitmaps: Bitmaps, bucket: int) -> PlanesData:
+def _bucket_flags(bitmaps: Bitmaps, bucket: int) -> PlanesData:
     """Return whether `bucket` is owned, held or fresh in this node's `bitmaps`."""
     return PlanesData(
         own=bool(bitmaps.own >> bucket & 1),
@@ -225,12 +225,12 @@ def _bits(bitmaps: Bitmaps, bucket: int) -> PlanesData:
     )
 
 
-def _name(config: ClusterConfig, node: NodeId) -> str:
+def _node_name(config: ClusterConfig, node: NodeId) -> str:
     """Return the name of the node with the id `node`, or its number in words if it is not configured."""
     return next((member.name for member in config.members if member.id == node), f"node number {node}")
 
 
-def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId | None) -> str:
+def _explain_owner(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId | None) -> str:
     """Explain in words why `owner` gets the client: the view, and the nodes' weights in `group`."""
     view = report.view
     if config.delivery is Delivery.EXTERNAL:
@@ -238,7 +238,7 @@ def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId 
     if view is None:
         return "this node has no view yet"
     weights = ", ".join(
-        f"{member.name} {_weight(report, view, group, member.id)}"
+        f"{member.name} {_describe_weight(report, view, group, member.id)}"
         for member in config.nodes
         if member.id in view.members
     )
@@ -248,7 +248,7 @@ def _why(config: ClusterConfig, report: EngineReport, group: int, owner: NodeId 
     return f"view {view.epoch} ({state}), weights: {weights}"
 
 
-def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
+def _describe_weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
     """Return as text the weight that counts for `node` in `group`, or why it has none."""
     if node in view.drained:
         weight = view.weight(group, node)
@@ -258,7 +258,7 @@ def _weight(report: EngineReport, view: View, group: int, node: NodeId) -> str:
     return str(view.weight(group, node))
 
 
-def _prove(
+def _check_with_filter(
     config: FarmConfig,
     case: _Case,
     probe: Callable[[bytes], Probe],
@@ -272,19 +272,19 @@ def _prove(
     """
     frames = probe_frames(config.virtual_mac, case.flow, case.packet, case.identification)
     result = [probe(frame) for frame in frames][-1]
-    expected = _expected(case, bits, lease_valid)
+    expected = _expected_verdicts(case, bits, lease_valid)
     if config.delivery is Delivery.DIRECTED and not case.lost:
-        expected = _sent_on(expected, bits, foreign=owner not in (None, config.me.id))
+        expected = _expected_if_directed(expected, bits, foreign=owner not in (None, config.me.id))
     return ProofData(
         node=config.me.name,
         verdict=result.verdict,
         reason=result.reason,
-        sent_to=_name(config, owner) if owner is not None and result.reason is Reason.SENT_TO_OWNER else None,
+        sent_to=_node_name(config, owner) if owner is not None and result.reason is Reason.SENT_TO_OWNER else None,
         agrees=result.verdict in expected or result.reason in _REFUSALS,
     )
 
 
-def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
+def _expected_if_directed(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) -> tuple[Verdict, ...]:
     """Adapt the `expected` verdicts to directed forwarding, where the filter sends on what it would drop.
 
     `foreign` says that another node owns the bucket.
@@ -296,7 +296,7 @@ def _sent_on(expected: tuple[Verdict, ...], bits: PlanesData, *, foreign: bool) 
     return (Verdict.TX,) if foreign else expected
 
 
-def _expected(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
+def _expected_verdicts(case: _Case, bits: PlanesData, lease_valid: bool) -> tuple[Verdict, ...]:
     """Return the verdicts that the filter may give for `case`, by the bucket's `bits` and the lease.
 
     While a bucket moves, they depend on sockets that are not known here.

@@ -77,7 +77,7 @@ def classify_module(
 
     `here` is the module's state on this node; None on a node that never runs it.
     """
-    if why := _node_findings(config, report, now_ns):
+    if why := _why_node_unfit(config, report, now_ns):
         return Health(False, why)
     if here is None:
         return Health(False, f"module {asked.name} is not on {config.me.name}")
@@ -113,14 +113,14 @@ def classify(
 
     The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
     """
-    if why := _node_findings(config, report, now_ns):
+    if why := _why_node_unfit(config, report, now_ns):
         return Health(False, why)
     groups = sorted({rule.group for rule in rules}) or shared_groups(config)
     for group in groups:
-        if why := _share_findings(config, report, group):
+        if why := _why_no_share(config, report, group):
             return Health(False, why)
     for rule in unserved(config, rules, served):
-        return Health(False, silence(config, rule))
+        return Health(False, no_listener_text(config, rule))
     return Health(True, f"{config.me.name} takes new clients")
 
 
@@ -157,7 +157,7 @@ def unserved(config: FarmConfig, rules: Sequence[Rule], served: Collection[Liste
     )
 
 
-def silence(config: ClusterConfig, rule: Rule) -> str:
+def no_listener_text(config: ClusterConfig, rule: Rule) -> str:
     """Return the sentence that says that nothing on this node listens for `rule`."""
     where = f"{rule.protocol} port{'s' * (len(rule.ports) > 1)} {rule.ports_text}"
     return f"rule {rule.name}: nothing on {config.me.name} listens on {where}"
@@ -175,7 +175,7 @@ def _reached_at(config: ClusterConfig, rule: Rule) -> tuple[Address, ...]:
     return (rule.vip, *config.me.addresses)
 
 
-def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
+def _why_node_unfit(config: ClusterConfig, report: EngineReport, now_ns: int) -> str:
     """Return why this node can take no clients at all, such as a missing lease; "" if it can."""
     name, view = config.me.name, report.view
     if config.me.role is not Role.NODE:
@@ -190,10 +190,10 @@ def _node_findings(config: ClusterConfig, report: EngineReport, now_ns: int) -> 
     return f"{name} has no lease: it hears no majority of the voters" if report.deadline_ns <= now_ns else ""
 
 
-def _share_findings(config: FarmConfig, report: EngineReport, group: int) -> str:
+def _why_no_share(config: FarmConfig, report: EngineReport, group: int) -> str:
     """Return why this node has no share of the clients of `group`; "" if it has one."""
     name = config.me.name
-    assert report.view is not None  # `_node_findings` has checked that
+    assert report.view is not None  # `_why_node_unfit` has checked that
     if report.view.weight(group, config.me.id) == 0:
         if config.me.id in report.view.drained:
             return f"{name} is drained"

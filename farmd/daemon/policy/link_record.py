@@ -38,7 +38,7 @@ class LinkRecord:
     @property
     def needs_third(self) -> bool:
         """Whether the peer has missed an answer lately, and no other host is known to answer."""
-        return "-" in self._of(self.peer) and self._third is None
+        return "-" in self._results_of(self.peer) and self._third is None
 
     @property
     def is_dead(self) -> bool:
@@ -50,12 +50,12 @@ class LinkRecord:
     @property
     def hears_peer(self) -> bool:
         """Whether the peer has answered the last question."""
-        return self._of(self.peer).endswith("+")
+        return self._results_of(self.peer).endswith("+")
 
     @property
     def misses_peer(self) -> bool:
         """Whether the peer has stopped answering."""
-        return self._of(self.peer).endswith("-" * _TRIES)
+        return self._results_of(self.peer).endswith("-" * _TRIES)
 
     @property
     def has_third(self) -> bool:
@@ -65,7 +65,9 @@ class LinkRecord:
     @property
     def loss(self) -> float:
         """The fraction of probes that gets no answer; 0 if those are few, or only the peer's."""
-        return min((_loss(self._of(host)) for host in (self.peer, self._third) if host is not None), default=0.0)
+        return min(
+            (_loss(self._results_of(host)) for host in (self.peer, self._third) if host is not None), default=0.0
+        )
 
     def to_ask(self, peer: Address, others: Sequence[Address]) -> list[Address]:
         """Return the hosts to probe in the next round: `peer` and, if it misses answers, some of `others`.
@@ -73,9 +75,9 @@ class LinkRecord:
         `others` are hosts that may be in the network, the most likely first.
         """
         self.peer = peer
-        if self._third == peer or "-" not in self._of(peer):
+        if self._third == peer or "-" not in self._results_of(peer):
             self._third = None
-        self._results = {host: self._of(host) for host in (peer, self._third) if host is not None}
+        self._results = {host: self._results_of(host) for host in (peer, self._third) if host is not None}
         self._asked = list(self._results)
         if self.needs_third:
             if self._tried.issuperset(others):
@@ -86,18 +88,18 @@ class LinkRecord:
             self._tried.clear()
         return list(islice(cycle(self._asked), _TRIES)) if self.is_dead else self._asked
 
-    def note(self, answered: Collection[Address]) -> None:
+    def record_answers(self, answered: Collection[Address]) -> None:
         """Record which hosts have `answered` since `to_ask`. Answers to the kernel's own questions count too."""
         if not self._asked:
             return
         self._silent_rounds = 0 if answered else self._silent_rounds + 1
         for host in self._asked:
-            self._results[host] = (self._of(host) + ("+" if host in answered else "-"))[-_WINDOW:]
-        if self._third is None or self._of(self._third).endswith("-" * _TRIES):
+            self._results[host] = (self._results_of(host) + ("+" if host in answered else "-"))[-_WINDOW:]
+        if self._third is None or self._results_of(self._third).endswith("-" * _TRIES):
             self._third = next((host for host in self._asked[1:] if host in answered), None)
         self._asked = []
 
-    def _of(self, host: Address | None) -> str:
+    def _results_of(self, host: Address | None) -> str:
         """Return the recent results of `host`, oldest first: "+" for an answer, "-" for none."""
         return "" if host is None else self._results.get(host, "")
 

@@ -84,7 +84,7 @@ class Prediction:
         view = replace(view, members=carried(view.members), drained=view.drained & remaining)
         return Prediction(config, replace(view, weights=tuple(tables), unavailable=tuple(unavailable)))
 
-    def knowing(self, report: EngineReport) -> Prediction:
+    def with_unavailability(self, report: EngineReport) -> Prediction:
         """Return this prediction with the unavailability that `report` shows for nodes without clients.
 
         A view names only the unavailable nodes that matter to it.

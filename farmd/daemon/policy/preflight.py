@@ -43,7 +43,7 @@ def check_drain(now: Snapshot, target: Member) -> None:
     before, after = _predictions(now, action, Drain(target.id))
     if target.id not in before.view.members and (lost := after.loses(before)):
         raise LAST_NODE_AWAY.error(node=target.name, group=lost.name)
-    groups = _staying(now)
+    groups = _unmovable_groups(now)
     for group in groups:
         if not _others_serve(after, group, target):
             remedy = f"{_remedy(now, after, group, target)}, or use --force"
@@ -84,7 +84,7 @@ def check_leave(now: Snapshot, unreachable: str = "") -> None:
     if not serves or (before := now.predict()) is None:
         return
     after = before.after(Leave())
-    for group in _staying(now):
+    for group in _unmovable_groups(now):
         if me.id in before.weights(group.index) and not after.weights(group.index):
             raise LAST_NODE_LEAVES.error(me=me.name, group=group.name, remedy=_remedy(now, before, group, me))
     if now.undo is not None:  # This comes last, because a shutdown overrides this refusal, and no other.
@@ -104,7 +104,7 @@ def _predictions(now: Snapshot, action: str, *requests: Request) -> tuple[Predic
     return before, after
 
 
-def _staying(now: Snapshot) -> list[Group]:
+def _unmovable_groups(now: Snapshot) -> list[Group]:
     """Return the groups whose clients would not move to another node together with their module."""
     return [group for group in now.config.groups if group.name not in now.movable]
 

@@ -48,19 +48,19 @@ def _packets(flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[by
     client, vip, number = flow.client, flow.vip, PROTOCOL_NUMBER[flow.protocol]
     icmp = _ICMP if vip.version == 4 else _ICMP6
     if kind is PacketKind.ECHO:
-        return (_ip(client, vip, icmp, _echo(vip.version), identification),)
+        return (_ip_packet(client, vip, icmp, _echo_request(vip.version), identification),)
     if kind is PacketKind.ICMP_ERROR:
-        return (_ip(client, vip, icmp, _error(flow), identification),)
+        return (_ip_packet(client, vip, icmp, _too_big_error(flow), identification),)
     whole = _transport(flow, kind)
-    first = _ip(client, vip, number, whole, identification, at=0, more=True)
-    later = _ip(client, vip, number, _PAYLOAD, identification, at=len(whole), more=False)
+    first = _ip_packet(client, vip, number, whole, identification, at=0, more=True)
+    later = _ip_packet(client, vip, number, _PAYLOAD, identification, at=len(whole), more=False)
     if kind is PacketKind.FIRST_FRAGMENT:
         return (first,)
     if kind is PacketKind.LATER_FRAGMENT:
         return (first, later)
     if kind is PacketKind.LOST_FRAGMENT:
         return (later,)
-    return (_ip(client, vip, number, whole, identification),)
+    return (_ip_packet(client, vip, number, whole, identification),)
 
 
 def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
@@ -74,19 +74,21 @@ def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
     return struct.pack("!HHIIBBHHH", flow.port, flow.vport, 1, 0, 5 << 4, flags, 65535, 0, 0) + bytes(4)
 
 
-def _echo(version: int) -> bytes:
+def _echo_request(version: int) -> bytes:
     """Return an ICMP echo request for the IP `version`."""
     return struct.pack("!BBHHH", 8 if version == 4 else 128, 0, 0, 1, 1) + _PAYLOAD
 
 
-def _error(flow: ProbeFlow) -> bytes:
+def _too_big_error(flow: ProbeFlow) -> bytes:
     """Return an ICMP "packet too big" error (RFC 1191, RFC 8201) that quotes the head of our packet to the client."""
     kind, code = (3, 4) if flow.vip.version == 4 else (2, 0)
     ours = struct.pack("!HHI", flow.vport, flow.port, 1)
-    return struct.pack("!BBHI", kind, code, 0, 1280) + _ip(flow.vip, flow.client, PROTOCOL_NUMBER[flow.protocol], ours)
+    return struct.pack("!BBHI", kind, code, 0, 1280) + _ip_packet(
+        flow.vip, flow.client, PROTOCOL_NUMBER[flow.protocol], ours
+    )
 
 
-def _ip(
+def _ip_packet(
     source: Address,
     to: Address,
     protocol: int,

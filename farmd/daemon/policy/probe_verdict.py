@@ -56,7 +56,7 @@ class ProbeVerdicts:
         """How many of a subject's last probes have failed while another node passed."""
         self._away_until_s: dict[int, float] = {}
 
-    def note(self, subject: int, outcome: Outcome) -> None:
+    def record_outcome(self, subject: int, outcome: Outcome) -> None:
         """Record the `outcome` of a probe of `subject`."""
         self.outcomes[subject] = outcome
         self._failures[subject] = 0 if outcome is Outcome.ANSWERED else self._failures.get(subject, 0) + 1

@@ -35,7 +35,7 @@ def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
     }
 
 
-def group_standing(now: Snapshot, group: int) -> RollGroup:
+def group_state(now: Snapshot, group: int) -> RollGroup:
     """Return whether this node serves `group` and is healthy in it, and whether another node could relieve it."""
     me = now.config.me.id
     others = [node.id for node in now.config.nodes if node.id != me]
@@ -44,7 +44,7 @@ def group_standing(now: Snapshot, group: int) -> RollGroup:
         serves=bool(now.report.bitmaps[group].own),
         is_well=_is_well(now, me, group),
         has_peers=any(now.config.weights[group].get(node) for node in others),
-        has_relief=any(_relieves(now, node, group) for node in others),
+        has_relief=any(_can_relieve(now, node, group) for node in others),
     )
 
 
@@ -64,7 +64,7 @@ def _is_well(now: Snapshot, node: NodeId, group: int) -> bool:
     return now.report.unavailability(node, group) <= worst
 
 
-def _relieves(now: Snapshot, node: NodeId, group: int) -> bool:
+def _can_relieve(now: Snapshot, node: NodeId, group: int) -> bool:
     """Return whether `node` could take this node's clients of `group`: it is undrained, healthy, and has a weight."""
     view = now.report.view
     if view is None or node not in view.members - view.drained - view.lacking:

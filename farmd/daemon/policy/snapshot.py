@@ -30,7 +30,7 @@ class Snapshot:
         if self.report.view is None:
             return None
         now = Prediction(self.config, self.report.view)
-        return (now.after(*requests) if requests else now).knowing(self.report)
+        return (now.after(*requests) if requests else now).with_unavailability(self.report)
 
     def serves(self, node: NodeId, group: int) -> bool:
         """Return whether the view gives `node` new clients of `group`."""

@@ -103,9 +103,9 @@ def farm_status(config: FarmConfig, report: EngineReport, now_ns: int, local: Lo
     change = voter_change(config, report)
     findings = [
         *local.findings,
-        *_configuration(config, report, local),
+        *_config_findings(config, report, local),
         *(_unserved_groups(config, report) if lease["valid"] else ()),
-        *_membership(config, report, members, lease),
+        *_membership_findings(config, report, members, lease),
         *traffic_findings(config, report),
         *report.warnings,
         *([change] if change and is_overdue(report, now_ns) else ()),
@@ -227,7 +227,7 @@ def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out:
         yield share
 
 
-def _offered(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
+def _offered_configs(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
     """Return the ids of the configurations that this node's engine could use.
 
     One with a new heartbeat port is missing until all nodes have answered on that port.
@@ -235,7 +235,7 @@ def _offered(config: FarmConfig, report: EngineReport) -> tuple[ConfigId, ...]:
     return next((peer.config_ids for peer in report.peers if peer.id == config.me.id), ())
 
 
-def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[Finding]:
+def _config_findings(config: FarmConfig, report: EngineReport, local: LocalFacts) -> Iterator[Finding]:
     """Yield findings if the cluster has never started, a node lacks the configuration in force, or a new one waits."""
     files = {peer.id: peer.config_ids for peer in report.peers}
     names = {member.id: member.name for member in config.members}
@@ -245,7 +245,7 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
             unheard = [names[peer.id] for peer in report.peers if not peer.config_ids and peer.id in names]
             yield FARM_NOT_STARTED(me=me.name, unheard=unheard or ["none"])
         return
-    if view.config_id not in _offered(config, report):
+    if view.config_id not in _offered_configs(config, report):
         sources = [names[node] for node, config_ids in files.items() if view.config_id in config_ids and node in names]
         kind = CONFIG_DIFFERS_IN_PORT if _awaits_port(config, report, local) else CONFIG_DIFFERS
         yield kind(me=me.name, sources=sources or ["a node that serves"])
@@ -277,7 +277,7 @@ def _configuration(config: FarmConfig, report: EngineReport, local: LocalFacts) 
 
 def _awaits_port(config: FarmConfig, report: EngineReport, local: LocalFacts) -> bool:
     """Return whether this node's engine is still testing a new heartbeat port, or cannot open it."""
-    return bool(local.new_port) and local.newest not in _offered(config, report)
+    return bool(local.new_port) and local.newest not in _offered_configs(config, report)
 
 
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> Finding:
@@ -336,12 +336,12 @@ def _unserved_groups(config: FarmConfig, report: EngineReport) -> Iterator[Findi
             yield GROUP_UNSERVED(group=group.name)
 
 
-def _membership(
+def _membership_findings(
     config: FarmConfig, report: EngineReport, members: Sequence[MemberData], lease: LeaseData
 ) -> Iterator[Finding]:
     """Yield the findings about this node's lease, the number of voters, and each node that does not serve."""
     if not lease["valid"] and config.me.role is Role.NODE:
-        yield _without_lease(config, report, members)
+        yield _no_lease_finding(config, report, members)
     if vote_warning := too_few_votes(config):
         yield vote_warning
     if not report.exclusive and config.profile is Profile.AVAILABLE:
@@ -349,11 +349,11 @@ def _membership(
         yield (SERVES_ALONE_PEER_JOINS if is_back else SERVES_ALONE)(me=config.me.name)
     waiting = () if report.view is None else report.view.departures.waiting & report.view.members
     for member in members:
-        yield from _of_member(config, member, has_lease=lease["valid"], is_departing=member["number"] in waiting)
+        yield from _member_findings(config, member, has_lease=lease["valid"], is_departing=member["number"] in waiting)
     yield from no_vote_to_spare(config, report)
 
 
-def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> Finding:
+def _no_lease_finding(config: FarmConfig, report: EngineReport, members: Sequence[MemberData]) -> Finding:
     """Return the finding that this node has no lease, with the likely cause and the remedy for it."""
     me = config.me.name
     facts = {"me": me, "filters": config.filters, "balanced": not config.filters}
@@ -364,7 +364,7 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     if serving and not (is_in and away):  # A peer that serves alone does not send its view: ours is old then.
         if any(peer.id == config.me.id and peer.state is MemberState.UNFIT for peer in report.peers):
             return NO_LEASE_UNREACHABLE(**facts, serving=serving)
-        if report.view is not None and report.view.config_id not in _offered(config, report):
+        if report.view is not None and report.view.config_id not in _offered_configs(config, report):
             return NO_LEASE_OTHER_CONFIG(**facts, serving=serving)
         return NO_LEASE_HELD_DOWN(**facts, serving=serving, within_s=config.timing.hold_down_max_ns // 10**9)
     since_ns = next((peer.since_ns for peer in report.peers if peer.id == config.me.id), None) or 0
@@ -377,7 +377,9 @@ def _without_lease(config: FarmConfig, report: EngineReport, members: Sequence[M
     return (NO_LEASE_VOTERS_AWAY if away else NO_LEASE_VOTER_REMOVED)(**facts, away=away, mirrors=mirrors)
 
 
-def _of_member(config: FarmConfig, member: MemberData, *, has_lease: bool, is_departing: bool) -> Iterator[Finding]:
+def _member_findings(
+    config: FarmConfig, member: MemberData, *, has_lease: bool, is_departing: bool
+) -> Iterator[Finding]:
     """Yield a finding if the node `member` does not serve or is leaving, with the reason as far as it is known."""
     node = member["name"]
     match member["state"]:

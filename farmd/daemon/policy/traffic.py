@@ -60,7 +60,7 @@ def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Findi
             kind = FARMD_STOPPED_IN_GROUP if unavailability is Unavailability.UNATTENDED else PEER_CANNOT_SERVE
             if serves and unavailability is Unavailability.NO_LISTENER:
                 kind = PEER_LACKS_PORT
-            outcome = _outcome(config, report, group.index)
+            outcome = _serving_values(config, report, group.index)
             if group.index in report.last_resort and now.serves(config.me.id, group.index):
                 kind = PEER_SERVES_UNWELL if serves else kind
                 outcome["is_refused"] = group.index in missing
@@ -128,12 +128,12 @@ def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]
     """Return the finding that nothing listens for `rules`, which belong to one group, on this node or on any."""
     group, since = rules[0].group, utc_of_boot_ns(min(report.missing[rule.index] for rule in rules))[11:19]
     if not _is_dead(config, report, group):
-        return NO_LISTENER(rules=named(rules), since=since, **_outcome(config, report, group))
+        return NO_LISTENER(rules=named(rules), since=since, **_serving_values(config, report, group))
     serving = [member.name for member in Snapshot(config, report).serving(group)]
     return NO_LISTENER_ANYWHERE(rules=named(rules), since=since, serving=serving, group=config.groups[group].name)
 
 
-def _outcome(config: FarmConfig, report: EngineReport, group: int) -> dict[str, object]:
+def _serving_values(config: FarmConfig, report: EngineReport, group: int) -> dict[str, object]:
     """Return a finding's values that say which nodes can serve `group` now, or that none can serve all of it."""
     name = config.groups[group].name
     able = [member.name for member in Snapshot(config, report).able(group)]

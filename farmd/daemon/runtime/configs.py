@@ -104,7 +104,7 @@ class LocalConfigs:
             before = newest  # The engine cannot switch to `newest`, so a new engine starts with it.
         return cls(before, newest, store, serving, tuple(missed), ConfigUndo.read(newest.config))
 
-    def takes(self, newest: KeyedConfig) -> bool:
+    def can_stage(self, newest: KeyedConfig) -> bool:
         """Return whether a view can put `newest` in force on this node. If not, farmd has to restart with it."""
         return newest.id != self.current.id and fingerprint(newest.config) == fingerprint(self.current.config)
 

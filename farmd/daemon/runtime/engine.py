@@ -84,7 +84,7 @@ class EngineSupervisor(EngineClient):
             self._config.engine_socket,
             LastingProcess(UNIT, "farmd.cluster.engine.process", ("--config", str(self._config.path))),
             launcher,
-            self._hear,
+            self._on_engine_event,
             self._emit_process,
             "Try again in a second; if this persists, see `journalctl -u farm-engine`",
             slack=config.timing.slack,
@@ -124,7 +124,7 @@ class EngineSupervisor(EngineClient):
                 tries_s.append(time.monotonic())
                 link = await self._process.try_to_start()
                 if link is None:
-                    await asyncio.to_thread(self._go_back)
+                    await asyncio.to_thread(self._undo_edit)
                     await asyncio.sleep(_RESTART_PAUSE_S)
                 elif await self._take_over(link):
                     self._link = link
@@ -152,11 +152,11 @@ class EngineSupervisor(EngineClient):
         Raises:
             DaemonUnreachable: no engine runs now.
         """
-        return await (await self._running()).ask(what, **arguments)
+        return await (await self._require_link()).ask(what, **arguments)
 
     async def report(self) -> EngineReport:
         """Return the engine's report, padded or cut to as many groups as our configuration has."""
-        report = await _report(await self._running())
+        report = await _report(await self._require_link())
         view, groups = report.view, len(self._config.groups)
         if view is None or self.goes_by_our_config(report):
             return report
@@ -178,7 +178,7 @@ class EngineSupervisor(EngineClient):
             self._maps_are_new = False  # A new engine has opened the present maps.
         self._emit(f"engine.{event.kind}", event.text)
 
-    def _hear(self, event: dict[str, Any]) -> None:
+    def _on_engine_event(self, event: dict[str, Any]) -> None:
         """Handle an `event` from the engine: write the voter set if it asks for that, or else pass the event on."""
         if event["type"] == UNWRITTEN:
             self._writing = asyncio.create_task(self._keep_voter_set(), name="voter set")
@@ -226,7 +226,7 @@ class EngineSupervisor(EngineClient):
         notice nothing. Otherwise the engine is ended, and the next engine begins with the new voter set. Raises Refused
         if there is a majority, KernelError if the voter set cannot be written.
         """
-        link = await self._running()
+        link = await self._require_link()
         report, me = await _report(link), self._config.me
         serves = report.has_lease
         async with self._disk:
@@ -248,26 +248,26 @@ class EngineSupervisor(EngineClient):
         self._ended_by_command = link
         link.end()
 
-    async def _running(self) -> Line:
+    async def _require_link(self) -> Line:
         """Return the connection to the running engine. Raises DaemonUnreachable if none runs.
 
         Just after farmd's start, waits until the engine has been found.
         """
         await is_set_within(self._found, max(0.0, self._waits_until_s - time.monotonic()))
         if self._link is None:
-            raise self._process.absence()
+            raise self._process.not_running_error()
         return self._link
 
     async def offer(self, link: Line | None = None) -> None:
         """Offer the present farm.toml to the engine. If the engine cannot use it, it serves on with the old one."""
-        link = link or await self._running()
+        link = link or await self._require_link()
         try:
             await self._configs.offer().send(link.ask)
         except KernelError as error:
             self._emit("config.refused", f"farm.toml cannot come into force: {error}")
             await self._configs.offer(newest=False).send(link.ask)
 
-    def _go_back(self) -> None:
+    def _undo_edit(self) -> None:
         """Undo an edit of farm.toml made since farmd read the file: a new engine reads the file itself."""
         with suppress(FarmError, OSError):
             on_disk, ours = KeyedConfig.load(self._config.path).config, self._configs.newest.config
@@ -299,7 +299,7 @@ class EngineSupervisor(EngineClient):
                 if await self._hand_over(link):
                     return False
             else:
-                await asyncio.to_thread(self._go_back)
+                await asyncio.to_thread(self._undo_edit)
         except TimedOut:
             await asyncio.sleep(_RESTART_PAUSE_S)  # The server is busy. An engine that hangs is ended by `KeptProcess`.
             return False
@@ -323,7 +323,7 @@ class EngineSupervisor(EngineClient):
     async def move(self, virtual_mac: bytes) -> None:
         """Have the engine announce the VIPs at another virtual MAC."""
         self._config = replace(self._config, virtual_mac=virtual_mac)
-        await self._send_places(await self._running())
+        await self._send_places(await self._require_link())
 
     async def _send_places(self, link: Line) -> None:
         """Tell the engine at `link` the shared VIPs, and the interfaces and MAC at which it announces them."""

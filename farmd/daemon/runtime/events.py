@@ -55,7 +55,7 @@ _current: ContextVar[GivenCommand | None] = ContextVar("order", default=None)
 
 
 @contextlib.contextmanager
-def given(by: str) -> Iterator[GivenCommand]:
+def command_context(by: str) -> Iterator[GivenCommand]:
     """Attribute the events that are logged within the `with` block to a command of the user `by`."""
     command = GivenCommand(by)
     token = _current.set(command)

@@ -166,7 +166,7 @@ class ClusterNodes(Controller):
             raise PASSED_ON_TWICE.error(path=request.url.path)
         query_string = request.scope["query_string"].decode("ascii")
         query = f"?{query_string}" if query_string else ""
-        within_s = _seconds(request.headers.get("farmd-within", ""))
+        within_s = _parse_timeout(request.headers.get("farmd-within", ""))
         answer = await self._exchange(
             member, request.state.caller, request.method, f"/v1/{rest}{query}", body, within_s
         )
@@ -259,7 +259,7 @@ class ClusterNodes(Controller):
         return member
 
 
-def _seconds(text: str) -> float:
+def _parse_timeout(text: str) -> float:
     """Parse the header `Farmd-Within`: the seconds that the caller waits, clamped; `ANSWER_S` if it is no number."""
     try:
         return min(max(float(text), 0.1), _MOST_S)

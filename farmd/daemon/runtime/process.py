@@ -191,10 +191,10 @@ class KeptProcess:
         """
         line = await self._connect()
         if line is None:
-            raise self.absence()
+            raise self.not_running_error()
         return await line.ask(what, within_s=within_s, **arguments)
 
-    def absence(self) -> FarmError:
+    def not_running_error(self) -> FarmError:
         """Return the error that says why the process does not run, and so cannot be asked."""
         if self.failure is None:
             return PROCESS_NOT_RUNNING.error(process=self._name, remedy=self._next_step)

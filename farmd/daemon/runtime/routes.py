@@ -38,7 +38,7 @@ class Query:
         self._values = request.query_params
         for name in self._values:
             if name not in known:
-                raise NO_SUCH_PARAMETER.error(name=name, known=_known("parameters", known))
+                raise NO_SUCH_PARAMETER.error(name=name, known=_valid_names_text("parameters", known))
 
     def number(self, name: str, kind: type[_T], default: _T, *, low: float = -inf, high: float = inf) -> _T:
         """Return the parameter `name` as a number of type `kind`, or `default` if it is not given.
@@ -106,7 +106,7 @@ async def read_body(request: Request, shape: type[_T], only: Collection[str] | N
     given = await read_object(request, getattr(shape, "MOST_BYTES", MAX_BODY_BYTES))
     for name in given:
         if name not in known:
-            raise NO_SUCH_FIELD.error(name=name, known=_known("fields", known))
+            raise NO_SUCH_FIELD.error(name=name, known=_valid_names_text("fields", known))
     return shape(**{field.attribute: _checked(field, given.get(field.key, field.default)) for field in declared})
 
 
@@ -138,7 +138,7 @@ _JSON_WORDS: dict[type, str] = {
 }
 
 
-def _known(what: str, names: set[str]) -> str:
+def _valid_names_text(what: str, names: set[str]) -> str:
     """Return the sentence for an error that lists the valid `names` of `what`: "parameters" or "fields"."""
     return f"The {what} here are {', '.join(sorted(names))}" if names else f"There are no {what} here"
 

@@ -88,7 +88,7 @@ class OwnWeights(Controller):
         is_current = report.started and report.has_lease and not report.is_asking
         if report.view is not None and is_current and self._engine.goes_by_our_config(report):
             for group in self._limits:
-                await self._weigh(self._config.groups[group], report.view.weights[group][self._config.me.id])
+                await self._apply_limits(self._config.groups[group], report.view.weights[group][self._config.me.id])
         pause_s = self._paused_until_s - asyncio.get_running_loop().time()
         return StepResult(again_s=pause_s if pause_s > 0 else None)
 
@@ -102,7 +102,7 @@ class OwnWeights(Controller):
                 data.append({"group": name, "weight": lowered.weight, "ceiling": lowered.full, "reason": reason})
         return ControllerStatus(data)
 
-    async def _weigh(self, group: Group, now: int) -> None:
+    async def _apply_limits(self, group: Group, now: int) -> None:
         """Request this node's limited weight in `group` if it differs from `now`, its weight in the view.
 
         A weight that farmd has not requested is an administrator's, and becomes the new ceiling after a short pause.
@@ -110,17 +110,17 @@ class OwnWeights(Controller):
         if not now and not (self._eligibility.are_met(group.index) or self._eligibility.is_last_resort(group.index)):
             return  # Clients that were sent away come back with the health, also after a restart of farmd.
         if (lowered := self._lowered.get(group.name)) and now not in (lowered.before, lowered.weight):
-            self._keep(group.name, None)
+            self._save_lowered(group.name, None)
             self._paused_until_s = asyncio.get_running_loop().time() + _COMMAND_S
         if asyncio.get_running_loop().time() < self._paused_until_s:
             return
         full = self.ceiling(group.index, now)
         wanted = min((limit.of(full) for limit in self._limits[group.index].values()), default=full)
-        self._keep(group.name, None if now == wanted == full else Lowered(now, wanted, full))
+        self._save_lowered(group.name, None if now == wanted == full else Lowered(now, wanted, full))
         if wanted != now:
             await self._engine.request(SetWeight(self._config.me.id, wanted, group.index))
 
-    def _keep(self, name: str, lowered: Lowered | None) -> None:
+    def _save_lowered(self, name: str, lowered: Lowered | None) -> None:
         """Record the `lowered` weight of the group `name` on the disk, or forget it for None.
 
         The next farmd must be able to tell it from a weight that an administrator has set.

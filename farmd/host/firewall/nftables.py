@@ -78,7 +78,7 @@ class Ruleset:
         Those of iptables, which are called INPUT, are left out: it cannot read rules that nft has added.
         """
         chains = []
-        for chain in self._all("chain", hook="input", type="filter"):
+        for chain in self._objects_of_kind("chain", hook="input", type="filter"):
             table = {"family": chain["family"], "table": chain["table"]}
             if chain["family"] not in _VERSIONS or (chain["name"] == "INPUT" and chain["family"] != "inet"):
                 continue
@@ -91,7 +91,7 @@ class Ruleset:
                 chains.append(InputChain(chain["family"], chain["table"], chain["name"], allowed, has_last_word))
         return chains
 
-    def _all(self, kind: str, **wanted: str) -> list[Mapping[str, Any]]:
+    def _objects_of_kind(self, kind: str, **wanted: str) -> list[Mapping[str, Any]]:
         """Return the ruleset's objects of `kind`, such as `chain` or `rule`, that have all the `wanted` fields."""
         return [body for object_kind, body in self._objects if object_kind == kind and wanted.items() <= body.items()]
 
@@ -100,13 +100,15 @@ class Ruleset:
 
         The rules of a chain that is jumped to begin with the conditions of the jump.
         """
-        written = self._all("rule", **table, chain=chain)
-        for rule in (expanded for written_rule in written for expanded in self._by_card(table, written_rule["expr"])):
+        written = self._objects_of_kind("rule", **table, chain=chain)
+        for rule in (
+            expanded for written_rule in written for expanded in self._expand_interface_map(table, written_rule["expr"])
+        ):
             yield rule
             for jump in (statement[verb] for statement in rule for verb in ("jump", "goto") if verb in statement):
                 yield from ([*rule, *below] for below in self._rules(table, jump["target"]))
 
-    def _by_card(self, table: Mapping[str, str], rule: _Statements) -> Iterator[_Statements]:
+    def _expand_interface_map(self, table: Mapping[str, str], rule: _Statements) -> Iterator[_Statements]:
         """Yield `rule` itself, or one rule for each entry of its `iifname vmap`."""
         verdicts = rule[-1].get("vmap") if rule else None
         if verdicts is None or verdicts["key"] not in _CARD:
@@ -153,7 +155,11 @@ class Ruleset:
     def _elements(self, table: Mapping[str, str], value: Any) -> list[Any]:
         """Return the single values on the right side of a match, with named and anonymous sets expanded."""
         if isinstance(value, str) and value.startswith("@"):
-            named = [named_set for kind in ("set", "map") for named_set in self._all(kind, **table, name=value[1:])]
+            named = [
+                named_set
+                for kind in ("set", "map")
+                for named_set in self._objects_of_kind(kind, **table, name=value[1:])
+            ]
             value = {"set": [element for named_set in named for element in named_set.get("elem", ())]}
         values = value["set"] if isinstance(value, dict) and "set" in value else [value]
         return [
@@ -216,9 +222,9 @@ class Nftables:
 
     def closed(self, openings: Sequence[Opening]) -> list[Opening]:
         """Return the `openings` that the nftables rules in force do not accept."""
-        return [opening for opening in openings if self._rules([opening])]
+        return [opening for opening in openings if self._missing_rules([opening])]
 
-    def _rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
+    def _missing_rules(self, openings: Sequence[Opening]) -> list[tuple[InputChain, str]]:
         """Return the nft commands that `openings` need, each with the chain that lacks the rule."""
         lacking = (
             (chain, opening)
@@ -230,14 +236,14 @@ class Nftables:
 
     def commands(self, opening: Opening) -> list[list[str]]:
         """Return the nft commands that allow `opening`, one for each chain that lacks it."""
-        return [["nft", rule] for _, rule in self._rules([opening])]
+        return [["nft", rule] for _, rule in self._missing_rules([opening])]
 
     def open(self, openings: Sequence[Opening]) -> str:
         """Add rules for `openings` now, and to `RULES` for the next boot. Return a warning if they will not last.
 
         The rules come into force without a reload, which would flush the tables of other programs.
         """
-        rules = self._rules(openings)
+        rules = self._missing_rules(openings)
         run(["nft", "; ".join(rule for _, rule in rules)])
         with writing(RULES, "The ports are open until the next boot. Add the rules to your firewall's own file"):
             replace_file(RULES, with_rules(RULES.read_text() if RULES.exists() else "", rules).encode())

@@ -21,7 +21,7 @@ from farmd.host.frames.packet_filter import (
     RETURN,
     Instruction,
     accept_if,
-    hear,
+    open_capture,
 )
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
@@ -60,7 +60,7 @@ def listen(interface: str, vips: Sequence[Address]) -> list[socket.socket]:
         extended += accept_if([(LOAD_BYTE, 20, header), (LOAD_BYTE, 21, 255)])
     programs = [(neighbour.ETH_P_ARP, arp), (neighbour.ETH_P_IPV6, discovery), (neighbour.ETH_P_IPV6, extended)]
     with ExitStack() as undo:
-        captures = [undo.enter_context(hear(interface, protocol, program)) for protocol, program in programs]
+        captures = [undo.enter_context(open_capture(interface, protocol, program)) for protocol, program in programs]
         undo.pop_all()
     return captures
 

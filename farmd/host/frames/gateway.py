@@ -77,13 +77,15 @@ def _questions(
         probe = neighbour.arp_request(shared_mac, None, gateway, mac) if shared_mac else plain
         return (plain, probe), lambda answer: neighbour.is_arp_reply(answer, gateway), neighbour.ETH_P_ARP
     # Never without a source: a router that is starting would take its own address for a duplicate, and give it up.
-    plain = probe = neighbour.solicitation(mac, source if isinstance(source, IPv6Address) else _own(interface), gateway)
+    plain = probe = neighbour.solicitation(
+        mac, source if isinstance(source, IPv6Address) else _link_local_address(interface), gateway
+    )
     if shared_mac:  # From an address that no host has, so that the router's entry for ours stays as it is.
         probe = neighbour.solicitation(mac, neighbour.link_local(shared_mac), gateway, shared_mac)
     return (plain, probe), lambda answer: neighbour.is_advertisement(answer, gateway), neighbour.ETH_P_IPV6
 
 
-def _own(interface: InterfaceFacts) -> IPv6Address:
+def _link_local_address(interface: InterfaceFacts) -> IPv6Address:
     """Return the IPv6 link-local address of `interface`, or the one that it would have."""
     return next(
         (address for address in ipv6_of(interface.name) if address.is_link_local), neighbour.link_local(interface.mac)

@@ -13,7 +13,7 @@ from ipaddress import IPv4Address
 
 from farmd.base.net.packet_socket import queued
 from farmd.host.frames.neighbour import ETH_P_ARP
-from farmd.host.frames.packet_filter import accept_if, bytes_at, hear
+from farmd.host.frames.packet_filter import accept_if, bytes_at, open_capture
 
 _AT_ONCE = 64
 """Frames read in one call. A host that sends more is named all the same."""
@@ -23,7 +23,7 @@ _SENDER = slice(28, 32)
 
 def listen(interface: str, mac: bytes) -> socket.socket:
     """Open a socket for the ARP frames that arrive on `interface` from the address `mac`. Raises KernelError."""
-    return hear(interface, ETH_P_ARP, [*accept_if(bytes_at(6, mac))])
+    return open_capture(interface, ETH_P_ARP, [*accept_if(bytes_at(6, mac))])
 
 
 def senders(heard: socket.socket) -> set[IPv4Address]:

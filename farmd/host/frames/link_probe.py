@@ -13,7 +13,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 
 from farmd.base.net.packet_socket import queued
 from farmd.host.frames import neighbour
-from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_HALF, Instruction, accept_if, attach, hear
+from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_HALF, Instruction, accept_if, attach, open_capture
 from farmd.model.interfaces import InterfaceFacts
 from farmd.model.rules import Address
 
@@ -35,7 +35,7 @@ class LinkProbe:
         self._overhears = False
         self._macs: dict[Address, bytes] = {}
         """Of the hosts that have answered the last question. Only others are asked by broadcast."""
-        self._wire = hear(link.name, _ETHERTYPE[own.version], list(self._program()))
+        self._wire = open_capture(link.name, _ETHERTYPE[own.version], list(self._program()))
 
     def close(self) -> None:
         """Close the packet socket."""

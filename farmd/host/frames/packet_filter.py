@@ -41,7 +41,7 @@ def accept_if(fields: Sequence[Field]) -> Iterator[Instruction]:
     yield RETURN, 0, 0, WHOLE
 
 
-def hear(interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
+def open_capture(interface: str, protocol: int, program: Sequence[Instruction]) -> socket.socket:
     """Open a packet socket for the frames of EtherType `protocol` on `interface` that `program` accepts.
 
     Raises KernelError.

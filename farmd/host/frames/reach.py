@@ -26,7 +26,7 @@ from farmd.base.errors import reason
 from farmd.base.net.packet_socket import queued
 from farmd.config.farm.values import FarmConfig
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.host.frames.packet_filter import Instruction, accept_if, attach, bytes_at, hear
+from farmd.host.frames.packet_filter import Instruction, accept_if, attach, bytes_at, open_capture
 
 _RUN, _NUMBER, _SEAL = slice(14, 22), slice(22, 30), slice(30, 46)
 """Which run of farmd sent the frame, its number in that run, and the seal on all that."""
@@ -58,7 +58,7 @@ MacPair = tuple[bytes, bytes]
 """A frame's destination and source MAC address."""
 
 
-def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -> FarmConfig:
+def with_saved_virtual_mac(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -> FarmConfig:
     """Return `config` with the virtual MAC that was in use when the last farmd ended: neighbours have cached it.
 
     `report` gets a sentence if that farmd has left a note which cannot be read.
@@ -77,8 +77,8 @@ def recall(config: FarmConfig, report: Callable[[str], None] = lambda _: None) -
     return config
 
 
-def note(config: FarmConfig) -> None:
-    """Write the virtual MAC of `config` to a file in `run_dir`, from which the next farmd's `recall` reads it."""
+def save_virtual_mac(config: FarmConfig) -> None:
+    """Write the virtual MAC of `config` to a file in `run_dir`, from which the next farmd's `with_saved_virtual_mac` reads it."""
     with suppress(OSError):  # The next farmd finds out by itself, in three seconds.
         (config.run_dir / _PLACE).write_text(config.virtual_mac.hex())
 
@@ -150,7 +150,7 @@ class Reach:
         """Listen on `links` (interface, its MAC address) instead of the former ones. Raises KernelError."""
         self.close()
         for name, mac in links:
-            wire = hear(name, ETH_P_FARM, self._admitted())
+            wire = open_capture(name, ETH_P_FARM, self._admitted())
             wire.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _QUEUE_BYTES)
             self._wires.append((wire, mac))
 

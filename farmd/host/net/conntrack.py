@@ -80,7 +80,7 @@ def _entries(vips: Collection[Address], states: frozenset[bytes]) -> list[tuple[
 def forget(connection: ClientConnection) -> None:
     """Delete the kernel's tracking entry of `connection`, if it has one."""
     with may_be_gone():
-        change(_NETLINK_NETFILTER, _DELETE, _about(connection))
+        change(_NETLINK_NETFILTER, _DELETE, _connection_request(connection))
 
 
 def forget_all() -> None:
@@ -96,7 +96,7 @@ def forget_if_begun_here(connection: ClientConnection) -> bool:
     """
     outward = ClientConnection(connection.vip, connection.vip_port, connection.client, connection.client_port)
     with may_be_gone():  # The kernel finds an entry by either direction.
-        for data, start, end in dump(_NETLINK_NETFILTER, _GET, _about(outward), REQUEST):
+        for data, start, end in dump(_NETLINK_NETFILTER, _GET, _connection_request(outward), REQUEST):
             addresses, ports = _tuple(fields(data, start + _NFGENMSG_BYTES, end)[_ORIGINAL])
             if (_first(addresses, _FROM), ports[_FROM_PORT]) == (
                 connection.vip.packed,
@@ -107,7 +107,7 @@ def forget_if_begun_here(connection: ClientConnection) -> bool:
     return False
 
 
-def _about(connection: ClientConnection) -> bytes:
+def _connection_request(connection: ClientConnection) -> bytes:
     """Return the body of a ctnetlink request that names `connection`."""
     version6 = connection.vip.version == 6
     addresses = attribute(_FROM[version6], connection.client.packed) + attribute(_TO[version6], connection.vip.packed)
@@ -130,7 +130,7 @@ def ipvs_untracked() -> bool:
     return "0" in (tracked, entries) and any(line.startswith(("TCP", "UDP")) for line in services.splitlines())
 
 
-def _question() -> bytes:
+def _dump_request() -> bytes:
     """Return the body of a dump request for only the entries whose destination NAT has changed.
 
     A flood can fill the table with other entries.
@@ -146,7 +146,7 @@ def _question() -> bytes:
 def _read(vips: set[bytes], states: frozenset[bytes]) -> Iterator[tuple[ClientConnection, bytes | None]]:
     """Yield each tracked TCP connection to the packed `vips` that NAT redirects and is in `states`, with its state."""
     tcp = attribute(_NUMBER, _TCP)
-    for data, start, end in dump(_NETLINK_NETFILTER, _GET, _question()):
+    for data, start, end in dump(_NETLINK_NETFILTER, _GET, _dump_request()):
         if data.find(tcp, start, end) < 0 or all(data.find(vip, start, end) < 0 for vip in vips):
             continue  # Searching takes a fraction of the time that parsing does.
         entry = fields(data, start + _NFGENMSG_BYTES, end)

@@ -121,12 +121,12 @@ def top_of(name: str) -> str:
     Raises OSError if farmd lacks descriptors or memory.
     """
     with may_be_gone():
-        if (link := _ask(name)).is_port:
+        if (link := _read_link(name)).is_port:
             return top_of(socket.if_indextoname(link.master))
     return name
 
 
-def _ask(name: str) -> KernelLink:
+def _read_link(name: str) -> KernelLink:
     """Read the interface `name` from the kernel. Raises OSError."""
     (answer,) = dump(socket.NETLINK_ROUTE, _GET_LINK, _LINK.pack(0, number_of(name), 0), REQUEST)
     return KernelLink(*answer)
@@ -136,7 +136,7 @@ def _with_address(address: Address) -> str:
     """Return the name of the interface that has `address`, preferably Ethernet. Raises KernelError if none has."""
     for name in places().get(address, ()):
         with may_be_gone():
-            if _ask(name).is_ethernet:
+            if _read_link(name).is_ethernet:
                 return name
     return facts([address])[0].name
 

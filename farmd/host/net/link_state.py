@@ -48,11 +48,11 @@ def is_behind(names: Collection[str]) -> Callable[[Address], bool]:
 
     For thousands of addresses: the kernel is asked once. Raises KernelError.
     """
-    ways = talk("routes", _ways)
+    ways = talk("routes", _routes_by_prefix)
     return lambda address: next((name in names for network, name in ways if address in network), False)
 
 
-def _ways(route: Any) -> list[tuple[IPv4Network | IPv6Network, str]]:
+def _routes_by_prefix(route: Any) -> list[tuple[IPv4Network | IPv6Network, str]]:
     """Return the network and interface of each route that has one interface, the narrowest first.
 
     This server's own addresses are behind `lo`. `route` is a pyroute2 `IPRoute`.

@@ -55,7 +55,7 @@ class Listener:
 
 def listeners(*protocols: Protocol) -> list[Listener]:
     """Return all listening sockets of the `protocols`. Raises KernelError."""
-    return [listener for protocol in protocols for listener in _each(protocol, range(1, 1 << 16))]
+    return [listener for protocol in protocols for listener in _listeners_on(protocol, range(1, 1 << 16))]
 
 
 def is_served(protocol: Protocol, address: Address, ports: range) -> bool:
@@ -63,10 +63,10 @@ def is_served(protocol: Protocol, address: Address, ports: range) -> bool:
 
     The engine asks this between two heartbeats, so it must be fast: the kernel leaves out the sockets of other ports.
     """
-    return any(listener.takes(protocol, address, ports) for listener in _each(protocol, ports))
+    return any(listener.takes(protocol, address, ports) for listener in _listeners_on(protocol, ports))
 
 
-def _each(protocol: Protocol, ports: range) -> Iterator[Listener]:
+def _listeners_on(protocol: Protocol, ports: range) -> Iterator[Listener]:
     """Yield the IPv4 and IPv6 sockets of `protocol` that listen on one of `ports`."""
     for family in (socket.AF_INET, socket.AF_INET6):
         for data, start, end in dump(family, *_PLACES[protocol], ports):

@@ -57,7 +57,7 @@ def way(destination: Address, source: Address | None = None) -> KernelWay:
     `source` must be an address of this host. Raises OSError if the kernel cannot be asked.
     """
     try:
-        return _way_of(*_ask(destination, source))
+        return _way_of(*_get_route(destination, source))
     except OSError as error:
         if is_lack(error):
             raise
@@ -81,10 +81,10 @@ def first_hop(destination: Address, index: int = 0) -> FirstHop | None:
     A non-zero `index` chooses the interface. Raises OSError if farmd lacks descriptors or memory.
     """
     with may_be_gone():
-        data, start, end = _ask(destination, None, _AS_IN_TABLE, index)
+        data, start, end = _get_route(destination, None, _AS_IN_TABLE, index)
         if _way_of(data, start, end) in (KernelWay.NEIGHBOUR, KernelWay.ROUTER):
             prefix_length = _MESSAGE.unpack_from(data, start)[1]
-            data, start, end = _ask(destination, None, 0, index)  # This chooses one of several next hops.
+            data, start, end = _get_route(destination, None, 0, index)  # This chooses one of several next hops.
             attributes = fields(data, start + _MESSAGE.size, end)
             router = ip_address(attributes[_GATEWAY]) if _GATEWAY in attributes else None
             return FirstHop(struct.unpack("=i", attributes[_INTERFACE])[0], router, prefix_length)
@@ -96,7 +96,7 @@ def local_interface(own: Address) -> str:
 
     A list of addresses or interfaces may wait for the kernel's lock on all interfaces, for seconds. This never does.
     """
-    data, start, end = _ask(own, None, _AS_IN_TABLE)
+    data, start, end = _get_route(own, None, _AS_IN_TABLE)
     attributes = fields(data, start + _MESSAGE.size, end)
     if _way_of(data, start, end) is not KernelWay.LOCAL or _INTERFACE not in attributes:
         raise OSError(errno.EADDRNOTAVAIL, os.strerror(errno.EADDRNOTAVAIL))
@@ -111,7 +111,7 @@ def advertised_s(destination: Address, source: Address) -> float | None:
     0 if the kernel knows no end, or the route has just gone. Raises OSError if it cannot ask.
     """
     try:
-        data, start, end = _ask(destination, source, _AS_IN_TABLE)
+        data, start, end = _get_route(destination, source, _AS_IN_TABLE)
     except OSError as error:
         if is_lack(error):
             raise
@@ -123,7 +123,7 @@ def advertised_s(destination: Address, source: Address) -> float | None:
     return float(_EXPIRES.unpack_from(info)[0] / 100) if info else 0.0
 
 
-def _ask(destination: Address, source: Address | None, flags: int = 0, index: int = 0) -> tuple[bytes, int, int]:
+def _get_route(destination: Address, source: Address | None, flags: int = 0, index: int = 0) -> tuple[bytes, int, int]:
     """Ask the kernel for the route to `destination` from `source`, and return its message as (buffer, start, end)."""
     bits = destination.max_prefixlen
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
@@ -152,12 +152,12 @@ def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, in
     routes, hops = {}, set[tuple[bytes, int]]()
     for destination, source in ends:
         with may_be_gone():
-            data, start, end = _ask(destination, source, _AS_IN_TABLE)
+            data, start, end = _get_route(destination, source, _AS_IN_TABLE)
             routes[data[start:end]] = destination, source  # Most VIPs share one route.
     for destination, source in routes.values():
         for step in range(_SAMPLES):
             with may_be_gone():
-                data, start, end = _ask(destination + step, source)
+                data, start, end = _get_route(destination + step, source)
                 attributes = fields(data, start + _MESSAGE.size, end)
                 if router := attributes.get(_GATEWAY) or attributes.get(_VIA, b"")[2:]:
                     hops.add((router, struct.unpack("=i", attributes[_INTERFACE])[0]))

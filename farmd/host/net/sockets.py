@@ -105,7 +105,7 @@ def connections(vips: Collection[Address], ports: range = ALL_PORTS) -> list[Con
     """
     reader = ConnectionReader(vips)
     matching = []
-    for data, start, _ in dump_both_families(_OLD_QUERY.pack(_ALL_STATES) + _only(ports)):
+    for data, start, _ in dump_both_families(_OLD_QUERY.pack(_ALL_STATES) + _port_filter(ports)):
         if connection := reader.read(data, start):
             matching.append(connection)
     return matching
@@ -180,7 +180,7 @@ def dump(family: int, protocol: int, states: int, ports: range) -> Iterator[tupl
     `states` has a bit for each of the kernel's TCP states. The kernel leaves out other local ports than `ports`. Raises
     KernelError.
     """
-    return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + _only(ports))
+    return _dump(_SOCK_DIAG_BY_FAMILY, _QUERY.pack(family, protocol, 0, states) + _port_filter(ports))
 
 
 def dump_both_families(question: bytes) -> Iterator[tuple[bytes, int, int]]:
@@ -201,7 +201,7 @@ def open_dump() -> Iterator[int]:
         raise _refused(error) from error
 
 
-def _only(ports: range) -> bytes:
+def _port_filter(ports: range) -> bytes:
     """Return the sock_diag filter attribute that selects the sockets whose local port is in `ports`."""
     return _PORTS.pack(20, 1, _AT_LEAST, 8, 20, ports[0], _AT_MOST, 8, 12, ports[-1])
 

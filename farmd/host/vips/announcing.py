@@ -92,7 +92,7 @@ def put(index: int, vip: Address, lifetime_s: int = _FOREVER) -> None:
     Scope host in IPv4, and preferred lifetime 0 in IPv6, keep the kernel from choosing a VIP as a source.
     """
     lifetimes = struct.pack("=4I", lifetime_s if vip.version == 4 else 0, lifetime_s, 0, 0)
-    message = _address(index, vip) + attribute(_CACHE_INFO, lifetimes)
+    message = _address_message(index, vip) + attribute(_CACHE_INFO, lifetimes)
     change(socket.NETLINK_ROUTE, _NEW_ADDRESS, message, _CREATE | _REPLACE)
 
 
@@ -100,7 +100,7 @@ def take_off(interface: str, vip: Address) -> bool:
     """Remove a VIP from an interface, and return whether it was there. Raises OSError."""
     try:
         # With `_ADDRESS`, IPv4 also compares the length of the prefix.
-        message = _address(number_of(interface), vip) + attribute(_ADDRESS, vip.packed)
+        message = _address_message(number_of(interface), vip) + attribute(_ADDRESS, vip.packed)
         change(socket.NETLINK_ROUTE, _DELETE_ADDRESS, message)
     except OSError as error:
         if error.errno not in GONE:
@@ -109,7 +109,7 @@ def take_off(interface: str, vip: Address) -> bool:
     return True
 
 
-def _address(index: int, vip: Address) -> bytes:
+def _address_message(index: int, vip: Address) -> bytes:
     """Return the start of a netlink message about the address `vip` on the interface `index`."""
     family, flags, scope = (socket.AF_INET, 0, SCOPE_HOST) if vip.version == 4 else (socket.AF_INET6, _NO_DAD, 0)
     return _MESSAGE.pack(family, vip.max_prefixlen, flags, scope, index) + attribute(_LOCAL, vip.packed)

@@ -96,8 +96,12 @@ class AnswerWatch:
         Raises KernelError.
         """
         with refusals("routes"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
-            current = [*self._of_links(config, ask), *_of_link_locals(config, ask), *self._of_vips(config, now_s)]
-            current += self._of_routers(config)
+            current = [
+                *self._link_faults(config, ask),
+                *_link_local_faults(config, ask),
+                *self._vip_route_faults(config, now_s),
+            ]
+            current += self._router_faults(config)
             is_up = all(carrier_of(name, ask) == (True, True) for name in config.interfaces)
         # Routes may go with a link. Their time to come back begins when it is up again.
         self._since_s |= {fault: now_s - 2 * _BELIEVE_S for fault in current if fault.text in self._inherited}
@@ -105,7 +109,7 @@ class AnswerWatch:
         self._inherited = set()
         self._since_s = {fault: self._since_s.get(fault, now_s) for fault in current}
         self.faults = tuple(fault for fault, since_s in self._since_s.items() if now_s - since_s >= _BELIEVE_S)
-        self._note()
+        self._save_state()
         self._tried &= set(current)
         changes = []
         for fault, since_s in self._since_s.items():
@@ -120,7 +124,7 @@ class AnswerWatch:
                 changes += setup.renew(config, fault.unrouted)
         return changes
 
-    def _note(self) -> None:
+    def _save_state(self) -> None:
         """Save the VIPs that have had routes back, and the lasting faults, for the next farmd."""
         near, far = sorted(map(str, self._had_neighbours)), sorted(map(str, self._had_router))
         if (text := json.dumps([near, far, [fault.text for fault in self.faults]])) != self._noted:
@@ -128,7 +132,7 @@ class AnswerWatch:
                 replace_file(self._path, text.encode())
                 self._noted = text
 
-    def _of_links(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
+    def _link_faults(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
         """Yield the faults of the service interfaces: a VIP's network without filter, ARP off, or IPv6 off."""
         if not config.filters:
             return  # A balancer outside may bring clients by a tunnel.
@@ -146,7 +150,7 @@ class AnswerWatch:
             step = f"Run `sysctl net/ipv6/conf/{names[0]}/disable_ipv6=0`, and give it its IPv6 address and routes"
             yield AnswerFault(text, step, is_sure=True)
 
-    def _of_vips(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
+    def _vip_route_faults(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
         """Yield the routing faults of the VIPs: no local route, or no route back to the clients any more."""
         local_addresses = places()
         taken = set(map(int, local_addresses))
@@ -180,7 +184,7 @@ class AnswerWatch:
                 step = f"Find it by `ip -{vip.version} route` and `ip -{vip.version} rule`, and remove it"
                 yield AnswerFault(text, step + _or_forget(config))
 
-    def _of_routers(self, config: FarmConfig) -> Iterator[AnswerFault]:
+    def _router_faults(self, config: FarmConfig) -> Iterator[AnswerFault]:
         """Yield a fault for each router for the VIPs' clients that does not answer.
 
         Such a fault is never sure: a router that is down is silent for all nodes, and only the probes compare them.
@@ -199,7 +203,7 @@ class AnswerWatch:
         return left_s is None or now_s >= self._counts_at_s.setdefault(vip, now_s + left_s + _RENEWED_S)
 
 
-def _of_link_locals(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
+def _link_local_faults(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
     """Yield a fault for each service interface that has IPv6 addresses, but no link-local one.
 
     To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address.

@@ -61,7 +61,9 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
     KernelError.
     """
     for version in (4, 6):
-        led, left = ([_led(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure))
+        led, left = (
+            [_routing_rule_for(rule) for rule in rules if rule.vip.version == version] for rules in (elsewhere, unsure)
+        )
         with refusals("routes to other nodes"):
             _follow(version, led, left, way)
 
@@ -94,7 +96,7 @@ def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: Wa
     _come_first(version)
 
 
-def _led(rule: Rule) -> PolicyRule:
+def _routing_rule_for(rule: Rule) -> PolicyRule:
     """Return the routing rule that leads local clients of the service `rule` to farmd's table."""
     ports = max(rule.ports[0], 1), min(rule.ports[-1], 65534)  # Routing rules refuse ports 0 and 65535.
     protocol = PROTOCOL_NUMBER[rule.protocol]

@@ -42,12 +42,12 @@ class ProbeRules:
         chains = self._sink() * self._has_udp + self._quiet() * logs
         if chains and (chains != self._loaded or (await _nft(f"flush set {TABLE} arrived")).status):
             table = f"table {TABLE} {{ set arrived {{ type inet_service; flags dynamic; size 256; }}\n{chains}}}"
-            await _must(f"add table {TABLE}\ndelete table {TABLE}\n{table}")
+            await _nft_checked(f"add table {TABLE}\ndelete table {TABLE}\n{table}")
             self._loaded = chains
 
     async def arrived(self) -> set[int]:
         """Return the client ports of the UDP probes that have passed the firewall since `prepare`."""
-        listing = json.loads(await _must(f"list set {TABLE} arrived"))["nftables"]
+        listing = json.loads(await _nft_checked(f"list set {TABLE} arrived"))["nftables"]
         return {port for item in listing for port in item.get("set", {}).get("elem", ())}
 
     def _sink(self) -> str:
@@ -76,7 +76,7 @@ async def _nft(text: str) -> CommandEnd:
         raise NFT_TIMED_OUT.error(program="nft", within_s=_WITHIN_S) from error
 
 
-async def _must(text: str) -> str:
+async def _nft_checked(text: str) -> str:
     """Run the nft command `text`, and return its JSON output. Raises KernelError if it fails."""
     end = await _nft(text)
     if end.status:

@@ -75,14 +75,14 @@ def apply(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> tuple[str
     if config.me.role is Role.WITNESS:
         return ()
     work = _Work(config, load(config.run_dir), [])
-    _settings(work, interfaces)
+    _apply_sysctls(work, interfaces)
     faults = vip_faults(config)
-    talk("VIPs on lo", lambda route: _addresses(route, work, [vip for vip in config.host_vips if vip not in faults]))
+    talk("VIPs on lo", lambda route: _place_vips(route, work, [vip for vip in config.host_vips if vip not in faults]))
     filtered = {interface.name for interface in interfaces if config.filters}
     talk("virtual MAC", lambda route: _forget_macs(route, work, filtered))
-    talk("promiscuous mode", lambda route: _not_promiscuous(route, work, filtered))
+    talk("promiscuous mode", lambda route: _end_promiscuous(route, work, filtered))
     for facts in interfaces if config.filters else ():
-        talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
+        talk(f"interface {facts.name}", partial(_accept_virtual_mac, work=work, facts=facts))
     if faults:
         raise next(iter(faults.values()))
     return tuple(work.changes)
@@ -93,7 +93,7 @@ def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[st
     present = places()
     phrases = [f"puts {vip} on {_home(config)}" for vip in config.host_vips if vip not in present]
     for name, current, wanted in _due_settings(_Work(config, HostChanges(), []), interfaces):
-        phrases.append(f"sets {sysctl.spoken(name)} from {current} to {wanted}")
+        phrases.append(f"sets {sysctl.sysctl_name_of(name)} from {current} to {wanted}")
     if (virtual := config.shared_mac) is not None and config.filters:
         phrases += [
             f"makes {interface.name} promiscuous"
@@ -132,7 +132,7 @@ def prepare(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> None:
     """Have `interfaces` accept the virtual MAC of `config`, which may come into force soon. Raises KernelError."""
     work = _Work(config, load(config.run_dir), [])
     for facts in interfaces:
-        talk(f"interface {facts.name}", partial(_accept, work=work, facts=facts))
+        talk(f"interface {facts.name}", partial(_accept_virtual_mac, work=work, facts=facts))
 
 
 def retire(config: FarmConfig) -> None:
@@ -197,11 +197,11 @@ def remove(config: FarmConfig, interfaces: Sequence[InterfaceFacts] = ()) -> tup
     _drop_addresses(work, addresses)
     talk("interfaces for BGP", announcing.remove_interfaces)
     talk("virtual MAC", lambda route: _forget_macs(route, work, set()))
-    talk("promiscuous mode", lambda route: _not_promiscuous(route, work, set()))
+    talk("promiscuous mode", lambda route: _end_promiscuous(route, work, set()))
     for name, (original, applied) in work.record.settings.items():
         if sysctl.read(name) == applied:
             sysctl.write(name, original)
-            work.changes.append(f"{sysctl.spoken(name)} is {original} again")
+            work.changes.append(f"{sysctl.sysctl_name_of(name)} is {original} again")
     discard(config.run_dir)
     return tuple(work.changes)
 
@@ -219,14 +219,14 @@ class _Work:
         save(self.record, self.config.run_dir)
 
 
-def _settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
+def _apply_sysctls(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
     """Set the sysctls that the VIPs need on `interfaces`, and record their original values first."""
     for name, current, wanted in _due_settings(work, interfaces):
         original = work.record.settings.get(name, (current, wanted))[0]
         work.record.settings[name] = (original, wanted)
         work.save()
         sysctl.write(name, wanted)
-        work.changes.append(f"{sysctl.spoken(name)} is {wanted}, was {current}")
+        work.changes.append(f"{sysctl.sysctl_name_of(name)} is {wanted}, was {current}")
 
 
 def _due_settings(work: _Work, interfaces: Sequence[InterfaceFacts]) -> Iterator[tuple[str, int, int]]:
@@ -287,7 +287,7 @@ def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
     return all((current := sysctl.read(name)) is None or current >= least for name, least in wanted)
 
 
-def _addresses(route: Any, work: _Work, vips: Sequence[Address]) -> None:
+def _place_vips(route: Any, work: _Work, vips: Sequence[Address]) -> None:
     """Put the missing `vips` on lo, or on `farmd-vips` with BGP, and remove those that are no longer configured."""
     _drop_addresses(work, _retired(work))
     lo = route.link_lookup(ifname="lo")[0]
@@ -341,7 +341,7 @@ def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
             work.save()
 
 
-def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
+def _accept_virtual_mac(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
     """Have the interface `facts` accept the virtual MAC: by its address filter, or else by promiscuous mode.
 
     Linux itself goes promiscuous on a NIC that has no such filter.
@@ -353,7 +353,7 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
         raise OWN_MAC_IS_VIRTUAL.error(interface=facts.name)
     entry = (facts.name, virtual.hex(":"))
     if facts.kind == "bridge":
-        _promiscuous(route, work, facts)
+        _make_promiscuous(route, work, facts)
         return
     is_recorded = entry in work.record.macs
     if not is_recorded:
@@ -366,10 +366,10 @@ def _accept(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
     if code == 0:
         work.changes.append(f"{facts.name} accepts {entry[1]}")
     if code in _NO_FILTER:
-        _promiscuous(route, work, facts)
+        _make_promiscuous(route, work, facts)
 
 
-def _promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
+def _make_promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
     """Make the interface `facts` promiscuous unless it is already, and record that."""
     if not route.get_links(facts.ifindex)[0]["flags"] & _IFF_PROMISC:
         work.record.promiscuous.append(facts.name)
@@ -399,7 +399,7 @@ def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
         work.save()
 
 
-def _not_promiscuous(route: Any, work: _Work, interfaces: set[str]) -> None:
+def _end_promiscuous(route: Any, work: _Work, interfaces: set[str]) -> None:
     """End the promiscuous mode that farmd has set on interfaces other than `interfaces`."""
     for name in sorted(set(work.record.promiscuous) - interfaces):
         for ifindex in route.link_lookup(ifname=name):

@@ -87,14 +87,14 @@ def poll(
 
 
 def subscribe() -> socket.socket:
-    """Open a netlink socket that becomes readable whenever a link or an address changes. `forget` empties it."""
+    """Open a netlink socket that becomes readable whenever a link or an address changes. `drain_changes` empties it."""
     kind = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
     news = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
     news.bind((0, _GROUPS))
     return news
 
 
-def forget(news: socket.socket) -> bool:
+def drain_changes(news: socket.socket) -> bool:
     """Read and discard the messages waiting on the netlink socket `news`, and return whether one was a change.
 
     The addresses on `BGP_SIGNAL` do not count: they are renewed each second.

@@ -173,7 +173,7 @@ class ActivityLog:
         """Mark `extent` as hot, because it is about to change. The change waits until the journal has this event."""
         if self._ignores_event():
             return
-        self._note(extent, where)
+        self._track_extent(extent, where)
         self._hot.add(extent)
         if not self._paired and extent.kind in _COARSE_IS_EXACT:
             self._fine[extent] = 1
@@ -185,7 +185,7 @@ class ActivityLog:
         """Note a fine event: the blocks `mask` of `extent` change. The extent, or its directory, is hot already."""
         if self._ignores_event():
             return
-        self._note(extent, where)
+        self._track_extent(extent, where)
         self._fine[extent] = self._fine.get(extent, 0) | mask
         self._not_in_journal.add(extent)
 
@@ -251,7 +251,7 @@ class ActivityLog:
         """Forget the blocks that the resync has taken so far, because both disks have them. Later changes stay."""
         done, self._sending = self._sending, Batch()
         for extent in done.fine.keys() | done.suspect.keys():
-            self._update(extent)
+            self._refresh_mark(extent)
 
     def give_back(self) -> None:
         """Put the blocks that a failed resync had taken back into the log, to be sent again."""
@@ -273,10 +273,10 @@ class ActivityLog:
         if self._paired:
             return
         for extent in self._not_in_journal - self._hot:
-            self._update(extent)
+            self._refresh_mark(extent)
         cooled, self._hot = self._hot, set()
         for extent in cooled:
-            self._update(extent)
+            self._refresh_mark(extent)
         self._not_in_journal.clear()
 
     def write_to(self, journal: JournalWriter) -> None:
@@ -374,7 +374,7 @@ class ActivityLog:
             return not self._paired
         return False
 
-    def _note(self, extent: Extent, where: NameInFolder | None) -> None:
+    def _track_extent(self, extent: Extent, where: NameInFolder | None) -> None:
         """Record that the current event names `extent`, and that its file was seen under the name `where`."""
         self._last_event[extent] = self._number
         if where is not None and self._last_seen.get(extent.handle) != where:
@@ -394,7 +394,7 @@ class ActivityLog:
         """Return whether it is unknown which blocks of `extent` differ, so that a resync must compare them all."""
         return extent in self._hot or extent in self._suspect or extent in self._sending.suspect
 
-    def _update(self, extent: Extent) -> None:
+    def _refresh_mark(self, extent: Extent) -> None:
         """Queue the current mark of `extent` for the journal. Drop an extent that has no coarse or fine mark left."""
         mark = Mark(extent, self._marked_blocks(extent), self._has_coarse_mark(extent))
         if mark.mask or mark.compare:

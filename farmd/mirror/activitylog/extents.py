@@ -97,7 +97,7 @@ def extent_of_name(parent: bytes, name: bytes) -> Extent:
     return Extent(ExtentKind.NAME, bytes((len(parent),)) + parent + name)
 
 
-def touched(handle: bytes, offset: int, length: int) -> dict[Extent, int]:
+def extents_of_write(handle: bytes, offset: int, length: int) -> dict[Extent, int]:
     """Return the DATA extents that a write of `length` bytes at `offset` touches, each with its mask of blocks."""
     masks: dict[Extent, int] = {}
     if length <= 0:

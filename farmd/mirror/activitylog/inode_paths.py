@@ -101,7 +101,7 @@ class InodePaths:
         """Return an inode's path: where the log last saw it, or else the kernel's path. Raises Unfindable."""
         path = self.last_seen_path(handle, st)
         if path is None:
-            path = self._known_to_kernel(fd, st)
+            path = self._path_from_kernel(fd, st)
         if path is None:
             raise Unfindable(f"farmd cannot find the path of inode {st.st_ino}")
         return path
@@ -114,12 +114,12 @@ class InodePaths:
             st = os.fstat(fd)
             if st.st_nlink == 0:
                 return None
-            path = self._known_to_kernel(fd, st)
+            path = self._path_from_kernel(fd, st)
             if path is None:
                 raise Unfindable(f"directory {st.st_ino} is not below the replicated directory")
             return path
 
-    def _known_to_kernel(self, fd: int, st: os.stat_result) -> bytes | None:
+    def _path_from_kernel(self, fd: int, st: os.stat_result) -> bytes | None:
         """Return the kernel's path for `fd`, relative to the root; None if it is outside, or leads to another inode."""
         path = handles.path_of(fd)
         below = path[len(self._prefix) + 1 :]

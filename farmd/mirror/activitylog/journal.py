@@ -79,7 +79,9 @@ class Block:
 def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], BlockPosition]:
     """Encode `bitmap` as the first blocks of a new edition of the journal. Return them and the next position."""
     chunks = list(_chunks(bitmap.lines())) or [b""]
-    blocks = [_block(mirror, BlockPosition(edition, number, len(chunks)), chunk) for number, chunk in enumerate(chunks)]
+    blocks = [
+        _build_block(mirror, BlockPosition(edition, number, len(chunks)), chunk) for number, chunk in enumerate(chunks)
+    ]
     return blocks, BlockPosition(edition, len(chunks), len(chunks))
 
 
@@ -87,7 +89,7 @@ def append(mirror: bytes, position: BlockPosition, lines: Sequence[JournalLine])
     """Encode `lines` as journal blocks that start at `position`. Return the blocks and the next position."""
     blocks = []
     for chunk in _chunks(lines):
-        blocks.append(_block(mirror, position, chunk))
+        blocks.append(_build_block(mirror, position, chunk))
         position = BlockPosition(position.edition, position.number + 1, position.dump_blocks)
     return blocks, position
 
@@ -118,7 +120,7 @@ def blocks_of(half: bytes) -> Half:
     )
 
 
-def _block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
+def _build_block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
     """Build a journal block from the packed lines `chunk`: add the header, the padding and the checksum."""
     head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.dump_blocks, len(chunk))
     data = (head + chunk).ljust(JOURNAL_BLOCK_BYTES, b"\0")
@@ -150,7 +152,7 @@ def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitm
         bad_in_a_row = 0
         if number == end.number:
             end = block[0]
-            bitmap.apply(_lines(block[1]))
+            bitmap.apply(_unpack_lines(block[1]))
         elif number >= block[0].dump_blocks:  # A dump's blocks may reach the disk in any order.
             raise JournalDamaged(f"block {end.number} of the journal is bad, and lines follow it")
     return (bitmap, end) if end.number >= end.dump_blocks else None
@@ -180,7 +182,7 @@ def _chunks(lines: Sequence[JournalLine]) -> Iterator[bytes]:
 
 
 def _pack(line: JournalLine) -> bytes:
-    """Serialize one journal line. The inverse of `_lines`."""
+    """Serialize one journal line. The inverse of `_unpack_lines`."""
     if isinstance(line, EverythingMark):
         return _LINE.pack(_EVERYTHING, _OFF * (not line.on), 0, 0, 0)
     if isinstance(line, LastSeen):
@@ -196,7 +198,7 @@ def _pack(line: JournalLine) -> bytes:
     )
 
 
-def _lines(chunk: bytes) -> Iterator[JournalLine]:
+def _unpack_lines(chunk: bytes) -> Iterator[JournalLine]:
     """Yield the journal lines that are packed in `chunk`."""
     offset = 0
     while offset < len(chunk):

@@ -40,7 +40,7 @@ from farmd.mirror.activitylog.extents import (
     ExtentKind,
     NameInFolder,
     extent_of_name,
-    touched,
+    extents_of_write,
 )
 from farmd.mirror.activitylog.journal_file import open_for_writing
 from farmd.mirror.datapath.filesystem import DataEvent, EventKind, MirrorFileSystem, MountState
@@ -242,14 +242,14 @@ class LogManager:
         poll.register(self._stop_read, select.POLLIN)
         try:
             while not self._over.is_set() and self._stop_read not in dict(poll.poll()):
-                self._take_some()
-            while self._take_some():
+                self._process_pending_events()
+            while self._process_pending_events():
                 pass
         except (OSError, FarmError) as error:
             # This thread ends and confirms nothing more, so no change begins that the log does not name.
             self._failed(f"{_UNWRITABLE}: {reason(error)}")
 
-    def _take_some(self) -> int:
+    def _process_pending_events(self) -> int:
         """Write the pending events to the journal, and release the changes that wait. Return the number of events."""
         events = self.fs.events()
         for_agent: list[DataEvent] = []
@@ -275,7 +275,7 @@ class LogManager:
         where = (event.parent, event.name) if event.parent else None
         match event.kind:
             case EventKind.DATA:
-                self._mark(event, touched(handle, event.offset, event.length), where)
+                self._mark(event, extents_of_write(handle, event.offset, event.length), where)
             case EventKind.INODE | EventKind.WHOLE:
                 self._mark(event, {Extent(ExtentKind[event.kind.name], handle): 1}, where)
             case EventKind.NAMES:

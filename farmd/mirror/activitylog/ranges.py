@@ -13,7 +13,7 @@ Range = tuple[int, int]
 """Offset and length in bytes."""
 
 
-def layout(
+def split_data_and_holes(
     file: int, ranges: list[Range], limit_bytes: int, block_bytes: int = BLOCK_BYTES
 ) -> Iterator[tuple[list[Range], list[Range]]]:
     """Split `ranges` of an open file into groups of (ranges with data, holes). Yields at least one group.

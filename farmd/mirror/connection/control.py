@@ -44,7 +44,7 @@ class Control:
             return int(_MIN_RTT.unpack(info)[0]) / 1000
         return None
 
-    def say(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         """Send `message` to the peer, after all earlier messages. If the connection breaks, `listen` reports that."""
         if self.lost is None:
             data = json.dumps(message, separators=(",", ":")).encode()
@@ -52,7 +52,7 @@ class Control:
 
     async def listen(self, on_message: Callable[[Message], None]) -> str:
         """Hand the peer's messages to `on_message` until the connection ends. Returns why it ended."""
-        beat = asyncio.create_task(self._beat())
+        beat = asyncio.create_task(self._send_heartbeats())
         try:
             while True:
                 async with asyncio.timeout(self._timeout_s):
@@ -84,7 +84,7 @@ class Control:
         with contextlib.suppress(OSError, RuntimeError):
             self._writer.transport.abort()
 
-    async def _beat(self) -> None:
+    async def _send_heartbeats(self) -> None:
         """Send an empty frame as a heartbeat five times per timeout, until the connection is lost."""
         while self.lost is None:
             self._writer.write(_FRAMING.frame(b""))

@@ -28,7 +28,7 @@ from farmd.base.net.accepting import Acceptor
 from farmd.base.net.rpc_format import Message
 from farmd.base.tasks import Tasks
 from farmd.channel.keys import Keys, check_name, node_name
-from farmd.config.mirror.reader import MirrorConfig, address
+from farmd.config.mirror.reader import MirrorConfig, parse_host_port
 from farmd.findings.catalogue.agent import PEER_BARRED, PEER_NOT_REACHED
 from farmd.findings.catalogue.mirror_settings import MIRROR_PORT_HELD
 from farmd.mirror.connection.control import MAX_BYTES, MESSAGE_NAME, Control
@@ -98,14 +98,14 @@ class MirrorPeer:
 
     # ---- messages ----
 
-    def say(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         """Send `message` over the control connection. Do nothing if the peer is not connected."""
         if self.control is not None:
-            self.control.say(message)
+            self.control.send_message(message)
 
-    def say_from_core(self, message: MirrorMessage) -> None:
+    def send_core_message(self, message: MirrorMessage) -> None:
         """Send a message of the role protocol (`MirrorCore`) to the peer, if it is connected."""
-        self.say({"core": message.encode()})
+        self.send_message({"core": message.encode()})
 
     def drop(self, why: str) -> None:
         """Close the control connection, if there is one, and report the peer as lost for the reason `why`."""
@@ -140,12 +140,12 @@ class MirrorPeer:
         self.control = control
         self.session += 1
         self._post(on.PeerConnected(self.session))
-        why = await control.listen(lambda message: self._hear(control, message))
+        why = await control.listen(lambda message: self._dispatch_message(control, message))
         if self.control is control:
             refused = ". If that goes on, `create` may have got a wrong --id: see `farmctl status --verbose` on node 1"
             self.drop(why + refused if self.hello is None and self.config.node == 2 else why)
 
-    def _hear(self, control: Control, message: Message) -> None:
+    def _dispatch_message(self, control: Control, message: Message) -> None:
         """Pass a message from the peer to the state machine or to its handler. Ignore messages of old connections."""
         if control is not self.control:
             return  # a late message of an old connection
@@ -163,15 +163,15 @@ class MirrorPeer:
     def connect(self) -> None:
         """Start connecting to the peer if this is node 2, and reconnect after each loss. Node 1 only listens."""
         if self.config.node == 2:
-            self._tasks.start(self._keep_calling())
+            self._tasks.start(self._reconnect_forever())
 
-    async def _keep_calling(self) -> None:
+    async def _reconnect_forever(self) -> None:
         """Open the control connection to the peer in an endless loop, and keep the last error in `failure`."""
         while True:
             began = time.monotonic()
             try:
                 sock = await self.call(ConnectionKind.CONTROL, 0)
-                await self._run_session(await self._secured(sock, server=False))
+                await self._run_session(await self._open_control(sock, server=False))
             except PeerError as error:
                 self.failure = str(error)
             except ssl.SSLError as error:
@@ -187,7 +187,7 @@ class MirrorPeer:
         """Connect to the peer and send the greeting. Raises PeerError."""
         if self.barred:
             raise PEER_BARRED.error(address=self.config.peer, cause=self.barred)
-        loop, (host, port) = asyncio.get_running_loop(), address(self.config.peer)
+        loop, (host, port) = asyncio.get_running_loop(), parse_host_port(self.config.peer)
         sock = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
         sock.setblocking(False)
         try:
@@ -210,7 +210,7 @@ class MirrorPeer:
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
-            (host, port), holder = address(self.config.listen), None
+            (host, port), holder = parse_host_port(self.config.listen), None
             with suppress(ValueError):  # The host may be a name.
                 holder = port_owner.find(ip_address(host), port, "tcp")
             who = f"{holder.command} (pid {holder.pid})" if holder else f"another process (see `ss -tanp src :{port}`)"
@@ -218,11 +218,11 @@ class MirrorPeer:
 
     def _listen_at(self, place: str) -> None:
         """Open the listening socket at `place` (HOST:PORT), and start accepting connections."""
-        host, port = address(place)
+        host, port = parse_host_port(place)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self._listener = socket.create_server((host, port), family=family, backlog=16)
         self._listener.setblocking(False)
-        self._acceptor = Acceptor(self._listener, self._greeted)
+        self._acceptor = Acceptor(self._listener, self._handle_incoming)
         self._acceptor.begin()
 
     async def move(self, place: str) -> None:
@@ -241,7 +241,7 @@ class MirrorPeer:
             await self._acceptor.end(0)
             self._listener.close()
 
-    async def _greeted(self, sock: socket.socket) -> None:
+    async def _handle_incoming(self, sock: socket.socket) -> None:
         """Check the greeting of an accepted connection. Serve a control connection; pass any other to `on_socket`."""
         caller, data = "", b""
         try:
@@ -265,7 +265,7 @@ class MirrorPeer:
             if self.barred:
                 raise ConnectionResetError(self.barred)
             if kind == ConnectionKind.CONTROL:
-                self._tasks.start(self._run_session(await self._secured(sock, server=True)))
+                self._tasks.start(self._run_session(await self._open_control(sock, server=True)))
             else:
                 self.on_socket(ConnectionKind(kind), token, sock)
         except (OSError, TimeoutError, ValueError, PeerError) as error:
@@ -280,7 +280,7 @@ class MirrorPeer:
                 self.failure = f"a connection from {caller} ended: {_BROKE_OFF}"
             sock.close()
 
-    async def _secured(self, sock: socket.socket, *, server: bool) -> Control:
+    async def _open_control(self, sock: socket.socket, *, server: bool) -> Control:
         """Wrap `sock` as a control connection. If the nodes have keys, do the TLS handshake and
         check the peer's name.
         """

@@ -102,7 +102,7 @@ def flag_unguarded_replicas(state: Path, *, at_boot: bool) -> None:
             if not (stored_record and stored_record.is_blank) and guard_mounts.unguarded(
                 config := reader.load_or_recall(folder)
             ):
-                guard_mounts.note_unmounted_guard_mounts(config, folder)
+                guard_mounts.flag_removed_guard_mounts(config, folder)
                 FlagFile(folder / MUST_COMPARE_ALL).set()
 
 
@@ -137,13 +137,13 @@ def _guard_mirror(folder: Path) -> Iterator[tuple[str, FarmError | None]]:
     try:
         config = reader.load_or_recall(folder)
     except FarmError:
-        guard_mounts.note_bypass(folder)
+        guard_mounts.flag_bypass(folder)
         raise
     for directory in config.directories:
         try:
             guard_mounts.guard(replace(config, directories=(directory,)), folder)
         except FarmError as error:
-            guard_mounts.note_bypass(folder, directory.path)
+            guard_mounts.flag_bypass(folder, directory.path)
             yield directory.path, error
         else:
             yield directory.path, None
@@ -163,7 +163,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
 
     Raises FarmError if a directory is missing, in use, part of another mirror, or no longer the mount point it was.
     """
-    if (clash := reader.clash(config, folder.parent)) is not None:
+    if (clash := reader.overlap_error(config, folder.parent)) is not None:
         raise clash
     for directory in config.directories:
         os.close(_open(Path(directory.path), config))
@@ -183,7 +183,7 @@ def open_root(config: MirrorConfig, folder: Path) -> int:
 
 
 @contextlib.contextmanager
-def opened(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
+def open_directories(config: MirrorConfig, root: int) -> Iterator[dict[str, int]]:
     """Open the replicated directories below `root`, and yield their descriptors by path. Raises OSError."""
     with contextlib.ExitStack() as stack:
         descriptors = {}

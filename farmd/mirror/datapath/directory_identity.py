@@ -58,7 +58,7 @@ def check(folder: Path, directories: Mapping[str, int], *, holds_replica: bool) 
     for directory, now, before in zip(directories, current, remembered, strict=False):
         if not _is_same(now, before):
             raise REPLICA_DIRECTORY_REPLACED.error(
-                path=directory, now=_shown(now), before=_shown(before), mirror=folder.name
+                path=directory, now=_describe_identity(now), before=_describe_identity(before), mirror=folder.name
             )
     if current != remembered:
         replace_file(path, json.dumps([astuple(entry)[: 3 if entry.volume else 2] for entry in current]).encode())
@@ -125,7 +125,7 @@ def _read(path: Path) -> list[DirectoryIdentity]:
         raise IDENTITIES_UNREADABLE.error(path=path, cause=reason(error)) from error
 
 
-def _shown(directory: DirectoryIdentity) -> str:
+def _describe_identity(directory: DirectoryIdentity) -> str:
     """Describe a directory's identity for an error message: inode, volume and time of creation."""
     where = f" of volume {directory.volume}" if directory.volume else ""
     born = utc_of_s(directory.born_ns // 1_000_000_000, "seconds")

@@ -211,12 +211,12 @@ class MirrorFileSystem:
         if (code := self._lib.mirror_go_alone(self._fs)) != -errno.EISCONN:
             self._check(code, "go alone", "This node has stepped down.")
 
-    def refuse(self) -> None:
+    def refuse_changes(self) -> None:
         """Answer EIO to the changes that wait for the peer, and to every later change of a replicated file."""
         self._check(self._lib.mirror_refuse(self._fs), "refuse changes", "The peer is still there: detach it first.")
 
     def detach(self) -> None:
-        """Treat the peer as lost: changes wait until `go_alone`, `refuse` or the next `attach`."""
+        """Treat the peer as lost: changes wait until `go_alone`, `refuse_changes` or the next `attach`."""
         self._lib.mirror_detach(self._fs)
 
     def limit_stall(self, stall_ms: int) -> None:

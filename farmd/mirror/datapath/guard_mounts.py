@@ -76,7 +76,7 @@ The flag is set in these cases:
 - `in_use.users` finds a backing directory in use;
 - `farmctl mirror cover`, which runs at boot, cannot guard a directory;
 - farmd's package is removed (`leftbehind`);
-- somebody has removed a guard mount (`note_unmounted_guard_mounts`, `PrimarySide.keep_guarded`);
+- somebody has removed a guard mount (`flag_removed_guard_mounts`, `PrimarySide.keep_guarded`);
 - a starting agent finds a file that was written after the last agent's stop (`farmd.mirror.node.local.absence`).
 
 `FlagFile.detail` holds the directory's path, if that is known.
@@ -102,18 +102,18 @@ def guard(config: MirrorConfig, folder: Path) -> None:
     text = _notice(config, folder)
     bare = []
     for path in config.paths:
-        with _explained(path):
+        with _guard_errors(path):
             os.close(open_folder(path))  # `users` would follow a link, and name programs that use another folder.
             if is_guarded(path) and (path / NOTICE).read_text() == text:  # else the guard mount is another mirror's
-                make_shared(path)  # Release 80bd2e1d has made private guard mounts: see `_hide`.
+                make_shared(path)  # Release 80bd2e1d has made private guard mounts: see `_mount_guard`.
                 continue
             if programs := users(path, BACKING):
-                raise _note_use(folder, path, programs)
+                raise _flag_use_and_refuse(folder, path, programs)
         bare.append(path)
     for path in bare:
         unmount_all(path, _is_guard_mount)
-        with _explained(path):
-            _hide(folder, path, text)
+        with _guard_errors(path):
+            _mount_guard(folder, path, text)
     if bare:
         with suppress(OSError):  # A full disk must not keep the mirror from starting.
             (folder / _GUARDED_IN).write_text(boot_id())
@@ -129,14 +129,14 @@ def had_guard_mount(folder: Path) -> bool:
 def open_replicas(config: MirrorConfig, folder: Path) -> None:
     """Mount the backing directories at `backing`, without exposing them. The caller must hold the agent's lock."""
     close_replicas(folder)  # a killed run may have left mounts of a file system that was replaced since
-    with _explained(apart := new_mounts(folder) / APART):
+    with _guard_errors(apart := new_mounts(folder) / APART):
         for made in (apart.parent.parent, apart.parent, apart):
             made.mkdir(mode=0o700, exist_ok=True)
         mount_empty_tmpfs(apart)
         (apart / _WARNING).touch()
     for directory in config.directories:
         place, readable = backing(folder, directory), replica_path(folder, directory)
-        with _explained(Path(directory.path)):
+        with _guard_errors(Path(directory.path)):
             for made in (place, readable):
                 made.mkdir(mode=0o700, parents=True, exist_ok=True)
             bind_below(Path(directory.path), _is_guard_mount, place)
@@ -150,10 +150,10 @@ def refuse_if_inside(config: MirrorConfig, folder: Path) -> None:
     """
     for directory in config.directories:
         if programs := users(Path(directory.path), BACKING, backing(folder, directory)):
-            raise _note_use(folder, Path(directory.path), programs)
+            raise _flag_use_and_refuse(folder, Path(directory.path), programs)
 
 
-def note_bypass(folder: Path, path: Path | str = "") -> None:
+def flag_bypass(folder: Path, path: Path | str = "") -> None:
     """Set the flag BYPASSED for the directory `path` ("" if it is unknown).
 
     The flag notifies the next agent of the bypass, even if the programs that used the directory have ended by then.
@@ -163,19 +163,19 @@ def note_bypass(folder: Path, path: Path | str = "") -> None:
             flag.set(os.fsencode(path))
 
 
-def note_unmounted_guard_mounts(config: MirrorConfig, folder: Path) -> None:
+def flag_removed_guard_mounts(config: MirrorConfig, folder: Path) -> None:
     """Set the flag BYPASSED if somebody has unmounted a guard mount since boot. Call before guarding a replica.
 
     A disk that was mounted over a guard mount does not count: with `nofail` in fstab, that can happen at every boot.
     """
     for path in unguarded(config):
         if had_guard_mount(folder) and not places_of_guard_mount(path):
-            note_bypass(folder, path)
+            flag_bypass(folder, path)
 
 
-def _note_use(folder: Path, path: Path, programs: list[str]) -> FarmError:
+def _flag_use_and_refuse(folder: Path, path: Path, programs: list[str]) -> FarmError:
     """Set the flag BYPASSED, and return the error that says which `programs` use the backing directory `path`."""
-    note_bypass(folder, path)
+    flag_bypass(folder, path)
     return BACKING_DIRECTORY_IN_USE.error(path=path, programs=some_of(programs))
 
 
@@ -224,7 +224,7 @@ def refuse_if_moved(config: MirrorConfig, folder: Path) -> None:
         place = backing(folder, directory)
         locations = [entry.location(place) for entry in table.entries if entry.path == place]
         if (location := table.location(path)) is not None and location not in locations:
-            raise _moved(table, path)
+            raise _moved_error(table, path)
 
 
 def refuse_if_guard_mount_moved(folder: Path, directory: Directory) -> None:
@@ -250,7 +250,7 @@ def refuse_if_guard_mount_moved(folder: Path, directory: Directory) -> None:
         return
     guarded = [table.location_below(entry) for entry in guard_mounts]
     if table.location(path) not in guarded:
-        raise _moved(table, path)
+        raise _moved_error(table, path)
 
 
 def places_of_guard_mount(path: Path) -> list[Path]:
@@ -263,7 +263,7 @@ def _guard_mounts_for(table: MountTable, path: Path) -> list[MountEntry]:
     return [entry for entry in table.entries if _is_guard_mount(entry.mount) and entry.root == path]
 
 
-def _moved(table: MountTable, path: Path) -> FarmError:
+def _moved_error(table: MountTable, path: Path) -> FarmError:
     """Return the error that says whether the guard mount of `path` is hidden, moved or gone."""
     guards = _guard_mounts_for(table, path)
     at_path = [entry for entry in guards if entry.path == path]
@@ -277,14 +277,14 @@ def guard_again(config: MirrorConfig, folder: Path) -> list[Path]:
 
     A person who finds the directory empty may mount its disk again, above the guard mount. That exposes it, too.
     """
-    return _hide_all(config, folder, _bare(config, [MountTable()]))
+    return _hide_all(config, folder, _exposed_paths(config, [MountTable()]))
 
 
 def _hide_all(config: MirrorConfig, folder: Path, paths: list[Path]) -> list[Path]:
     """Put a guard mount over each of `paths`, and return `paths`. Raises FarmError."""
     for path in paths:
-        with _explained(path):
-            _hide(folder, path, _notice(config, folder))
+        with _guard_errors(path):
+            _mount_guard(folder, path, _notice(config, folder))
     return paths
 
 
@@ -297,10 +297,10 @@ def unguarded(config: MirrorConfig) -> list[Path]:
     tables = [MountTable()]
     with suppress(OSError):
         tables.append(MountTable(Path("/proc/1")))
-    return _bare(config, tables)
+    return _exposed_paths(config, tables)
 
 
-def _bare(config: MirrorConfig, tables: list[MountTable]) -> list[Path]:
+def _exposed_paths(config: MirrorConfig, tables: list[MountTable]) -> list[Path]:
     """Return the mirrored directories that are hidden in none of the mount `tables`."""
     return [
         Path(directory.path)
@@ -362,7 +362,7 @@ def _is_guard_mount(mount: Mount) -> bool:
 
 
 @contextmanager
-def _explained(path: Path) -> Iterator[None]:
+def _guard_errors(path: Path) -> Iterator[None]:
     """Turn an OSError in the block into a GUARD_MOUNT_REFUSED error about `path`."""
     try:
         yield
@@ -370,7 +370,7 @@ def _explained(path: Path) -> Iterator[None]:
         raise GUARD_MOUNT_REFUSED.error(path=path, cause=error.strerror) from error
 
 
-def _hide(folder: Path, path: Path, text: str) -> None:
+def _mount_guard(folder: Path, path: Path, text: str) -> None:
     """Mount a guard over `path`: a read-only tmpfs that holds only a notice with `text`. Raises OSError."""
     staged, inside = folder / "cover", path.relative_to("/")
     staged.mkdir(mode=0o700, exist_ok=True)

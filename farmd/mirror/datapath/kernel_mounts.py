@@ -71,7 +71,7 @@ class BindMounts:
         gone: list[Path] = []
         for is_second_round in (False, True):
             for path in self._sources:
-                if path in gone or not is_ours(path):
+                if path in gone or not is_mirror_mount(path):
                     continue
                 if not is_second_round:
                     _unmark(path)
@@ -108,11 +108,11 @@ def abort(directory: Path) -> None:
     """Unmount the mirror at `directory`, if there is one, and abort its FUSE connection so that
     pending requests fail.
     """
-    if is_ours(directory):
+    if is_mirror_mount(directory):
         _unmount(directory, _FORCE | _DETACH)
 
 
-def is_ours(directory: Path) -> bool:
+def is_mirror_mount(directory: Path) -> bool:
     """Return whether the uppermost mount at `directory` is a mirror's."""
     return top(directory).kind == FUSE_TYPE
 

@@ -18,7 +18,7 @@ from farmd.mirror.datapath.directories import is_running
 from farmd.mirror.datapath.replica_state import check_removal
 
 
-def _object(folders: list[Path]) -> None:
+def _print_objections(folders: list[Path]) -> None:
     """Print a line for each mirror that is primary here and has no module. Any line stops the package's removal.
 
     farmd stops or moves the application of a module. Other programs would lose their files while they run.
@@ -43,7 +43,7 @@ def _warn(folders: list[Path]) -> None:
     unguarded replica; 2. farmd is installed again, and says that either node may be promoted.
     """
     for folder in folders:
-        guard_mounts.note_bypass(folder)
+        guard_mounts.flag_bypass(folder)
         try:
             config = load_or_recall(folder)
             if warnings := check_removal(config, folder, force=True):
@@ -56,4 +56,6 @@ def _warn(folders: list[Path]) -> None:
 
 
 if __name__ == "__main__":
-    {"object": _object, "warn": _warn}[sys.argv[1]](sorted(path.parent for path in Path(sys.argv[2]).glob("*/record")))
+    {"object": _print_objections, "warn": _warn}[sys.argv[1]](
+        sorted(path.parent for path in Path(sys.argv[2]).glob("*/record"))
+    )

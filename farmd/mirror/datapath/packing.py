@@ -80,7 +80,7 @@ def unpack(backing: Path, folder: Path) -> None:
         return
     os.close(open_image(backing, os.O_RDONLY))  # Files beside the image are deleted only if root owns the image.
     _remove_copies(backing, folder)
-    with scoped(open_image(backing, os.O_RDWR)) as file, _opened(file) as inside:
+    with scoped(open_image(backing, os.O_RDWR)) as file, _mounted_image(file) as inside:
         if os.path.lexists(inside / IMAGE_FILE):
             raise IMAGE_HAS_ITS_NAME.error(file=IMAGE_FILE)
         _check_room(inside, backing)
@@ -117,7 +117,7 @@ def _fill(file: int, size_bytes: int, backing: Path) -> None:
     if shutil.which("mkfs.ext4") is None:
         raise MKFS_MISSING.error(program="mkfs.ext4", remedy=install_advice("e2fsprogs"))
     _run("mkfs.ext4", *options, through_for_others(file))
-    with _opened(file) as inside:
+    with _mounted_image(file) as inside:
         # Databases fail on a folder that they cannot read. e2fsck makes it again if needed.
         (inside / _FSCK_FOLDER).rmdir()
         _check_room(backing, inside)
@@ -152,7 +152,7 @@ def _check_room(source: Path, target: Path) -> None:
 
 
 @contextmanager
-def _opened(file: int) -> Iterator[Path]:
+def _mounted_image(file: int) -> Iterator[Path]:
     """Yield a path to the root of the ext4 in `file`. The mount is detached, so a crash leaves nothing behind."""
     with scoped(loop_on(file)) as device, scoped(libc.call("fsopen", b"ext4", _CLOEXEC)) as new:
         for option in (f"source={os.readlink(through_for_others(device))}", OPTIONS):

@@ -82,11 +82,11 @@ def check_removal(config: MirrorConfig, folder: Path, *, force: bool) -> str:
 
     Raises Refused for a half-synced replica, unless `force`: after the removal it would look like a consistent replica.
     """
-    record = _if_readable(folder / "record")
+    record = _read_record_if_readable(folder / "record")
     has_snapshot = (folder / SNAPSHOT).exists()
     if record is None or (record.is_blank and not (has_snapshot or record.is_mixed)):
         return ""
-    is_mixed = record.half_synced and _if_readable(folder / BEFORE) is None
+    is_mixed = record.half_synced and _read_record_if_readable(folder / BEFORE) is None
     if is_mixed and not force:
         raise REMOVAL_LEAVES_MIXTURE.error(mirror=config.name, has_snapshot=has_snapshot)
     sentences = []
@@ -127,7 +127,7 @@ def has_generation(folder: Path) -> bool:
     return True
 
 
-def _if_readable(path: Path) -> MirrorRecord | None:
+def _read_record_if_readable(path: Path) -> MirrorRecord | None:
     """Return the mirror record at `path`, or None if it is missing, damaged or unreadable."""
     with suppress(OSError):  # A mirror on a bad disk must be removable, too.
         return read_record(path)

@@ -65,7 +65,7 @@ async def _run(folder: Path) -> None:
         # compares everything.
         set_watched(folder, is_watched=False)
     await running
-    absence.note_stop(folder, wall_offset_ns)
+    absence.record_stop_time(folder, wall_offset_ns)
 
 
 async def _stop_by_signal(agent: Agent) -> None:

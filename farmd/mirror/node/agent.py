@@ -84,7 +84,7 @@ class Agent:
 
     def __init__(self, config: MirrorConfig, folder: Path, files: AgentFiles) -> None:
         self.config = config
-        self.code_stamp = installed_code.stamp()
+        self.code_stamp = installed_code.installation_fingerprint()
         self.folder = folder
         self.files = files
         self.events: deque[dict[str, Any]] = deque(maxlen=200)
@@ -151,7 +151,7 @@ class Agent:
         """
         if (record := self.files.record.record) is not None and record.consistent:
             self.arbiter.note_own_generation(record.generation)
-        self.failover.former_arbiters.note_current(self.config.arbiter, self.core.record.generation)
+        self.failover.former_arbiters.set_current(self.config.arbiter, self.core.record.generation)
         self.snapshot.remove_leftovers(is_consistent=self.core.record.consistent)
         self._spare.prepare()
         self._tasks.start(self.throttle.run())
@@ -198,7 +198,7 @@ class Agent:
             await self._lose_peer(event)
         else:
             await self._carry_out_all(self.core.handle(boot_ns(), event) if event else self.core.tick(boot_ns()))
-        self._primary_monitor.note(event)
+        self._primary_monitor.observe(event)
 
     async def _lose_peer(self, event: on.PeerLost) -> None:
         """End all work for the lost connection, then tell the state machine that the peer is gone."""
@@ -221,7 +221,7 @@ class Agent:
         for command in commands:
             if isinstance(command, do.StartReceiving) and command.before is not None:
                 # Before the record says "half-synced". A crash between the two would leave no way back.
-                self.snapshot.note_unchanged(command.before)
+                self.snapshot.save_record_before_resync(command.before)
         for command in commands:
             _log.debug("%s", command)
             if getattr(command, "session", self.peer.session) == self.peer.session:  # else it is for an old connection
@@ -242,7 +242,7 @@ class Agent:
             case do.Disconnect():
                 self.peer.drop(command.cause)
             case do.SendToPeer():
-                self.peer.say_from_core(command.message)
+                self.peer.send_core_message(command.message)
             case do.SetGate():
                 await self.primary.set_gate(command.gate)
             case do.StartServing():
@@ -286,7 +286,7 @@ class Agent:
 
     async def _recover(self) -> None:
         """Sync the replica at the agent's start, and tell the state machine whether the activity log can be trusted."""
-        await asyncio.to_thread(absence.note_writes_since_stop, self.config, self.folder)
+        await asyncio.to_thread(absence.flag_writes_since_stop, self.config, self.folder)
         if self.journal.bypassed:  # Before the core writes a record.
             self.own_files.note_stray_writes(self.files.record.written_ns)
         with contextlib.suppress(OSError):
@@ -316,9 +316,9 @@ class Agent:
         if failure := await self.questions.ask(question):
             self.failure = failure
         elif self.questions.is_answered:
-            self.forget(ARBITER_FAILED)
+            self.clear_failure(ARBITER_FAILED)
 
-    def forget(self, kind: FindingKind) -> None:
+    def clear_failure(self, kind: FindingKind) -> None:
         """Clear the failure that the status shows, if it is of this `kind`."""
         if self.failure is not None and self.failure.kind is kind:
             self.failure = None
@@ -510,14 +510,14 @@ class Agent:
         data = {name: str(value) for name, value in command.data.items()}
         event = {"at": utc_text(), "type": command.kind.value, "text": command.text, "data": data}
         self.events.append(event)
-        self.old_application.note(command.kind)
+        self.old_application.on_mirror_event(command.kind)
         self.on_event(event)
         if command.kind is MirrorEventType.STEPPED_DOWN:
             self.stepped_down = command.text
         elif command.kind in (MirrorEventType.PRIMARY, MirrorEventType.SECONDARY, MirrorEventType.ALONE):
             self.failure, self.stepped_down = None, ""
         elif command.kind is MirrorEventType.RESIGNED:
-            self.forget(RESYNC_FAILED)
+            self.clear_failure(RESYNC_FAILED)
         log = _log.warning if command.kind in _WARNINGS else _log.info
         (disk.log_in_a_thread if self.hanging_disk else log)("%s: %s", command.kind.value, command.text)
 

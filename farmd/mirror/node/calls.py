@@ -143,19 +143,19 @@ class AgentCalls:
         if verb == "resync" and body.rate_bytes_s is not None:
             return await self._limit(body.rate_bytes_s)
         if verb == "peer-gone":
-            self._agent.peer.say(TakesOver().encode())
+            self._agent.peer.send_message(TakesOver().encode())
             self._agent.peer.drop("the cluster no longer hears the peer's node")
             return {"text": _DONE[verb]}
         if verb == "application-ended":
             # On a primary this report is out of date: the application may have been started again since.
             if self._agent.core.phase is not MirrorPhase.PRIMARY:
-                self._agent.old_application.note_end()
+                self._agent.old_application.mark_ended()
             return {"text": _DONE[verb]}
         if verb == "check-swap":
             await self._agent.failover.refuse_swap()
             return {"text": _DONE[verb]}
         if verb in _HANDOVER_REQUESTS:
-            self._agent.peer.say(_HANDOVER_REQUESTS[verb].encode())
+            self._agent.peer.send_message(_HANDOVER_REQUESTS[verb].encode())
             return {"text": _DONE[verb]}
         return await self._change(verb, body) or await self._give_to_core(verb, body, until_s)
 
@@ -183,7 +183,7 @@ class AgentCalls:
                 await asyncio.to_thread(self._refuse_if_in_use, verb, until_s)
             agent.primary.idle_wait_s = FORCED_IDLE_WAIT_S if body.force else IDLE_WAIT_S
         if isinstance(request, Promote):
-            request = await self._prepared(request, force=bool(body.force))
+            request = await self._prepare_promotion(request, force=bool(body.force))
             # farmd tries a module's refused promotion again and again. A person's request must not fail for that.
             for _ in range(round(_CLAIM_S / _POLL_S) if request.by_person else 0):
                 if agent.core.phase is not MirrorPhase.CLAIMING:
@@ -247,7 +247,7 @@ class AgentCalls:
         elif verb == "stop" and agent.core.phase is MirrorPhase.SECONDARY and not is_overruled:
             await agent.failover.refuse_stop()
 
-    async def _prepared(self, request: Promote, *, force: bool) -> Promote:
+    async def _prepare_promotion(self, request: Promote, *, force: bool) -> Promote:
         """Run the checks and preparations for a promotion, and return the completed `request`. Raises FarmError."""
         agent = self._agent
         if (silence := agent.questions.error_while_claiming()) is not None:

@@ -78,7 +78,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
             await agent.primary.stats()
     stats, is_primary = agent.primary.last_stats, status.phase is MirrorPhase.PRIMARY
     in_sync = status.phase is MirrorPhase.SECONDARY or (is_primary and status.peer_sync is PeerSync.SYNCED)
-    why = Why(agent.peer.barred) if agent.peer.barred else _why(agent, status)
+    why = Why(agent.peer.barred) if agent.peer.barred else _explain_state(agent, status)
     return {
         **cast(AgentStatus, config.identity),
         "role": status.phase.value,
@@ -103,10 +103,10 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "ack": config.ack,
         "arbiter": config.arbiter,
         "encrypted": config.keys is not None,
-        "peer": _peer(agent, connected=status.connected),
-        **_stream(stats),
+        "peer": _peer_status(agent, connected=status.connected),
+        **_stream_status(stats),
         "dirty": _dirty(stats, status.record.history) if is_primary and not in_sync else None,
-        "resync": _resync(agent, stats),
+        "resync": _resync_status(agent, stats),
         "resync_halted": status.resync_halted,
         "resync_lacks_room": agent.resync.failures_for_room >= _TRIES_FOR_ROOM,
         "pace": agent.throttle.shown(),
@@ -118,7 +118,7 @@ async def agent_status(agent: Agent) -> AgentStatus:
         "copies": {directory.path: str(replica_path(agent.folder, directory)) for directory in config.directories},
         "set_aside": agent.own_files.places,
         "mounted": _mounted(agent) if is_primary else {},
-        "outdated": agent.code_stamp != installed_code.stamp(),
+        "outdated": agent.code_stamp != installed_code.installation_fingerprint(),
         "data_path_pid": agent.primary.data_path_pid,
         "engine_pid": agent.primary.data_path_pid,
         "events": list(agent.events)[-10:],
@@ -145,7 +145,7 @@ def _peer_may_serve(agent: Agent) -> bool:
     return agent.peer.control is not None and (agent.peer.hello is None or agent.peer.hello.primary)
 
 
-def _why(agent: Agent, status: MirrorStatus) -> Why:
+def _explain_state(agent: Agent, status: MirrorStatus) -> Why:
     """Return the sentence that explains the node's state: the core's, unless the agent knows of a further fault.
 
     The most serious case comes first. The first case that holds gives the sentence.
@@ -330,7 +330,7 @@ def _hanging_disk(agent: Agent, *, in_sync: bool) -> Finding:
     return kind(cause=agent.hanging_disk, other=config.other, mirror=config.name, limit_s=config.handover_s)
 
 
-def _stream(stats: dict[str, Any]) -> AgentStatus:
+def _stream_status(stats: dict[str, Any]) -> AgentStatus:
     """Return the status fields of the replication stream (stalls and lag) from the data path's `stats`."""
     lag = {"bytes": stats.get("lag_bytes", 0), "frames": stats.get("lag_frames", 0)}
     held_at_ns = stats.get("held_at_ns", 0)
@@ -338,7 +338,7 @@ def _stream(stats: dict[str, Any]) -> AgentStatus:
     return {"stalls": stats.get("stalls", 0), "held_s_ago": held_s_ago, "lag": lag}
 
 
-def _peer(agent: Agent, *, connected: bool) -> AgentPeer:
+def _peer_status(agent: Agent, *, connected: bool) -> AgentPeer:
     """Return the status fields that describe the peer. Those from its `Hello` are None until that arrives."""
     hello = agent.peer.hello
     return {
@@ -386,7 +386,7 @@ def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
     }
 
 
-def _resync(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None:
+def _resync_status(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None:
     """Return the status fields of the running resync or comparison, or None if none runs."""
     work, progress = agent.resync.running, agent.resync.progress() or agent.secondary.progress
     if work is None and progress is None:

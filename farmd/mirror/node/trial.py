@@ -38,7 +38,7 @@ from farmd.base.files.links import private_folder
 from farmd.base.net.codec import from_json, to_json
 from farmd.base.net.declared import Reply
 from farmd.base.net.rpc import Line
-from farmd.base.net.rpc_format import Message, answer_line, opened, request_line
+from farmd.base.net.rpc_format import Message, answer_line, answer_or_error, request_line
 from farmd.base.phrases import last_line_of
 from farmd.base.privacy import private
 from farmd.base.waiting import is_set_within
@@ -96,7 +96,7 @@ def main() -> None:
         wanted.rename(running)
         try:
             job = from_json(SandboxJob, json.loads(running.read_text()))
-            result = to_json(asyncio.run(_run_trial(folder, config, job)))
+            result = to_json(asyncio.run(_run_drill(folder, config, job)))
         except FarmError as error:
             result = error
         except OSError as error:
@@ -107,7 +107,7 @@ def main() -> None:
         running.unlink()
 
 
-async def _run_trial(folder: Path, config: MirrorConfig, job: SandboxJob) -> TrialOutcome:
+async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> TrialOutcome:
     """Clone the replica, and run the backup and the application on the clone. Raises FarmError or OSError.
 
     The drill ends early if `_watch` raises.
@@ -219,7 +219,7 @@ async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
     os.truncate(log, log_bytes)  # `unshare` complains about the kill.
     if not reply:
         raise SANDBOX_FAILED.error(cause=private(last_line_of(log)) or "it was killed")
-    if isinstance(answer := opened(json.loads(reply)), FarmError):
+    if isinstance(answer := answer_or_error(json.loads(reply)), FarmError):
         raise answer
     return from_json(TrialOutcome, answer)
 
@@ -291,7 +291,7 @@ async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
     stream = _StreamControl(line, clones)
     for number in range(_MOST_ROUNDS):
         await stream.pause(1)
-        if (took_s := await _round(clones, _EARLY_NICE, is_hurried=number > 1)) < _SHORT_S:
+        if (took_s := await _copy_round(clones, _EARLY_NICE, is_hurried=number > 1)) < _SHORT_S:
             break
     for _ in range(_MOST_PAUSES):
         if took_s > _HOPELESS_S:
@@ -299,7 +299,7 @@ async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
         began_s = time.monotonic()
         try:
             await stream.pause(int(_PAUSE_S * 1000))
-            await _round(clones, _LAST_NICE, is_hurried=True)
+            await _copy_round(clones, _LAST_NICE, is_hurried=True)
             took_s = time.monotonic() - began_s
         finally:
             await stream.resume()
@@ -308,7 +308,7 @@ async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
     raise CLONE_TOO_BUSY.error(pause_s=_PAUSE_S)
 
 
-async def _round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -> float:
+async def _copy_round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -> float:
     """Update all `clones` once, in a thread with the priority `nice`. Return how many seconds that took."""
 
     def copy_changes() -> None:

@@ -8,7 +8,7 @@ after a restart, only reads the register.
 
 A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node does not want the
 register when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
-A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_granted`).
+A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_on_granted`).
 
 A node also drops its claim without an answer: when the peer's `Hello` shows that the claim is outdated or that the peer
 has taken over, when a resync of this replica ends, and when this replica is given up.
@@ -72,14 +72,14 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
         return
     state.claim_at_ns = FAR_NS
     if answer.granted:
-        _granted(state, now_ns, answered)
+        _on_granted(state, now_ns, answered)
     elif state.phase is MirrorPhase.PRIMARY:
         _denied_to_primary(state, now_ns, answered, answer.register)
     elif state.phase is MirrorPhase.CLAIMING and state.accepts(Accept.STALE):
         # The register names another generation, and the administrator accepts losing it.
         claim_by_force(state, now_ns, ClaimReason.START, answer.register)
     else:
-        _denied(state, answer.register)
+        _on_denied(state, answer.register)
 
 
 def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
@@ -198,7 +198,7 @@ def drop_outdated_claim(state: MirrorState) -> None:
         state.persist(claim=None)
         state.claim_at_ns = FAR_NS
         if state.phase is MirrorPhase.CLAIMING:
-            _denied(state, Register(peer_hello.generation, peer_hello.node))
+            _on_denied(state, Register(peer_hello.generation, peer_hello.node))
 
 
 def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> None:
@@ -242,7 +242,7 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
     state.disk_failed, state.is_resync_forced = True, False
 
 
-def _granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
+def _on_granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
     """Begin the claimed generation, if this node still wants the register or has claimed it by force."""
     if state.phase is MirrorPhase.PRIMARY:
         state.begin_generation(now_ns, claim, Cause.ALONE)
@@ -308,7 +308,7 @@ def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, registe
     ask_arbiter(state, now_ns)
 
 
-def _denied(state: MirrorState, register: Register) -> None:
+def _on_denied(state: MirrorState, register: Register) -> None:
     """Close the open claim after a denial, and refuse the promotion that waited for it."""
     if state.record.claim is not None:
         state.persist(claim=None)

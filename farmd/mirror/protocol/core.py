@@ -118,7 +118,7 @@ class MirrorCore:
         """Apply `event` to the state machine, and return the commands that the agent must carry out, in order."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED or self._is_late(event):
-            return self._commands(now_ns)
+            return self._collect_commands(now_ns)
         match event:
             case Recovered():
                 self._on_recovered(now_ns, event.log_usable)
@@ -151,20 +151,20 @@ class MirrorCore:
                 resigning.on_serving_ended(state)
             case VerifyEnded():
                 counts = {"differences": event.differences, "not_compared": event.not_compared}
-                state.publish(MirrorEventType.VERIFIED, _verdict(event), **counts)
+                state.publish(MirrorEventType.VERIFIED, _describe_verify(event), **counts)
             case PeerSlow():
                 state.publish(MirrorEventType.PEER_SLOW, event.cause)
             case PeerUnwritable():
                 state.is_peer_unwritable = event.is_unwritable
             case _:
-                self._on_news_of_replica(now_ns, event)
-        return self._commands(now_ns)
+                self._on_replica_event(now_ns, event)
+        return self._collect_commands(now_ns)
 
     def tick(self, now_ns: int) -> list[MirrorCommand]:
         """Fire the timers that are due at `now_ns`, and return the resulting commands. See `next_wakeup_ns`."""
         state = self._state
         if state.phase is MirrorPhase.STOPPED:
-            return self._commands(now_ns)
+            return self._collect_commands(now_ns)
         if now_ns >= state.claim_at_ns:
             claims.ask_arbiter(state, now_ns)
         if now_ns >= state.step_down_at_ns and state.io_suspended:
@@ -174,7 +174,7 @@ class MirrorCore:
         if now_ns >= state.peer_due_ns and state.session is not None:
             state.peer_due_ns = FAR_NS
             state.out.append(Disconnect(state.session, "the peer did not answer in time"))
-        return self._commands(now_ns)
+        return self._collect_commands(now_ns)
 
     def next_wakeup_ns(self) -> int:
         """Return the time of the next timer, at which the caller must call `tick`."""
@@ -212,7 +212,7 @@ class MirrorCore:
         session = self._state.session
         return not isinstance(event, PeerConnected) and getattr(event, "session", session) != session
 
-    def _on_news_of_replica(self, now_ns: int, event: MirrorInput) -> None:
+    def _on_replica_event(self, now_ns: int, event: MirrorInput) -> None:
         """Dispatch an `event` about this node's replica or disk to its handler."""
         match event:
             case LocalFailure():
@@ -375,7 +375,7 @@ class MirrorCore:
         if state.peer_hello is not None:
             state.split_brain = split
 
-    def _commands(self, now_ns: int) -> list[MirrorCommand]:
+    def _collect_commands(self, now_ns: int) -> list[MirrorCommand]:
         """Finish an event or a tick, and return the collected commands. StopAgent comes last.
 
         Before that, go on with a request to resign that was waiting, and send this node's `Hello` if it has changed.
@@ -392,7 +392,7 @@ class MirrorCore:
         return sorted(out, key=lambda command: isinstance(command, StopAgent))
 
 
-def _verdict(ended: VerifyEnded) -> str:
+def _describe_verify(ended: VerifyEnded) -> str:
     """Return the result of a verify as a sentence, such as "both replicas are equal"."""
     differ = counted(ended.differences, "difference")
     if ended.not_compared:

@@ -45,7 +45,7 @@ def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
 
 def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
     """Begin a promotion by claiming the register, or refuse it. On a primary the request succeeds at once."""
-    error = _refusal(state, request)
+    error = _promotion_refusal(state, request)
     if error is not None:
         state.refuse(request, error)
         return
@@ -70,7 +70,7 @@ def on_hello(state: MirrorState) -> None:
         state.refuse_promotion(refusals.restored(state))
 
 
-def _refusal(state: MirrorState, request: Promote) -> FarmError | None:
+def _promotion_refusal(state: MirrorState, request: Promote) -> FarmError | None:
     """Return the error that forbids the promotion `request`, or None if this node may be promoted."""
     record, peer_hello = state.record, state.peer_hello
     if state.phase is MirrorPhase.STARTING:

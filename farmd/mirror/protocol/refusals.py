@@ -42,7 +42,7 @@ from farmd.model.generation import BLANK, History
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
 
 
-def give_up(state: MirrorState) -> str:
+def give_up_command(state: MirrorState) -> str:
     """Return the quoted `farmctl` command that gives this mirror's replica up, for use in advice."""
     return f"`farmctl mirror resync {state.settings.name} --give-up`"
 
@@ -106,7 +106,7 @@ def restored(state: MirrorState) -> FarmError:
     """Return the refusal of a promotion because this node was restored to an earlier moment, as from a VM snapshot."""
     peer, peer_hello = state.peer_name, state.peer_hello
     step = f"{_promote_peer(state)} instead"
-    back = f"Only if you want to go back to that moment, first run {give_up(state)} on {peer}, then promote this node"
+    back = f"Only if you want to go back to that moment, first run {give_up_command(state)} on {peer}, then promote this node"
     if peer_hello is None:
         step, back = f"Start {peer}{_and_promote_it(state)}", "Only if it is lost for good, promote this node"
     if peer_hello is not None and not peer_hello.consistent:
@@ -123,7 +123,7 @@ def _look_first(state: MirrorState) -> str:
     peer, word = state.peer_name, accept_for_blank_replicas(state)
     return (
         f"First look at the files of {peer}: `status` there names their path. If they lack your latest data, "
-        f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {give_up(state)} here, and "
+        f"promote this node with `--accept stale`. {ONLY_IF_LATEST}, run {give_up_command(state)} here, and "
         f"promote {peer} with `--accept {word}`: that deletes this node's files. To keep this node's files "
         f"and overwrite those of {peer}, promote this node"
     )
@@ -169,7 +169,7 @@ def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> st
     """Return the advice for when one replica is blank and the other half-synced: the blank one may be the whole one."""
     return (
         f"The replica of {blank_node} is new or was given up, but may still have whole files: look at those first. "
-        f"If they are all there, run {give_up(state)} on {mixed_node}, and promote {blank_node} with "
+        f"If they are all there, run {give_up_command(state)} on {mixed_node}, and promote {blank_node} with "
         f"--accept {accept_for_blank_replicas(state)}"
     )
 

@@ -166,7 +166,7 @@ def on_checkpoint_ended(state: MirrorState, now_ns: int) -> None:
         return
     handover = isinstance(state.resign_request, Demote) and state.resign_request.handover
     generation = state.record.generation
-    _resigned(state, Resigned(generation, handover))
+    _finish_resigning(state, Resigned(generation, handover))
     if handover:
         _await_takeover(state, now_ns)
 
@@ -200,7 +200,7 @@ def on_flushed(state: MirrorState) -> None:
         # The peer has got in sync meanwhile: make both replicas durable first.
         _make_durable(state)
     else:
-        _resigned(state, None)
+        _finish_resigning(state, None)
 
 
 def on_lost(state: MirrorState) -> None:
@@ -212,7 +212,7 @@ def on_lost(state: MirrorState) -> None:
     state.flush()
 
 
-def _resigned(state: MirrorState, message: Resigned | None) -> None:
+def _finish_resigning(state: MirrorState, message: Resigned | None) -> None:
     """Give up the primary role, send the peer `message` (None: disconnect instead), and answer the request."""
     request, state.resign_request = state.resign_request, None
     state.persist(was_primary=False)

@@ -16,7 +16,7 @@ from farmd.mirror.protocol.refusals import (
     beside_half_synced,
     denied,
     disk_remedy,
-    give_up,
+    give_up_command,
     given_up_mixed,
     half_synced,
     promote_peer,
@@ -83,7 +83,7 @@ def _plain(text: str) -> Why:
 
 def status_of(state: MirrorState, *, has_snapshot: bool = False) -> MirrorStatus:
     """Return the node's status, derived from `state`. `has_snapshot`: a half-synced replica could be restored."""
-    why = _why(state, Promote(has_snapshot=has_snapshot))
+    why = _explain_state(state, Promote(has_snapshot=has_snapshot))
     return MirrorStatus(
         phase=state.phase,
         gate=state.gate,
@@ -132,11 +132,11 @@ def _may_promote_either(state: MirrorState) -> bool:
     )
 
 
-def _why(state: MirrorState, promotion: Promote) -> Why:
+def _explain_state(state: MirrorState, promotion: Promote) -> Why:
     """Explain the node's state in a sentence. Its advice matches what a refusal of `promotion` would say."""
     peer, has_module = state.peer_name, state.settings.has_module
     if state.split_brain:
-        step = f"choose which to give up, demote it if it is primary, and run {give_up(state)} there"
+        step = f"choose which to give up, demote it if it is primary, and run {give_up_command(state)} there"
         step = "`farmctl status` names the steps for its module" if has_module else step
         return Why(f"split brain: each replica may have writes that the other lacks; {step}")
     if state.phase is MirrorPhase.PRIMARY:
@@ -245,7 +245,7 @@ def _whom_to_promote(state: MirrorState, theirs: Hello) -> Why:
             f"{peer} {'may have been' if state.served_last else 'was'} primary last, "
             "and its replica is new or was given up. First look at its files: `status` there "
             "names their path. To overwrite them, promote this node with --accept stale. "
-            f"{ONLY_IF_LATEST}, run {give_up(state)} here, and promote {peer} with --accept "
+            f"{ONLY_IF_LATEST}, run {give_up_command(state)} here, and promote {peer} with --accept "
             f"{accept_for_blank_replicas(state)}: that deletes this node's files"
         )
     is_equal = theirs.consistent and compare(state.hello(), theirs) is Relation.EQUAL

@@ -73,7 +73,7 @@ class FileSender:
     def send_ranges(self, path: bytes, file: int, ranges: list[Range]) -> None:
         """Send these ranges without comparing them first. Raises PeerError, OSError."""
         with _for_reading(file) as fd:
-            self._begin(path, fd, os.fstat(fd))
+            self._send_file_header(path, fd, os.fstat(fd))
             for offset, length in ranges:
                 self._send_range(fd, offset, length)
             self._link.send(Op.END)
@@ -94,7 +94,7 @@ class FileSender:
         with beneath.opened(self._root, path, os.O_RDONLY | os.O_NONBLOCK, also=(errno.ENXIO,)) as fd:
             if fd is None or not stat.S_ISREG(os.fstat(fd).st_mode):
                 return
-            for data, holes in ranges_of.layout(fd, ranges, _ASK_BYTES):
+            for data, holes in ranges_of.split_data_and_holes(fd, ranges, _ASK_BYTES):
                 st = os.fstat(fd)
                 self._asks.append(_Ask(path, os.dup(fd), st, data, holes, may_make_anew))
                 self._link.send(Op.ASK, {"p": path.hex(), "n": st.st_nlink, "r": data, "whole": may_make_anew})
@@ -114,7 +114,7 @@ class FileSender:
             if not (ask.ranges or ask.holes) and ask.st.st_size != size and ask.st.st_size:
                 self._missing_there(ask.path)
                 return
-            self._begin(ask.path, ask.fd, ask.st, may_make_anew=ask.may_make_anew)
+            self._send_file_header(ask.path, ask.fd, ask.st, may_make_anew=ask.may_make_anew)
             for offset, length in ask.holes:
                 self._link.send(Op.ZERO, {"o": offset, "l": length})
             for (offset, length), range_digests in zip(ask.ranges, digests, strict=True):
@@ -142,7 +142,7 @@ class FileSender:
             os.close(ask.fd)
         self._asks.clear()
 
-    def _begin(self, path: bytes, fd: int, st: os.stat_result, *, may_make_anew: bool = False) -> None:
+    def _send_file_header(self, path: bytes, fd: int, st: os.stat_result, *, may_make_anew: bool = False) -> None:
         """Send the FILE frame with the size and attributes of `path`. Frames with its contents follow."""
         meta = {
             "p": path.hex(),

@@ -143,10 +143,10 @@ class FrameSocket:
         """Read the next frame, and return its kind, JSON object and raw bytes. Raises PeerError if
         invalid or cut off.
         """
-        kind, meta_bytes, data_bytes = _HEAD.unpack(self._exactly(_HEAD.size))
+        kind, meta_bytes, data_bytes = _HEAD.unpack(self._read_exactly(_HEAD.size))
         if meta_bytes > MAX_META or data_bytes > MAX_DATA:
             raise FRAME_TOO_LARGE.error()
-        head, data = self._exactly(meta_bytes), self._exactly(data_bytes)
+        head, data = self._read_exactly(meta_bytes), self._read_exactly(data_bytes)
         with FieldsOf("a frame"):
             meta = json.loads(head) if head else {}
             if not isinstance(meta, dict):
@@ -182,7 +182,7 @@ class FrameSocket:
         with contextlib.suppress(OSError):
             socket.socket.shutdown(self._sock, socket.SHUT_RDWR)
 
-    def _exactly(self, size: int) -> bytes:
+    def _read_exactly(self, size: int) -> bytes:
         """Read exactly `size` bytes from the peer. Raises PeerError if the connection ends first."""
         try:
             data = self._in.read(size) if size else b""

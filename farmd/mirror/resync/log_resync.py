@@ -88,7 +88,7 @@ class LogResync:
         actions: dict[ResyncStep, Callable[[], None]] = {
             ResyncStep.RECEIVE_BITMAP: self._receive_bitmap,
             ResyncStep.FIND_NAMES: self._find_names,
-            ResyncStep.TAKE: self._take,
+            ResyncStep.TAKE: self._begin_round,
             ResyncStep.SEND: self._send,
             ResyncStep.AWAIT_APPLIED: self._await_applied,
             ResyncStep.SYNC_DISKS: self._sync_disks,
@@ -187,7 +187,7 @@ class LogResync:
                 for extent in extents:
                     log.note_coarse(extent)
 
-    def _take(self) -> None:
+    def _begin_round(self) -> None:
         """Begin a round: take the differences out of the activity log, and make a sender for them."""
         self._round_began = time.monotonic()
         frozen = self._frozen_at is not None

@@ -113,7 +113,7 @@ class RateController:
         """Return the controller for a new resync, from the latencies before it (None if there was
         no such operation).
         """
-        return cls(pace, _within(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
+        return cls(pace, _clamp_rate(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
     def sampled(self, changes_ns: float | None, syncs_ns: float | None) -> RateController:
         """Return the controller with its rate adjusted to the latest mean latencies (None: no such operation)."""
@@ -134,7 +134,7 @@ class RateController:
             # Each short stall of a disk lowers the rate. With RISE alone, the rate would need five seconds to recover.
             rise = RISE_FAR_BELOW if times - 1 < FAR_BELOW * (self.pace.slowdown - 1) else RISE
             rate, why = self.rate_bytes_s * rise, "writes are within the allowed slowdown"
-        rate = _within(self.pace, rate)
+        rate = _clamp_rate(self.pace, rate)
         if rate == self.pace.ceiling_bytes_s:
             why = "that is the limit that you have set"
         low = self.low + 1 if rate <= LOW_TIMES_FLOOR * _floor(self.pace) else 0
@@ -143,7 +143,7 @@ class RateController:
     def limited(self, ceiling_bytes_s: int) -> RateController:
         """Return the controller with the administrator's limit `ceiling_bytes_s` applied; 0 means no limit."""
         pace = replace(self.pace, ceiling_bytes_s=ceiling_bytes_s)
-        return replace(self, pace=pace, rate_bytes_s=_within(pace, self.rate_bytes_s))
+        return replace(self, pace=pace, rate_bytes_s=_clamp_rate(pace, self.rate_bytes_s))
 
     @property
     def limit_bytes_s(self) -> int:
@@ -173,6 +173,6 @@ def _floor(pace: Pace) -> float:
     return float(min(pace.floor_bytes_s, pace.ceiling_bytes_s or math.inf))
 
 
-def _within(pace: Pace, rate: float) -> float:
+def _clamp_rate(pace: Pace, rate: float) -> float:
     """Return `rate` clamped between the floor and the ceiling of `pace`."""
     return max(_floor(pace), min(rate, float(pace.ceiling_bytes_s or UNLIMITED_BYTES_S)))

@@ -94,7 +94,7 @@ class RoundSender:
         """Files with several names, by handle: how many names each has, and those that are known."""
         self._changed: set[bytes] = set()
         """Paths that the log names."""
-        self._files = FileSender(root, link, paced, self._missing_there)
+        self._files = FileSender(root, link, paced, self._on_missing_at_target)
         self.left = RoundWork()
         """What this round leaves for the next one."""
         self._specials = 0
@@ -143,11 +143,11 @@ class RoundSender:
         with FieldsOf("an answer"):
             missing = [path_from(text, root=True) for text in answer["missing"]]
         for path in missing:
-            self._missing_there(path)
+            self._on_missing_at_target(path)
         if answer.get("more"):
             raise PEER_LACKS_FILES.error()
 
-    def _missing_there(self, path: bytes) -> None:
+    def _on_missing_at_target(self, path: bytes) -> None:
         """Leave `path`, which the target lacks, to the next round. Raises an error if that proves the log wrong."""
         # If this round has skipped a file with unknown names, a skipped path may still be a hard link to `path` on the
         # target. The link counts then differ, so the target reports `path` as missing although the log is right.

@@ -32,13 +32,15 @@ class ApplicationAgents:
     @property
     def have_changed(self) -> bool:
         """Whether the module's OCF agents or their parameters differ from those of its last start."""
-        started, wanted = ([_resource(agent) for agent in agents] for agents in (self._started(), self._agents))
+        started, wanted = (
+            [_resource_identity(agent) for agent in agents] for agents in (self._started_agents(), self._agents)
+        )
         return started != wanted
 
     async def prepare(self) -> None:
         """Read each OCF agent's meta-data, which has its timeouts and intervals."""
         for agent in self._agents:
-            await self._calls.learn(agent)
+            await self._calls.load_meta_data(agent)
 
     async def start(self) -> str:
         """Start the OCF agents in order, and return the first failure's text, or "". Raises FarmError and OSError."""
@@ -56,7 +58,7 @@ class ApplicationAgents:
 
         With `again`, only the agents whose previous stop has failed are stopped.
         """
-        agents, self._unstopped = self._unstopped if again else self._started()[::-1], []
+        agents, self._unstopped = self._unstopped if again else self._started_agents()[::-1], []
         failures = []
         for agent in agents:
             async with self._turn:
@@ -72,15 +74,18 @@ class ApplicationAgents:
 
     def stop_commands(self) -> list[str]:
         """Return the shell commands that stop the started OCF agents, in reverse order."""
-        stops = [self._calls.command(agent, "stop") for agent in reversed(self._started())]
+        stops = [self._calls.command(agent, "stop") for agent in reversed(self._started_agents())]
         return [shell.with_variables(stop, self._scripts.environment) for stop in stops]
 
-    def _started(self) -> Sequence[OcfAgent]:
+    def _started_agents(self) -> Sequence[OcfAgent]:
         """Return the OCF agents of the application's last start, as recorded in the module's state file."""
         with suppress(ValueError, TypeError):
             started = [OcfAgent(**fields) for fields in json.loads(self._file.now.agents)]
             # A new `stop_timeout` counts at once.
-            return [next((new for new in self._agents if _resource(new) == _resource(old)), old) for old in started]
+            return [
+                next((new for new in self._agents if _resource_identity(new) == _resource_identity(old)), old)
+                for old in started
+            ]
         return []
 
     async def _stop(self, agent: OcfAgent) -> AgentEnd:
@@ -92,7 +97,7 @@ class ApplicationAgents:
 
     async def _run(self, agent: OcfAgent, action: str) -> AgentEnd:
         """Run `action` of the OCF `agent` in the control group of the module's scripts, and return its result."""
-        await self._calls.learn(agent)
+        await self._calls.load_meta_data(agent)
         timeout_s = self._calls.meta(agent).timeout_s(agent, action) + GRACE_S
         end = await self._scripts.run_command(
             f"{agent.name}-{action}", self._calls.command(agent, action), "", timeout_s
@@ -100,6 +105,6 @@ class ApplicationAgents:
         return AgentEnd(agent, action, launch.TIMED_OUT if end.timed_out else end.status, last_line_of(end.log))
 
 
-def _resource(agent: OcfAgent) -> tuple[object, ...]:
+def _resource_identity(agent: OcfAgent) -> tuple[object, ...]:
     """Return the fields that identify the resource which `agent` starts, without its timeouts and intervals."""
     return agent.agent, agent.name, agent.parameters, agent.secret_files

@@ -84,15 +84,15 @@ class OcfCalls:
         self._learning = asyncio.Lock()
 
     def meta(self, agent: OcfAgent) -> AgentMetaData:
-        """Return the cached meta-data of `agent`, or the defaults if `learn` has not read any."""
+        """Return the cached meta-data of `agent`, or the defaults if `load_meta_data` has not read any."""
         return self._meta.get(agent.agent, AgentMetaData())
 
-    async def learn(self, agent: OcfAgent) -> None:
+    async def load_meta_data(self, agent: OcfAgent) -> None:
         """Read and cache the meta-data of `agent`. A failure is not cached, as the agent may be installed later."""
         async with self._learning:
             if agent.agent not in self._meta:
                 with suppress(CheckNotRun, FarmError, OSError, ValueError):
-                    line = self._line(replace(agent, secret_files={}), "meta-data", META_DATA_S, {})
+                    line = self._launch_line(replace(agent, secret_files={}), "meta-data", META_DATA_S, {})
                     self._meta[agent.agent] = parse_meta_data((await self._run(line, "meta-data", META_DATA_S))[1])
 
     def command(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> str:
@@ -110,11 +110,11 @@ class OcfCalls:
             "CRM_meta_on_node": self._node,
             **clouds.parameters_for(agent, meta, action),
         }
-        return self._line(agent, action, timeout_s, parameters)
+        return self._launch_line(agent, action, timeout_s, parameters)
 
     async def ask(self, agent: OcfAgent, action: str, *, is_probe: bool = False) -> AgentEnd:
         """Run an `action` of `agent` that leaves no process behind, such as a monitor. Cancelling kills the agent."""
-        await self.learn(agent)
+        await self.load_meta_data(agent)
         line, timeout_s = self.command(agent, action, is_probe=is_probe), self.meta(agent).timeout_s(agent, action)
         try:
             status, output = await self._run(line, f"{agent.name}.{'probe' if is_probe else action}", timeout_s)
@@ -130,7 +130,7 @@ class OcfCalls:
         probe = _Monitor(self, agent)
         return replace(check, interval_s=meta.monitor_every_s(agent), timeout_s=timeout_s), probe
 
-    def _line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
+    def _launch_line(self, agent: OcfAgent, action: str, timeout_s: float, parameters: Mapping[str, str]) -> str:
         """Return the shell command line that has `launch` run `action` of `agent` with these extra `parameters`."""
         variables = {f"OCF_RESKEY_{name}": value for name, value in parameters.items()}
         call = {

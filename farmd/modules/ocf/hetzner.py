@@ -167,7 +167,7 @@ class _FloatingIp:
 
     def start(self) -> None:
         """Assign the floating IP to this server, and wait until Hetzner has done so."""
-        ip, me = self._poll()
+        ip, me = self._fetch_ip()
         if ip["server"] == me:
             return
         action = self._api.call("POST", f"/floating_ips/{ip['id']}/actions/assign", {"server": me})["action"]
@@ -185,7 +185,7 @@ class _FloatingIp:
 
         A probe also tests whether the token may write, by an update that changes nothing.
         """
-        ip, me = self._poll()
+        ip, me = self._fetch_ip()
         if self.is_probe:
             try:
                 self._api.call("PUT", f"/floating_ips/{ip['id']}", {})
@@ -198,7 +198,7 @@ class _FloatingIp:
             where = "no server" if ip["server"] is None else f"server {ip['server']}"
             raise _AgentExit(_NOT_RUNNING, f"Hetzner routes {self._address} to {where}, and {self._name} is {me}")
 
-    def _poll(self) -> tuple[Any, int]:
+    def _fetch_ip(self) -> tuple[Any, int]:
         """Fetch the floating IP's record from Hetzner's API, and return it with this server's id.
 
         Both ids are cached in a file, so that one request is usually enough.
@@ -211,7 +211,7 @@ class _FloatingIp:
                 raise
         except (OSError, ValueError):
             pass
-        ip = self._find()
+        ip = self._search_ip()
         servers = self._api.call("GET", f"/servers?name={quote(self._name)}")["servers"]
         if not servers:
             cause = f"the token's project has no server {self._name}; name it in the parameter servers"
@@ -222,7 +222,7 @@ class _FloatingIp:
             new.rename(self._file)
         return ip, servers[0]["id"]
 
-    def _find(self) -> Any:
+    def _search_ip(self) -> Any:
         """Search the project's floating IPs for the configured address, and return its record. Raises _AgentExit."""
         page = 1
         while page:
@@ -234,7 +234,7 @@ class _FloatingIp:
         raise _AgentExit(_NOT_CONFIGURED, f"the token's project has no floating IP {self._address}")
 
 
-def _act(action: str, names: Mapping[str, str]) -> None:
+def _run_action(action: str, names: Mapping[str, str]) -> None:
     """Run the OCF `action` with the environment variables `names`. Raises _AgentExit if the action fails."""
     if action == "meta-data":
         sys.stdout.write(_META_DATA)
@@ -259,7 +259,7 @@ def _act(action: str, names: Mapping[str, str]) -> None:
 def main(action: str, names: Mapping[str, str]) -> int:
     """Run the OCF `action` with the environment variables `names`, and return the agent's exit status."""
     try:
-        _act(action, names)
+        _run_action(action, names)
     except _AgentExit as end:
         sys.stderr.write(f"ocf-exit-reason:{' '.join(str(end).split())}\n")
         return end.status

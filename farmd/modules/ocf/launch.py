@@ -65,22 +65,22 @@ class _Output:
             elif _TOOL_FAILED in line:
                 self.tool_failure = line.partition(_TOOL_FAILED)[2]
             else:
-                _say(line)
+                _print_line(line)
 
     def end(self) -> None:
         """Flush the last partial line, then print the agent's exit reason as the final line."""
         self.copy(b"\n" if self._rest else b"")
         if reason := self.tool_failure or self._reason:
-            _say(reason)
+            _print_line(reason)
 
 
-def _say(line: bytes) -> None:
+def _print_line(line: bytes) -> None:
     """Write `line` to standard output, ignoring errors."""
     with contextlib.suppress(OSError):  # A full disk must not break off a stop.
         os.write(1, line + b"\n")
 
 
-def _follow(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -> int:
+def _wait_for_agent(agent: subprocess.Popen[bytes], output: _Output, timeout_s: float) -> int:
     """Forward the agent's output until it exits or `timeout_s` is over, and return its exit status.
 
     This does not wait for the end of the pipe: a daemon that the agent has started may keep it open for good.
@@ -115,7 +115,7 @@ def main() -> int:
         try:
             secrets[f"OCF_RESKEY_{name}"] = read_secret(path)
         except (OSError, ValueError) as error:
-            _say(f"{path} cannot be read: {getattr(error, 'strerror', error)}".encode())
+            _print_line(f"{path} cannot be read: {getattr(error, 'strerror', error)}".encode())
             if call["action"] != "stop":  # Most agents stop without their secret.
                 return _BAD_ARGUMENTS
     with contextlib.suppress(OSError):
@@ -129,9 +129,9 @@ def main() -> int:
             start_new_session=True,
         )
     except OSError as error:
-        _say(f"{call['path']} cannot be run: {error.strerror}".encode())
+        _print_line(f"{call['path']} cannot be run: {error.strerror}".encode())
         return _NOT_INSTALLED
-    return _follow(agent, _Output(list(secrets.values())), call["timeout_s"])
+    return _wait_for_agent(agent, _Output(list(secrets.values())), call["timeout_s"])
 
 
 if __name__ == "__main__":

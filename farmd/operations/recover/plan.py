@@ -114,7 +114,7 @@ def plan_recovery(health: ClusterDiagnosis, choices: RecoveryChoices, answering:
             return RecoveryPlan(obstacles=(first,))
         parts.append(first)
     for pair in pairs:
-        module_parts = list(_for_module(health, pair, choices, goes_alone=goes_alone))
+        module_parts = list(_plan_module(health, pair, choices, goes_alone=goes_alone))
         if any(isinstance(part, RecoveryAction) and part.verb not in _AFTER_RESTORE for part in module_parts):
             must_be_off.update(pair.absent)
         if goes_alone and not any(isinstance(part, DataLoss) for part in module_parts):
@@ -192,7 +192,7 @@ def _loss_by_new_quorum(pair: PairLeft) -> Iterator[DataLoss]:
         yield from (_loss(pair, replica, LossKind.POSSIBLE) for replica in able[:1])
 
 
-def _for_module(
+def _plan_module(
     health: ClusterDiagnosis, pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool
 ) -> Iterator[_Part]:
     """Yield the actions, data losses and obstacles of recovering the mirror module `pair`.

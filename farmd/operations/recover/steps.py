@@ -61,7 +61,7 @@ class Recovery:
 
     def preview(self) -> Steps[None]:
         """Yield the recovery plan as a result, and change nothing."""
-        yield from self._settle(0)
+        yield from self._wait_for_steady_plan(0)
         if self._plan == RecoveryPlan():
             yield self._result(dry_run=True)
         else:
@@ -71,11 +71,11 @@ class Recovery:
         """Plan and carry out the recovery, then wait up to `within_s` for the services to serve (0: do not wait)."""
         tried: list[RecoveryPlan] = []
         while True:
-            yield from self._settle(within_s)
+            yield from self._wait_for_steady_plan(within_s)
             plan = self._plan
             if not self._consent.covers(plan) or (plan.obstacles and not plan.actions):
                 yield Progress("plan", (yield from self._describe()), values=self._shown, is_in_answer=True)
-                if self._choose():
+                if self._ask_which_replica():
                     continue
             if not plan.actions:
                 break
@@ -87,7 +87,7 @@ class Recovery:
             if tried.count(plan) > _TRIES:
                 raise recovery.RECOVERY_STUCK.error()
             try:
-                yield from self._act()
+                yield from self._run_actions()
             except (Refused, TimedOut):  # farmd acts too, so the plan may be out of date.
                 if tried.count(plan) == _TRIES:
                     raise
@@ -138,7 +138,7 @@ class Recovery:
         for name in set(choices.restore) & set(choices.restored):
             raise recovery.OPTIONS_CONTRADICT.error(options=[f"--restore {name}", f"--restored {name}"])
 
-    def _look(self) -> None:
+    def _refresh_plan(self) -> None:
         """Diagnose the cluster again and make a new plan, testing whether the nodes that must be off still answer."""
         self._health = self._ask_nodes()
         self._plan = plan_recovery(self._health, self._choices)
@@ -147,7 +147,7 @@ class Recovery:
         if answering := [node for node, knock in knocks.items() if not knock.exception()]:
             self._plan = plan_recovery(self._health, self._choices, answering)
 
-    def _settle(self, within_s: float) -> Steps[None]:
+    def _wait_for_steady_plan(self, within_s: float) -> Steps[None]:
         """Examine the cluster until its recovery plan is steady, or all is served. Give up after about `within_s`."""
         began_s = time.monotonic()
         since_s = began_s
@@ -156,7 +156,7 @@ class Recovery:
             """Make a new plan, and return whether it is time to act on it or to stop waiting."""
             nonlocal since_s
             before = _outline(self._plan)
-            self._look()
+            self._refresh_plan()
             plan = self._plan
             now_s = time.monotonic()
             if _outline(plan) != before:
@@ -214,7 +214,7 @@ class Recovery:
         obstacles = self._shown["obstacles"][1:] if ends_here else self._shown["obstacles"]
         return plan_text(self._shown | {"obstacles": obstacles}, datetime.now(UTC))
 
-    def _choose(self) -> bool:
+    def _ask_which_replica(self) -> bool:
         """Ask the operator which replica to keep wherever farmd cannot decide. Return whether one was chosen."""
         keep = dict(self._choices.keep)
         for obstacle in filter(recovery.REPLICA_NOT_CHOSEN.matches, self._plan.obstacles):
@@ -225,7 +225,7 @@ class Recovery:
         self._choices = replace(self._choices, keep=keep)
         return has_chosen
 
-    def _act(self) -> Steps[None]:
+    def _run_actions(self) -> Steps[None]:
         """Carry out the plan's actions in order. Stop after one that forces a quorum, which needs a new plan."""
         for action in self._plan.actions:
             yield Progress(action.verb, f"-> {action_text(action)}", action.node, asdict(action))

@@ -137,7 +137,9 @@ class UndoLog:
         """Save which inodes exactly these `names` in `folder` lead to. Return whether that is durable already."""
         inode = self._inode(folder)
         if not inode.is_complete and (missing := set(names) - inode.names):
-            self._append(inode, Kept.NAMES, _to_json({name.hex(): _number(folder, name) for name in missing}).encode())
+            self._append(
+                inode, Kept.NAMES, _to_json({name.hex(): _inode_number(folder, name) for name in missing}).encode()
+            )
             inode.names |= missing
         return self._is_durable(inode)
 
@@ -165,7 +167,7 @@ class UndoLog:
                 is_in_attic = not is_folder and self._link_into_attic(fd, status.st_ino)
                 if is_folder or (not is_in_attic and lost_names[status.st_ino] == status.st_nlink):
                     is_durable &= self._keep_whole(fd, status)
-        if self._attic is not None and btrfs.has(self._attic):
+        if self._attic is not None and btrfs.is_on_btrfs(self._attic):
             os.fsync(self._attic)  # The journals of ext4 and XFS keep a file's link and unlink in order by themselves.
         return is_durable
 
@@ -173,7 +175,7 @@ class UndoLog:
         """Record that the inode `fd`, or `name` in it, is new, so that its changes need not be saved. Always returns
         True.
         """
-        number = _number(fd, name) if name else os.fstat(fd).st_ino
+        number = _inode_number(fd, name) if name else os.fstat(fd).st_ino
         self._file.append(Kept.NEW, number)
         self._inodes[number] = _KeptInode(number, is_complete=True, is_foreign=True)
         return True
@@ -256,7 +258,7 @@ def listing(folder: int) -> list[tuple[bytes, int, bool]]:
         return [(entry.name, entry.inode(), entry.is_dir(follow_symlinks=False)) for entry in entries]
 
 
-def _number(folder: int, name: bytes) -> int:
+def _inode_number(folder: int, name: bytes) -> int:
     """Return the inode number of `name` in `folder`, or 0 if there is no such name."""
     with SuppressGone(errno.ENAMETOOLONG):
         return os.stat(name, dir_fd=folder, follow_symlinks=False).st_ino

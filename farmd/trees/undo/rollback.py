@@ -90,7 +90,7 @@ class Rollback:
             for name, _ in self._in_attic():
                 os.unlink(name, dir_fd=self._attic)
             for number, old in changed:
-                self._fill(number, old)
+                self._restore_inode(number, old)
             beneath.sync_each(file_systems)
 
     # ---- what there was, and what there is ----
@@ -221,7 +221,7 @@ class Rollback:
                     with self._open(child, os.O_PATH) as fd:
                         beneath.link_inode(fd, folder, name)
 
-    def _fill(self, number: int, old: _OldInode) -> None:
+    def _restore_inode(self, number: int, old: _OldInode) -> None:
         """Restore the `old` size, contents and attributes of the inode `number`."""
         if stat.S_ISREG(old.facts["type"]):
             with self._open_file(number) as fd:

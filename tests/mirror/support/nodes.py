@@ -31,7 +31,7 @@ import pytest
 
 from farmd.base.errors import DaemonUnreachable, TimedOut
 from farmd.base.files.handles import scoped
-from farmd.cli.mirror.render import summary
+from farmd.cli.mirror.render import mirror_summary
 from farmd.client import Client
 from farmd.cluster.protocol.values.binary import voter_set_text
 from farmd.config.mirror.reader import FILE, WANTED, load
@@ -216,7 +216,7 @@ class MirrorNode:
     def status(self) -> dict[str, Any]:
         """As `farmctl status --verbose` has it."""
         status = self.ctl("status")
-        assert f"node {self.number}" in summary(status), "what a node says can be written for people"
+        assert f"node {self.number}" in mirror_summary(status), "what a node says can be written for people"
         return status
 
     def api(self) -> Client:

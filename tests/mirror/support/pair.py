@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from farmd.base.errors import FarmError
-from farmd.base.net.rpc_format import opened, request_line
+from farmd.base.net.rpc_format import answer_or_error, request_line
 from farmd.mirror.activitylog import journal_file
 from tests import forkserver
 
@@ -62,7 +62,7 @@ class EngineProcess:
             if answer is not None and "event" in answer:
                 self.events.append(answer["event"])
             elif answer is not None and answer["n"] == self._last:
-                if isinstance(refusal := opened(answer), FarmError):
+                if isinstance(refusal := answer_or_error(answer), FarmError):
                     raise EngineError(str(refusal))
                 return answer
         raise EngineError(f"no answer to {verb}")

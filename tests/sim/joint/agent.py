@@ -161,7 +161,7 @@ class _Peer:
         while before == (self.session, heard_ns[self._replica]):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
-    def say(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         if self._replica.data_path is not None:
             self._replica.data_path.say(cast(Any, message))
 

@@ -54,7 +54,7 @@ class SimDaemon:
         self.shares = shares = ModuleShares(
             config, engine, eligibility, None, pairs, lambda *_, **__: None, lambda *_: None
         )
-        calls = DaemonCalls(tell, lambda *_: None, partial(shares.want, module), str, str, _FOLDER)
+        calls = DaemonCalls(tell, lambda *_: None, partial(shares.set_serving, module), str, str, _FOLDER)
         self.keeper = ModuleSupervisor(
             module,
             _FOLDER,
@@ -179,7 +179,7 @@ class _Mirrors(Mirrors):
     def _is_wanted(self, name: str) -> bool:
         return self._server.wants_mirror
 
-    def _want(self, name: str, *, wanted: bool) -> None:
+    def _set_wanted(self, name: str, *, wanted: bool) -> None:
         self._server.wants_mirror = wanted
 
 

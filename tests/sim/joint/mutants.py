@@ -150,9 +150,14 @@ HUNTS: dict[JointMutant, Hunt] = {
     _M.LONG_LEASE: Hunt(_with((Lease, "_extend", _extend_longer)), aimed.cut_off, Third.WITNESS, _TWO_KERNELS),
     _M.NO_FENCE: Hunt(_with((Settings, "fenced", frozenset())), aimed.daemons_hang, Third.WITNESS, _TWO_KERNELS),
     _M.OLD_VIEW: Hunt(
-        _with((serving, "note_renewal", lambda _: None)), aimed.view_is_forgotten, Third.WITNESS, "with old data"
+        _with((serving, "record_lease_renewal", lambda _: None)),
+        aimed.view_is_forgotten,
+        Third.WITNESS,
+        "with old data",
     ),
-    _M.ANY_GAP: Hunt(_with((serving, "note_renewal", _doubts_always)), aimed.blink_without_farmd, Third.NODE, _STUCK),
+    _M.ANY_GAP: Hunt(
+        _with((serving, "record_lease_renewal", _doubts_always)), aimed.blink_without_farmd, Third.NODE, _STUCK
+    ),
     _M.HASTY_VOTE: Hunt(_with((Tiebreaker, "_learn", _seen_long_ago)), aimed.link_cut, Third.STORE, _TWO_KERNELS),
     _M.VOTE_KEPT: Hunt(
         _with((TakeoverMachine, "is_for_peer", lambda *_: False)), aimed.old_replica_gets_the_vote, Third.STORE, _STUCK

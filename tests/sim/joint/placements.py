@@ -259,11 +259,11 @@ def serving(seed, mode, extra=""):
         (all_nodes, "is_listening", lambda *_: asyncio.sleep(0.001, here().service.listens)),
         (checking, "build", lambda check, _: here().service if check.kind is CheckKind.SERVICE else _HealthPage()),
         (light, "boot_ns", _boot_ns),
-        (light.SingleInstance, "_leave_will", lambda *_: None),
+        (light.SingleInstance, "_write_kill_script", lambda *_: None),
         (JobFreezer, "_write", lambda _, name, value: here().service.write_cgroup(name, value)),
         (ApplicationGroups, "folders", _empty),
         (LocalRoutes, "run", _empty),
-        (manager, "end_old_settings", _empty),
+        (manager, "remove_old_overrides", _empty),
         (shared_paths, "boot_ns", _boot_ns),
         (shared_paths, "KeptProcess", lambda *_, **__: here().sync),
     ]

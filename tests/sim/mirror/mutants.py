@@ -243,7 +243,7 @@ def _same_number(self: MirrorState) -> None:
     self.out.append(Flush(1))
 
 
-_granted = claims._granted
+_granted = claims._on_granted
 
 
 def _taken_up(state: MirrorState, now_ns: int, claim: Claim) -> None:
@@ -258,7 +258,7 @@ def _believed(state: MirrorState, now_ns: int, register: Register) -> None:
         claims.on_answer(state, now_ns, claim_, RegisterAnswer(register.generation == claim_.new, register))
 
 
-_refusal = execution._refusal
+_refusal = execution._promotion_refusal
 
 
 def _hand_forgotten(state: MirrorState, order: Promote) -> Refused | None:
@@ -274,9 +274,9 @@ _PATCHES: dict[Mutant | ModelFault, list[Patch]] = {
     Mutant.ANY_BASE: [(source, "begin_resync", _any_base)],
     Mutant.OVERWRITTEN_FIRST: [(target, "on_become_target", _record_last)],
     Mutant.OLD_FLUSH: [(MirrorState, "flush", _same_number)],
-    Mutant.CLAIM_TAKEN_UP: [(claims, "_granted", _taken_up)],
+    Mutant.CLAIM_TAKEN_UP: [(claims, "_on_granted", _taken_up)],
     Mutant.READING_BELIEVED: [(claims, "on_register", _believed)],
-    Mutant.HANDOVER_FORGOTTEN: [(execution, "_refusal", _hand_forgotten)],
+    Mutant.HANDOVER_FORGOTTEN: [(execution, "_promotion_refusal", _hand_forgotten)],
     Mutant.MARK_AFTER_WRITE: [(ActivityLog, "note_coarse", _in_memory_only)],
     Mutant.MASK_BELIEVED: [(ActivityLog, "_recover", _masks_only)],
     Mutant.EVICTED_EARLY: [(ActivityLog, "checkpointed", _settle_all)],

@@ -37,7 +37,7 @@ class Filter(KernelBitmaps):
     def write(self, group: int, bitmaps: Bitmaps) -> None:
         self.bitmaps[group] = bitmaps
 
-    def send_on(self) -> None:
+    def enable_forwarding(self) -> None:
         raise AssertionError("no farm.toml here is of delivery directed")
 
     def renew(self, deadline_boot_ns: int) -> None:

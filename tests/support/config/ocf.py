@@ -10,4 +10,6 @@ from farmd.modules import catalogue
 def hetzner_template(vip: str, port: int, endpoint: str) -> str:
     """What `module add hetzner` writes, for a stand-in."""
     entry = next(entry for entry in catalogue.entries() if entry.name == "hetzner")
-    return catalogue._floating(entry, ReadyOptions(vip, ports=(f"{port}/tcp",))).text + f'endpoint = "{endpoint}"\n'
+    return (
+        catalogue._floating_plan(entry, ReadyOptions(vip, ports=(f"{port}/tcp",))).text + f'endpoint = "{endpoint}"\n'
+    )

@@ -107,7 +107,7 @@ class Cluster:
         return answer
 
     def files(self, node: str) -> ClusterFiles:
-        return self.keepers[node].here()[1]
+        return self.keepers[node].read_from_disk()[1]
 
     async def change(self, node: str, files: ClusterFiles, by: str, why: str, **how: Any) -> tuple[Revision, list[str]]:
         made = await self.keepers[node].change(lambda _: (files, why), by, **how)
@@ -123,12 +123,12 @@ class Cluster:
     async def catch_up(self) -> None:
         """Every server asks the others once, as after a start."""
         for keeper in self.keepers.values():
-            config = keeper.here()[0]
+            config = keeper.read_from_disk()[0]
             await keeper.catch_up([one for one in config.members if one != config.me])
 
 
 def api_of(keeper: ChangeCoordinator) -> ConfigurationRoutes:
-    return ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True)
+    return ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True)
 
 
 class Newcomer:
@@ -141,7 +141,7 @@ class Newcomer:
         self.keeper = cluster.keepers["node0"]
         for name in ("ca.pem", "ca.key"):
             self.keeper.farm_toml.with_name(name).write_text(name)
-        config = replace(self.keeper.here()[0], engine_socket=home / "engine.sock")
+        config = replace(self.keeper.read_from_disk()[0], engine_socket=home / "engine.sock")
         self.admission: Any = ClusterAdmission(self.keeper, config, lambda *_: None)
 
     async def join(self, **how: Any) -> None:

@@ -27,7 +27,7 @@ import pathlib, sys
 from farmd.config.mirror import reader
 folder = pathlib.Path(sys.argv[1])
 reader.preload(folder)
-reader.remember(folder, reader.load(folder))
+reader.save_started_config(folder, reader.load(folder))
 print(reader.load(folder).name, "pydantic" in sys.modules)
 """
     assert subprocess.check_output([sys.executable, "-c", program, tmp_path], text=True) == "db False\n"

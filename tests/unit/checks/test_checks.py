@@ -61,7 +61,7 @@ async def test_tcp() -> None:
 async def test_a_check_of_a_vip_that_a_balancer_outside_has_asks_this_server() -> None:
     config = farms.config()
     me = replace(config.me, addresses=(ip_address("127.0.0.1"),))
-    around = CheckContext(reached=replace(config, me=me, outside_vips=frozenset(config.vips)).reached)
+    around = CheckContext(reached=replace(config, me=me, outside_vips=frozenset(config.vips)).local_address_for)
 
     async with served(b"HTTP/1.1 200 OK\r\n\r\n") as port:
         for vip in config.vips:

@@ -38,7 +38,7 @@ class Commands:
             (founding, ["check_new", "check_free"]),
             (frames, ["floods"]),
             (wheel, ["ensure"]),
-            (init, ["_examine", "_offer_ports", "_start", "_systemctl"]),
+            (init, ["_check_new_node", "_offer_ports", "_start_node", "_systemctl"]),
             (install, ["offer_for_module"]),
             (module_add, ["put_in_force"]),
         ):

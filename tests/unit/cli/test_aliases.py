@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 import farmd.cli
-from farmd.cli.command_table import ALIASES, COMMANDS, GROUPS, place_of
+from farmd.cli.command_table import ALIASES, COMMANDS, GROUPS, implementation_of
 from farmd.cli.errors import ExitCode
 from farmd.cli.main import run
 from farmd.cli.session import VERBS
@@ -69,7 +69,7 @@ def test_each_released_command_is_shown_or_an_alias():
 @pytest.mark.parametrize("old", SAME)
 def test_an_alias_makes_the_same_call_as_the_shown_command(old, monkeypatch):
     """The function alone decides JSON and exit code."""
-    module, name = place_of(old)
+    module, name = implementation_of(old)
     function, calls = getattr(import_module(module), name), []
 
     @wraps(function)
@@ -114,7 +114,7 @@ def test_module_list_keeps_its_columns_and_words(ctl, monkeypatch):
 
 
 def test_the_table_has_every_verb():
-    listed = {place_of(path) for path in (*COMMANDS, *ALIASES)}
+    listed = {implementation_of(path) for path in (*COMMANDS, *ALIASES)}
     package = Path(farmd.cli.__file__).parent
     unlisted = set()
     for file in package.rglob("*.py"):

@@ -14,7 +14,7 @@ def test_the_module_runs_the_timer_that_is_installed(timer, tmp_path, monkeypatc
     (tmp_path / timer).touch()
     monkeypatch.setattr(certbot, "_UNITS", (tmp_path,))
     monkeypatch.setattr("farmd.config.farm.reader.load", lambda _: Mock(shared=(), modules=()))
-    certbot._add_module(Mock(), yes=True)
+    certbot._add_certbot_module(Mock(), yes=True)
     assert f'services = ["{timer}"]' in capsys.readouterr().out
 
 
@@ -25,5 +25,5 @@ def test_a_users_own_module_of_that_name_is_not_replaced(tmp_path, monkeypatch) 
     monkeypatch.setattr(certbot, "_UNITS", (tmp_path,))
     monkeypatch.setattr("farmd.config.farm.reader.load", lambda _: config)
     monkeypatch.setattr("farmd.operations.module_add.add_module", lambda _, __, new, ___: added.append(new.name))
-    certbot._add_module(Mock(), yes=True)
+    certbot._add_certbot_module(Mock(), yes=True)
     assert added == ["certbot2"]

@@ -22,10 +22,10 @@ import typer
 from farmd.base import errors
 from farmd.base.envelope import envelope
 from farmd.base.errors import BadRequest, ConfigError, FarmError, Problem
-from farmd.cli.command_line import build, carry_out
+from farmd.cli.command_line import build_app, run_command_line
 from farmd.cli.errors import MEANING, ExitCode, exit_code
-from farmd.cli.main import everyday, run
-from farmd.cli.options import agree
+from farmd.cli.main import parse_everyday_command, run
+from farmd.cli.options import require_consent
 from farmd.cli.report.explain import parse_endpoint, parse_service
 from farmd.client import Answer, Client, read_answer
 from farmd.findings.catalogue.client import FARMD_TIMED_OUT, NO_SOCKET
@@ -121,8 +121,8 @@ def test_wrong_usage_is_2_and_one_line_on_stderr(ctl, arguments, says):
 
 
 def test_a_verb_is_known_without_the_other_families() -> None:
-    for verb in typer.main.get_group(build()).commands:
-        assert verb in typer.main.get_group(build(["--json", verb])).commands
+    for verb in typer.main.get_group(build_app()).commands:
+        assert verb in typer.main.get_group(build_app(["--json", verb])).commands
 
 
 def test_a_missing_daemon_is_6(tmp_path: Path) -> None:
@@ -152,7 +152,7 @@ def test_a_daemon_that_hangs_is_7(tmp_path: Path) -> None:
 def test_a_socket_that_one_may_not_open_is_5() -> None:
     # The first run imports everything while we may still read it.
     script = (
-        "import os, sys; from farmd.cli.main import everyday, run; run(['--socket', '/nowhere', 'counters']); "
+        "import os, sys; from farmd.cli.main import parse_everyday_command, run; run(['--socket', '/nowhere', 'counters']); "
         "os.setgroups([]); os.setgid(65534); os.setuid(65534); sys.exit(run(sys.argv[1:]))"
     )
     with tempfile.TemporaryDirectory() as folder, serving(Path(folder)) as farm:
@@ -246,11 +246,11 @@ def test_everyday_commands_need_no_typer_and_do_the_same(farm: Served, capsys: p
     farm.append("note", "hello")
     for words in (["status"], ["--json", "status", "--check"], ["--no-color", "events"]):
         line = [*words, "--socket", str(farm.path)]
-        command = everyday(line)
+        command = parse_everyday_command(line)
         assert command is not None
         command()
         quick = _without_times(capsys.readouterr().out)
-        assert carry_out(line) == 0
+        assert run_command_line(line) == 0
         assert _without_times(capsys.readouterr().out) == quick
 
 
@@ -262,7 +262,7 @@ def _without_times(text: str) -> str:
     "line", ["", "statu", "status --chck", "status -h", "status --wait=1", "status more", "story last", "status --node"]
 )
 def test_typer_reads_what_is_not_plain(line: str) -> None:
-    assert everyday(line.split()) is None
+    assert parse_everyday_command(line.split()) is None
 
 
 def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, monkeypatch, capsys) -> None:
@@ -290,12 +290,12 @@ def test_completion_knows_verbs_and_node_names(farm: Served, tmp_path: Path, mon
 def test_a_question_without_a_terminal_names_the_way(monkeypatch: pytest.MonkeyPatch) -> None:
     """`ssh node1 farmctl module add nginx ...`, or Ansible."""
     monkeypatch.setattr(sys, "stdin", io.StringIO("y\n"))
-    agree("Add this module?")
+    require_consent("Add this module?")
     with raises_kind(CONSENT_NEEDED):
-        agree("Add this module?")
+        require_consent("Add this module?")
     monkeypatch.setattr(sys, "stdin", io.StringIO("n\n"))
     with pytest.raises(typer.Abort):
-        agree("Add this module?")
+        require_consent("Add this module?")
 
 
 def test_version(ctl):

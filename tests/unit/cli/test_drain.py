@@ -270,7 +270,7 @@ def test_a_refused_removal_leaves_the_node_as_it_was(
     refusal = Refused("the configuration", "somebody else is changing it right now", "Wait")
     monkeypatch.setattr(members, "commit", Mock(side_effect=refusal))
     with pytest.raises(Refused):
-        list(members._take_out(Session(socket=farm.path), member, alone=False))
+        list(members._remove_from_configuration(Session(socket=farm.path), member, alone=False))
     assert there["state"] == before
 
 

@@ -37,7 +37,7 @@ def test_farmd_cannot_start_on_files_that_are_still_checked_and_runs_again_after
         founding.remove(tmp_path)
         raise SERVER_CANNOT_SERVE.error(check="link", cause="it is down", remedy="Plug it in")
 
-    monkeypatch.setattr(init, "_examine", refuse)
+    monkeypatch.setattr(init, "_check_new_node", refuse)
 
     with raises_kind(SERVER_CANNOT_SERVE):
         commands.init()

@@ -13,7 +13,7 @@ import typer
 
 from farmd.base.errors import FarmError
 from farmd.base.manual import manual, topics
-from farmd.cli.command_line import build
+from farmd.cli.command_line import build_app
 from farmd.cli.command_table import ALIASES, EVERY_DAY, TASKS
 from farmd.cli.command_table import COMMANDS as LISTED
 from farmd.cli.errors import ExitCode, print_error
@@ -22,7 +22,7 @@ from farmd.cli.output import Style
 from farmd.cli.terminal_text import TerminalText
 from farmd.findings.catalogue import kinds_by_code
 
-ROOT = typer.main.get_group(build())
+ROOT = typer.main.get_group(build_app())
 COMMANDS = {
     f"{name} {inner}".strip(): command
     for name, top in ROOT.commands.items()

@@ -50,7 +50,9 @@ class Farm:
             monkeypatch.setattr(Client, name, call)
         for name in ("wait_in_force", "wait_for_voters"):
             monkeypatch.setattr(change, name, lambda *_: iter(()))
-        monkeypatch.setattr(sync, "go_back", lambda _, version, paths, *__: self.went_back.append((version, paths)))
+        monkeypatch.setattr(
+            sync, "roll_back_release", lambda _, version, paths, *__: self.went_back.append((version, paths))
+        )
         monkeypatch.setenv("FARMCTL_SOCKET", str(folder / "api.sock"))
 
     def _api(self, name, *body, **request):

@@ -306,7 +306,7 @@ def test_a_change_that_takes_long_says_what_it_waits_for(monkeypatch: pytest.Mon
         raise Refused("the configuration", "too few voters can be reached", "Bring them back")
 
     monkeypatch.setattr(progress, "_REMIND_S", 0.01)
-    monkeypatch.setattr("farmd.cli.session.note", note)
+    monkeypatch.setattr("farmd.cli.session.print_note", note)
     monkeypatch.setattr(Session, "client", lambda _: SimpleNamespace(change_configuration=refuse_late))
     with pytest.raises(Refused):
         configuration.apply(Session.from_environment())
@@ -319,7 +319,7 @@ def test_a_removal_does_not_advise_a_force_that_would_not_help(monkeypatch: pyte
     client.drain.side_effect.finding = "last-serving-node"
     monkeypatch.setattr(Session, "client", lambda _: client)
     with pytest.raises(Refused) as refusal:
-        list(operation._let_go(Session.from_environment(), member(2), leaves=True))
+        list(operation._drain_and_leave(Session.from_environment(), member(2), leaves=True))
     assert refusal.value.cause == "no other node would serve"
     assert "--force" not in refusal.value.next_step
 
@@ -351,7 +351,7 @@ def test_init_says_that_two_servers_without_a_gateway_stop_together(
 ) -> None:
     monkeypatch.setattr(founding, "gateway", lambda: router)
     monkeypatch.setattr(frames, "floods", lambda *_: True)
-    init._first_text("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), ports("80"))
+    init._first_farm_toml("web", NewMember("node1", 0, "192.0.2.11"), ip_address(vip), ports("80"))
     assert capsys.readouterr().err.partition(", so farm.toml has no `gateway`: if one of two")[0] == why
 
 
@@ -365,8 +365,8 @@ def test_join_says_that_the_two_servers_would_stop_together(
     for name in ("doctor.examine.bare", "cli.cluster.init.start_units"):
         monkeypatch.setattr(f"farmd.{name}", list)
     monkeypatch.setattr(init, "_is_member_already", lambda *_: False)
-    monkeypatch.setattr(init, "_clone_of", lambda yes: None)
-    for name in ("_start", "_systemctl", "_offer_ports", "offer_here"):
+    monkeypatch.setattr(init, "_confirm_clone", lambda yes: None)
+    for name in ("_start_node", "_systemctl", "_offer_ports", "offer_here"):
         monkeypatch.setattr(init, name, MagicMock())
     monkeypatch.setattr(network, "address_for", lambda _: "192.0.2.12")
     monkeypatch.setattr(network, "is_behind_router", lambda _: False)

@@ -14,8 +14,8 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.base.errors import BadRequest
-from farmd.cli.mirror.render import next_steps, summary
-from farmd.config.mirror.reader import FILE, load, remember, size
+from farmd.cli.mirror.render import mirror_summary, next_steps
+from farmd.config.mirror.reader import FILE, load, parse_size, save_started_config
 from farmd.daemon.mirrors.manager import Mirrors
 from farmd.doctor import ask_farm
 from farmd.doctor.farm import mirror as judge_mirror
@@ -234,7 +234,7 @@ def test_a_directory_without_its_guard_mount_is_named_even_if_the_file_has_an_er
     assert not any("not guarded" in text for text in said()), "it was never started"
     folder = tmp_path / "mirrors/db"
     (folder / "record").touch()
-    remember(folder, load(folder))
+    save_started_config(folder, load(folder))
     (folder / FILE).write_text("no = [")
 
     for text in said():
@@ -256,7 +256,7 @@ def test_verify_advises_a_repair_only_where_it_helps(
 ) -> None:
     differences, errors, changing = found
     result = {"counters": {"errors": errors, "files_changing": changing}, "differences": differences, "disk_errors": 0}
-    monkeypatch.setattr("farmd.cli.mirror.commands._compare", lambda *_: result)
+    monkeypatch.setattr("farmd.cli.mirror.commands._run_comparison", lambda *_: result)
     assert advice in fails(["mirror", "verify", "db"], 3, VERIFY_FOUND_DIFFERENCES).values["remedy"]
 
 
@@ -275,21 +275,21 @@ def test_the_summary_says_what_is_special() -> None:
         "dirty": {"bytes": 65536, "files": 2, "more": True}, "resync": None, "last_resync": None, "trouble": "",
         "split": False, "in_sync": True,
     }  # fmt: skip
-    assert "behind" not in summary(data | {"in_sync": False})
-    assert "not known yet" in summary(data | {"dirty": {"bytes": 0, "files": 0, "more": True}})
+    assert "behind" not in mirror_summary(data | {"in_sync": False})
+    assert "not known yet" in mirror_summary(data | {"dirty": {"bytes": 0, "files": 0, "more": True}})
     sent = data | {"last_resync": {"names": 1, "bytes_moved": 1, "seconds": 1}}
     roles = ("primary", "target", "secondary")
-    assert ["last resync" in summary(sent | {"role": role}) for role in roles] == [True, False, False]
-    assert "on the primary shows how far" in summary(sent | {"role": "target"})
-    text = summary(data)
+    assert ["last resync" in mirror_summary(sent | {"role": role}) for role in roles] == [True, False, False]
+    assert "on the primary shows how far" in mirror_summary(sent | {"role": "target"})
+    text = mirror_summary(data)
     for part in ("PRIMARY", "an image of 21.5 GB", "not encrypted", "4.1 kB behind", "at least 65.5 kB in 2 files"):
         assert part in text
-    assert "*.tmp" in summary(data | {"exclude": ["*.tmp"]})
+    assert "*.tmp" in mirror_summary(data | {"exclude": ["*.tmp"]})
     work = {"what": "verify", "phase": "contents", "share": 0.5, "bytes_sent": 0, "eta_s": None}
     slow = {"rate_bytes_s": 12_000_000, "why": "writes take 3.1 times as long as without this work"}
-    assert "12.0 MB/s at most: writes take 3.1 times" in summary(data | {"resync": work, "pace": slow})
+    assert "12.0 MB/s at most: writes take 3.1 times" in mirror_summary(data | {"resync": work, "pace": slow})
     fast = {"rate_bytes_s": 0, "why": "nobody writes"}
-    assert "no limit: nobody writes" in summary(data | {"resync": work, "pace": fast})
+    assert "no limit: nobody writes" in mirror_summary(data | {"resync": work, "pace": fast})
 
 
 def test_a_mount_that_is_not_seen_from_here_is_reported(tmp_path: Path) -> None:
@@ -302,9 +302,9 @@ def test_a_mount_that_is_not_seen_from_here_is_reported(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("text", "wanted"), [("512M", 512 << 20), ("20G", 20 << 30), ("2TiB", 2 << 40), ("7", 7)])
 def test_sizes(text: str, wanted: int) -> None:
-    assert size(text) == wanted
+    assert parse_size(text) == wanted
     with pytest.raises(BadRequest):
-        size(text + "!")
+        parse_size(text + "!")
 
 
 @pytest.mark.parametrize(("verb", "is_offered"), [("swap", True), ("start", False)])

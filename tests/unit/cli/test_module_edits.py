@@ -14,7 +14,7 @@ import typer
 
 from farmd.base.errors import FarmError, NotFound, error_of
 from farmd.cli.module.install import remove
-from farmd.cli.session import Session, on_all
+from farmd.cli.session import Session, run_on_all_nodes
 from farmd.config.module import store
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.findings.catalogue.operations import PEER_MAY_BE_NEWER, REMOVAL_LACKS_QUORUM
@@ -212,7 +212,7 @@ def test_a_removal_judges_the_replicas_after_the_stop(server, monkeypatch, capsy
     server.client().module().node = "this node"
     replicas = replica(was, "neither", in_sync=True), replica("waiting", newer)
     monkeypatch.setattr(
-        "farmd.operations.module_remove._my_replica", lambda client, _: replicas[client.order_module.called]
+        "farmd.operations.module_remove._replica_status", lambda client, _: replicas[client.order_module.called]
     )
     with nullcontext() if where else raises_kind(PEER_MAY_BE_NEWER):
         remove(server, "db", yes=True, config=tmp_path / "farm.toml")
@@ -232,4 +232,4 @@ def test_a_command_to_all_nodes_fails_only_if_all_lack_the_module(monkeypatch: p
             raise NO_SUCH_MODULE.error(module="db")
 
     with nullcontext() if has_it else pytest.raises(NotFound):
-        on_all(Session(Path()), start)
+        run_on_all_nodes(Session(Path()), start)

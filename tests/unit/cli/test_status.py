@@ -208,7 +208,7 @@ def test_each_cause_is_named_with_its_consequences_beneath():
     diagnosis = replace(diagnose(status), causes=causes, problems=[lags, dead, full])
     text = StatusText(Answer(status, "node1", NOW, (), {}), {}, diagnosis, Style())
 
-    assert list(text._problems()) == [
+    assert list(text._problem_lines()) == [
         "!! dead [dead]",
         "   so lags [lags]",
         "   -> Mend dead",
@@ -439,7 +439,7 @@ def test_a_decision_is_shown_with_its_rule_and_the_values_that_there_are(values:
     session, one = MagicMock(), {"at": NOW, "rule": "lone", "action": "wait", "cause": "it holds", "resources": values}
     session.client().module().data = {"decisions": [one], "trouble": "", "waits_for": ""}
     why(session, "web")
-    assert session.show.call_args[0][1].endswith(f" {said}")
+    assert session.print_answer.call_args[0][1].endswith(f" {said}")
 
 
 def test_without_an_engine_the_modules_and_mirrors_are_shown(

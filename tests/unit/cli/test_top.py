@@ -6,7 +6,7 @@ import json
 import pytest
 
 from farmd.cli.top.polling import BusyClient, TopReading
-from farmd.cli.top.screen import TopChoices, as_text, report, screen
+from farmd.cli.top.screen import TopChoices, as_text, report_lines, screen_lines
 from farmd.console.seen import Seen
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website, visit_website
 
@@ -18,12 +18,12 @@ def reading_of(cluster, event="website is ready", **more):
     events = {asked: [{"id": 1, "at": NOW, "type": "module.failed", "text": event, "data": {}}]}
     reading = TopReading(Seen(asked, NOW, status, dict(others), events), **more)
     for node in cluster.said:
-        reading.history.note(node, {"step_seconds": 5, "services": {"website": [[1], None, [0], [10]]}}, 0)
+        reading.history.update(node, {"step_seconds": 5, "services": {"website": [[1], None, [0], [10]]}}, 0)
     return reading
 
 
 def shown(reading, height=24, failure="", **choices):
-    return [" ".join(line.plain.split()) for line in screen(reading, TopChoices(**choices), 80, height, failure)]
+    return [" ".join(line.plain.split()) for line in screen_lines(reading, TopChoices(**choices), 80, height, failure)]
 
 
 @pytest.mark.parametrize("scene", SCENES)
@@ -33,7 +33,7 @@ def test_it_fills_any_terminal_exactly(scene, width, height):
     visit_website(cluster, slow=["node3"])
     reading = reading_of(cluster, clients=[BusyClient("2001:db8::7", "website", ["node3"], 1e6, 1e9, 5)])
     for choices in (TopChoices(), TopChoices(shows_clients=True, scroll=99, graph=3), TopChoices(shows_problems=True)):
-        lines = screen(reading, choices, width, height)
+        lines = screen_lines(reading, choices, width, height)
         assert len(lines) == height
         assert width < 80 or max(line.cell_len for line in lines) <= width
     assert len(json.loads(json.dumps(reading.as_data()))["services"]) == 4
@@ -79,5 +79,5 @@ def test_old_figures_never_say_healthy():
 
 def test_a_scripts_words_stay_text_also_on_an_ascii_terminal():
     visit_website(cluster := Cluster())
-    text = as_text(report(reading_of(cluster, "\x1b[2J[red]x[/]\nü"), 80), is_ascii=True).plain
+    text = as_text(report_lines(reading_of(cluster, "\x1b[2J[red]x[/]\nü"), 80), is_ascii=True).plain
     assert ("[red]x[/] ?" in text, text.isascii(), "\x1b" in text) == (True, True, False)

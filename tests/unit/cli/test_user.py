@@ -18,7 +18,7 @@ from tests.raising import raises_kind
 
 @pytest.fixture(name="session")
 def _session(monkeypatch: pytest.MonkeyPatch) -> MagicMock:
-    monkeypatch.setattr(user, "_with_password", lambda one, name, _, **more: one.client().set_user(name, **more))
+    monkeypatch.setattr(user, "_set_password", lambda one, name, _, **more: one.client().set_user(name, **more))
     session = MagicMock()
     screen = {"name": "screen", "role": "monitor", "program": False}
     session.client().users().data = {"users": [screen, {"name": "deploy", "role": "control", "program": True}]}
@@ -38,11 +38,14 @@ def test_only_a_new_account_gets_the_default_role(session: MagicMock) -> None:
 
 @pytest.mark.parametrize(("old", "new"), [("scrypt:x", f"{accounts.TOKEN}x"), (f"{accounts.TOKEN}x", "scrypt:x")])
 def test_no_token_replaces_a_password_and_no_password_a_token(old: str, new: str) -> None:
-    known = accounts.changed({}, "screen", AccessRole.MONITOR, old)
+    known = accounts.with_account({}, "screen", AccessRole.MONITOR, old)
     with raises_kind(ACCOUNT_OF_OTHER_KIND):
-        accounts.changed(known, "screen", None, new)
+        accounts.with_account(known, "screen", None, new)
     assert (
-        accounts.changed(accounts.removed(known, "screen"), "screen", AccessRole.MONITOR, new)["screen"].secret == new
+        accounts.with_account(accounts.without_account(known, "screen"), "screen", AccessRole.MONITOR, new)[
+            "screen"
+        ].secret
+        == new
     )
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from farmd.config.mirror.exclusions import fault
+from farmd.config.mirror.exclusions import pattern_fault
 from farmd.trees.native import excludes
 
 
@@ -64,7 +64,7 @@ _NAMES = st.text("ab", min_size=1, max_size=3)
 
 @given(st.lists(_NAMES, min_size=1, max_size=4).map("/".join), st.text("ab*?/[]!-", min_size=1, max_size=8))
 def test_patterns_mean_what_pythons_do(path: str, pattern: str) -> None:
-    if fault(pattern) is None:
+    if pattern_fault(pattern) is None:
         assert excludes((pattern,), path.encode()) == _oracle(pattern, path)
 
 
@@ -72,9 +72,9 @@ def test_patterns_mean_what_pythons_do(path: str, pattern: str) -> None:
     "pattern", ["", "/", "a//b", "a/", "..", "a/../b", "./a", "a\nb", "**/a", "*", "[ab", "a\\", "x" * 2000]
 )
 def test_a_pattern_that_means_nothing_is_a_fault(pattern: str) -> None:
-    assert fault(pattern)
+    assert pattern_fault(pattern)
 
 
 @pytest.mark.parametrize("pattern", ["*.tmp", "/a/b", "[]x]", "[!]x]", "\\[", "lost+found", "a/*"])
 def test_a_good_pattern_has_none(pattern: str) -> None:
-    assert fault(pattern) is None
+    assert pattern_fault(pattern) is None

@@ -14,7 +14,7 @@ import pytest
 from farmd.cluster.engine.config_store import ConfigStore, EngineStart, KeyedConfig
 from farmd.cluster.engine.filter_controls import FilterControls
 from farmd.cluster.engine.settings.fingerprint import needing_new_engine
-from farmd.config.farm.values import Delivery, Listen, given_up
+from farmd.config.farm.values import Delivery, Listen, dropped_services
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.policy.explain import explain
@@ -106,7 +106,7 @@ def test_people_are_told_what_a_change_stops_to_serve() -> None:
     halves = replace(first, last_port=84), replace(first, port=85)
 
     def ended(*rules: Rule) -> list[str]:
-        return given_up(replace(before, rules=(first,)), replace(before, rules=rules))
+        return dropped_services(replace(before, rules=(first,)), replace(before, rules=rules))
 
     assert ended(*reversed(halves)) == ended(replace(first, last_port=None, port=1), first) == []
     assert ended() == [f"{first.vip}:80-89/tcp"]
@@ -117,8 +117,8 @@ def test_a_port_without_a_rule_ends_only_when_such_ports_are_dropped() -> None:
     strict = farms.config()
     lax = replace(strict, drop_without_rule=False)
 
-    assert given_up(lax, replace(lax, rules=())) == given_up(strict, lax) == []
-    assert f"{strict.vips[0]}:0-79/tcp" in given_up(lax, strict)
+    assert dropped_services(lax, replace(lax, rules=())) == dropped_services(strict, lax) == []
+    assert f"{strict.vips[0]}:0-79/tcp" in dropped_services(lax, strict)
 
 
 def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
@@ -132,7 +132,7 @@ def test_a_node_that_cannot_load_the_fence_says_so(tmp_path: Path) -> None:
     assert "no fence in the kernel" in problem["text"]
     assert "not on a bpffs" in problem["text"]
     assert FilterControls.open(config) == FilterControls(), "the engine starts without it"
-    assert behind_balancer.fence(lone_fence.is_in(config.pin_dir), running=True).level is Level.WARN
+    assert behind_balancer.check_fence(lone_fence.is_pinned_in(config.pin_dir), running=True).level is Level.WARN
 
 
 def test_an_explanation_says_who_decides() -> None:
@@ -154,7 +154,7 @@ def test_an_explanation_says_who_decides() -> None:
     ],
 )
 def test_the_doctor_asks_the_health_url(facts: HealthFacts, running: bool, level: Level, words: str) -> None:
-    found = behind_balancer.health(facts, running)
+    found = behind_balancer.check_health(facts, running)
     assert found.level is level
     assert words in found.text
 
@@ -162,10 +162,10 @@ def test_the_doctor_asks_the_health_url(facts: HealthFacts, running: bool, level
 def test_the_doctor_knows_where_a_vip_belongs() -> None:
     vip = ip_address("10.77.0.100")
     here, absent = VipFacts(vip, ("lo",), ()), VipFacts(vip, (), ())
-    assert behind_balancer.vip(here, on_host=True, running=True).level is Level.OK
-    assert behind_balancer.vip(absent, on_host=False, running=True).level is Level.OK
-    assert behind_balancer.vip(absent, on_host=True, running=True).level is Level.FAIL
-    assert behind_balancer.vip(absent, on_host=True, running=False).level is Level.OK
+    assert behind_balancer.check_vip(here, on_host=True, running=True).level is Level.OK
+    assert behind_balancer.check_vip(absent, on_host=False, running=True).level is Level.OK
+    assert behind_balancer.check_vip(absent, on_host=True, running=True).level is Level.FAIL
+    assert behind_balancer.check_vip(absent, on_host=True, running=False).level is Level.OK
 
 
 @pytest.mark.parametrize("before", [Delivery.DIRECTED, Delivery.EXTERNAL])

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.config.mirror.reader import ACKS, Directory, MirrorConfig, as_text, check, clash, load, parse, save
+from farmd.config.mirror.reader import ACKS, Directory, MirrorConfig, as_text, check, load, overlap_error, parse, save
 from farmd.findings.catalogue.mirror_settings import DIRECTORIES_OVERLAP
 from farmd.mirror.protocol.acks import AckMode
 from tests.raising import assert_kind
@@ -129,11 +129,11 @@ def test_a_mirror_has_a_directory_and_not_too_many() -> None:
 
 def test_a_directory_is_in_one_mirror_only(tmp_path: Path) -> None:
     save(tmp_path / "db", SEVERAL)
-    assert clash(SEVERAL, tmp_path) is None
+    assert overlap_error(SEVERAL, tmp_path) is None
     for path, how in (("/ssd/wal", "is the same as"), ("/srv/db/x", "is below"), ("/ssd", "holds")):
-        refused = clash(replace(GOOD, name="other", directories=(Directory(path),)), tmp_path)
+        refused = overlap_error(replace(GOOD, name="other", directories=(Directory(path),)), tmp_path)
         assert_kind(refused, DIRECTORIES_OVERLAP, how=how, other="db")
-    assert clash(replace(GOOD, name="other", directories=(Directory("/srv/db2"),)), tmp_path) is None
+    assert overlap_error(replace(GOOD, name="other", directories=(Directory("/srv/db2"),)), tmp_path) is None
 
 
 def test_all_errors_are_named_at_once_and_broken_toml_by_its_place() -> None:

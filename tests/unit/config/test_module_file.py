@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.base.errors import ConfigError
-from farmd.config.durations import seconds
+from farmd.config.durations import parse_seconds
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
@@ -100,13 +100,13 @@ def test_an_error_has_its_place(text: str, line: int, column: int, cause: str) -
     [("10", "s", 10), ("500ms", "ms", 0.5), ("1h30m", "s", 5400), ("1.5h", "s", 5400), ("24h", "h", 86400)],
 )
 def test_durations(text: str, unit: str, expected: float) -> None:
-    assert seconds(text, unit) == expected
+    assert parse_seconds(text, unit) == expected
 
 
 @pytest.mark.parametrize("text", ["500ms", "", "-1s", "1 day", "10ss", "99999d", "1e9"])
 def test_no_durations_in_seconds(text: str) -> None:
     with pytest.raises(ValueError, match="is "):
-        seconds(text)
+        parse_seconds(text)
 
 
 @pytest.mark.parametrize("text", ["a", "a:0", "a:70000", ":80", "::1:80", "a:x"])

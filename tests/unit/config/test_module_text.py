@@ -15,7 +15,7 @@ from farmd.cli.main import run
 from farmd.config.farm import reader
 from farmd.config.module import store
 from farmd.config.module.reader import parse_module
-from farmd.config.module.writer import FIRST, as_plain, lost_in_toml, render_module
+from farmd.config.module.writer import FIRST, lost_in_toml, render_module, with_macro_services
 from tests.support.config.module_file import FARM, WEB, source
 from tests.support.config.safekit import SHOP, read
 
@@ -96,7 +96,7 @@ def test_a_rendered_module_means_the_same(text: str) -> None:
 
 def test_a_package_of_safekit_becomes_a_short_module_toml() -> None:
     package = read(SHOP, VIP="192.0.2.100")
-    module = parse_module(render_module(as_plain(package)), PLACE)
+    module = parse_module(render_module(with_macro_services(package)), PLACE)
 
     assert (module.services, module.environment) == (("nginx",), {})
     assert (module.vips, module.rules, module.weights) == (package.vips, package.rules, package.weights)

@@ -9,7 +9,7 @@ from farmd.base.errors import ConfigError
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.reader import parse
 from farmd.config.module.reader import parse_module
-from farmd.config.module.sharing import certbot_module, proposed, with_shared
+from farmd.config.module.sharing import certbot_module, proposed_shared_paths, with_shared
 from farmd.config.module.writer import render_module
 
 FARM = """
@@ -34,10 +34,10 @@ def farm(*paths, modules=()):
 
 
 def test_what_farmctl_proposes_is_read_back():
-    web = module(with_shared("", proposed("nginx", "nginx", ["reload-php"])))
+    web = module(with_shared("", proposed_shared_paths("nginx", "nginx", ["reload-php"])))
     (certificates,) = module(certbot_module("certbot.timer", web.shared)).shared
 
-    assert list(web.shared) == proposed("nginx", "nginx", ["reload-php"])
+    assert list(web.shared) == proposed_shared_paths("nginx", "nginx", ["reload-php"])
     assert module(render_module(web)).shared == web.shared
     assert (certificates.validate, certificates.certbot) == ("nginx -t -q", True)
     assert farm("/srv/a/", modules=[web]).shared_paths == ("/etc/nginx", "/srv/a", "/var/www")

@@ -58,8 +58,8 @@ def test_a_timing_out_of_bounds_is_refused_once_at_its_line(lines, line):
 def test_the_fastest_timing_for_a_pause_is_valid_and_keeps_it(pause_ms):
     timing = Timing.fastest_for(pause_ms * MS)
     assert timing_of(f"heartbeat_ms = {timing.heartbeat_ms}\nlease_ms = {timing.lease_ms}") == timing
-    assert timing.keeps(pause_ms * MS)
-    assert timing == TIMINGS["fastest"] or not timing.keeps((pause_ms + 15) * MS)
+    assert timing.survives_pause(pause_ms * MS)
+    assert timing == TIMINGS["fastest"] or not timing.survives_pause((pause_ms + 15) * MS)
 
 
 def test_no_timing_keeps_a_pause_as_long_as_the_longest_lease():

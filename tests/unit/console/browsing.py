@@ -104,7 +104,7 @@ class Site:
         self.guard = guard = Authenticator(KeyRing.new())
         self.farm = ForecastingFarmd(folder)
         for name in ("admin", "control", "monitor"):
-            new = accounts.changed(guard.accounts, name, AccessRole(name), _hashed_password())
+            new = accounts.with_account(guard.accounts, name, AccessRole(name), _hashed_password())
             guard.accounts = new
         people = Users(folder, guard, AloneNodes(), self.farm.log.append)  # type: ignore[arg-type]
         guard.accounts = guard.accounts or new

@@ -29,7 +29,7 @@ def test_what_runs_on_one_server_at_a_time_is_never_reported_of_two_at_once() ->
     web = event(5, "module.state", "website is UP (Ready)", module="website")
     failed = event(6, "member.failed", "node3 failed", member=2)
 
-    found = eventlist.lines(seen(node1=[*here, web, failed], node2=[*there, web, failed], node3=[]))
+    found = eventlist.event_lines(seen(node1=[*here, web, failed], node2=[*there, web, failed], node3=[]))
 
     assert [(one.nodes, one.text) for one in found] == [
         ("node1, node2", "node3 failed"),
@@ -44,7 +44,7 @@ def test_a_server_that_speaks_of_itself_is_named() -> None:
         event(1, "mirror.alone", "shopdb: this node goes on alone", mirror="shopdb"),
         event(2, "mirror.verified", "shopdb: this replica is equal", mirror="shopdb"),
     ]
-    found = eventlist.lines(seen(node1=[], node2=log))
+    found = eventlist.event_lines(seen(node1=[], node2=log))
     assert [one.text for one in found] == ["shopdb: node2's replica is equal", "shopdb: node2 goes on alone"]
 
 

@@ -20,7 +20,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Site:
     monkeypatch.setattr("farmd.host.net.interfaces.for_clients", lambda _: ())
     monkeypatch.setattr("farmd.host.frames.claims.rivals", lambda *_: {})
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    return Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
+    return Site(tmp_path, ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True).routes)
 
 
 async def upload(site: Site, data: bytes) -> tuple[int, str]:

@@ -200,12 +200,12 @@ def test_of_many_servers_those_with_the_same_fate_share_a_column_of_a_story() ->
     first = {"who": ", ".join(nodes), "cells": [serves | {"rows": 1}, *[serves] * 63]}
     report = {"columns": nodes, "silent": [], "rows": [first, {"who": "node2", "cells": [gone, *[None] * 63]}]}
 
-    shown = storypage.folded(report)
+    shown = storypage.with_merged_columns(report)
 
     assert shown["columns"] == ["node1", "node2, node3 and 61 more"]
     assert [len(row["cells"]) for row in shown["rows"]] == [2, 2]
     assert shown["rows"][0]["who"] == "node1, node2 and 62 more"
-    assert storypage.folded(report | {"columns": nodes[:8]})["columns"] == nodes[:8]
+    assert storypage.with_merged_columns(report | {"columns": nodes[:8]})["columns"] == nodes[:8]
 
 
 async def test_a_modules_page_shows_where_the_time_of_its_last_takeover_went(tmp_path: Path) -> None:

@@ -447,7 +447,7 @@ async def test_a_page_goes_on_at_another_server_from_the_same_address(
     assert await site.browse("GET", f"/login?to=/events&ticket={ticket}", headers={}) == (303, "/events")
     assert "monitor has read-only access" in await site.page("/")
     with raises_kind(SESSION_INVALID):
-        site.guard.admitted(ticket, "192.0.2.10")
+        site.guard.redeem_ticket(ticket, "192.0.2.10")
 
 
 async def test_an_open_page_is_sent_its_parts(site: Site) -> None:
@@ -460,7 +460,7 @@ async def test_an_open_page_is_sent_its_parts(site: Site) -> None:
 
 async def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
+    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True).routes)
 
     await site.sign_in("admin")
     page = await site.page("/configuration")
@@ -484,7 +484,7 @@ async def test_nobody_overwrites_what_he_has_not_seen(tmp_path: Path) -> None:
 
 async def test_a_change_says_before_which_servers_lose_their_connections(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes)
+    site = Site(tmp_path, ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True).routes)
     text = keeper.newest().files.farm_toml
 
     await site.sign_in("admin")
@@ -497,7 +497,7 @@ async def test_a_change_says_before_which_servers_lose_their_connections(tmp_pat
 
 async def test_a_vip_that_another_host_has_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     keeper = Cluster(tmp_path, 1).keepers["node0"]
-    endpoints = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True).routes
+    endpoints = ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True).routes
     asked: list[Address] = []
 
     def rivals(config: FarmConfig, _: object) -> dict[Address, set[bytes]]:

@@ -57,7 +57,7 @@ def test_the_time_between_a_dead_nodes_last_answer_and_its_end_is_marked_as_a_ga
     seen = Seen("node2", now, cluster.said["node2"], cluster.said)
     for node in NODES:
         constant = {"step_seconds": 5, "services": {"website": [[10, 1000, 0, 1]] * 180}}
-        history.note(node, constant, 910 if node == "node1" else 1000)
+        history.update(node, constant, 910 if node == "node1" else 1000)
 
     drawn = timeline.chart("", traffic.chart_history(seen, history.of("website"), "requests", 900), NODES, now, ())
 

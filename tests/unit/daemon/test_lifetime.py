@@ -109,7 +109,7 @@ def test_a_reload_throws_out_nobody_who_is_there(path: Path) -> None:
     farm._config, farm.reloader = known.config, reloader_of(known)
     farm._engine = SimpleNamespace(goes_by_our_config=lambda _: False, report=report)
     daemon: Any = server.Daemon(known.config.server, path, SimpleNamespace())
-    daemon.farm, daemon._go_over = farm, lambda _: asyncio.sleep(0)
+    daemon.farm, daemon._stage_or_restart = farm, lambda _: asyncio.sleep(0)
     asyncio.run(daemon.reload_edit())
     without(path, 2)
     with raises_kind(MEMBER_DROPPED, gone=["node3"]):
@@ -193,7 +193,7 @@ def test_a_restart_brings_no_removed_mirror_module_back(tmp_path: Path, is_appli
         (tmp_path / AUTHORITY).touch()
         files = replace(folder.read(KeyedConfig.load(path).config), modules={})
         folder.archive_of(path).add(Revision(1, "2026-01-01T00:00:00.000Z", "ops", "module db is removed", files))
-        folder.finish(path, folder.archive_of(path))
+        folder.install_newest(path, folder.archive_of(path))
     else:
         store.remove(path, "db")
     path.write_text(f"# edited\n{path.read_text()}")

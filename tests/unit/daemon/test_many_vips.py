@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from farmd.config.farm import reader
-from farmd.config.farm.values import given_up
+from farmd.config.farm.values import dropped_services
 from farmd.config.module.reader import parse_module
 from farmd.daemon.changes.host_rules import host_faults
 from farmd.filter import tables
@@ -51,7 +51,7 @@ def work_of(head, count, folder):
         host.ip(f"addr add {config.me.addresses[0]}/16 dev eth0")
         links = host.run(interfaces.facts, ["eth0"])
         counted("first add", setup.apply, config, links)
-        assert counted("rules", lambda: [*host_faults(config, config), *given_up(config, config)]) == []
+        assert counted("rules", lambda: [*host_faults(config, config), *dropped_services(config, config)]) == []
         counted("filter", tables.encode, config, bytes(16), links)
         counted("firewall", needs.of_config, config)
         counted("at rest", AnswerWatch(folder, print).poll, config, 0)

@@ -367,7 +367,7 @@ def test_an_engine_that_fails_for_want_of_descriptors_does_not_end_farmd(monkeyp
     supervisor = EngineSupervisor(configs, farms.config(), print, Mock(), PlainProcesses())
     monkeypatch.setattr("farmd.revisions.folder.go_back", going_back := Mock(side_effect=OSError(errno.EMFILE, "")))
 
-    supervisor._go_back()
+    supervisor._undo_edit()
 
     going_back.assert_called_once()
 

@@ -21,7 +21,7 @@ from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.console.seen import Seen
 from farmd.console.views.overview import remedy_link
 from farmd.daemon.admin.history import ConnectionHistory
-from farmd.daemon.modules.plan import undecided
+from farmd.daemon.modules.plan import no_failover_warning
 from farmd.daemon.modules.status import DecisionLog, decisions
 from farmd.daemon.policy.explain import explain
 from farmd.daemon.policy.probe_frames import ProbeFlow, probe_frames
@@ -85,7 +85,7 @@ def test_nobody_serves_the_connections_of_a_silent_node() -> None:
     assert [member["connections"] for member in status["members"]] == [0, 10, None]
 
     history = ConnectionHistory(farms.config(), AsyncMock())
-    history._note(report)
+    history._record_sample(report)
     assert history._connections.points(900, 60)[0] == [{"node1": 0, "node2": 10, "node3": 0}]
 
 
@@ -238,7 +238,7 @@ def test_a_farm_that_depends_on_its_only_voter_is_warned(servers: int, step: str
 def test_a_mirror_module_says_why_it_would_not_fail_over(servers: int, voters: tuple[int, ...], said: str) -> None:
     config = farms.config()
     config = replace(config, members=config.members[:servers], voters=frozenset(farms.NODES[one] for one in voters))
-    found = undecided(config, "db", ("node1", "node2"))
+    found = no_failover_warning(config, "db", ("node1", "node2"))
     start = "module db does not fail over by itself"
     assert (f"{found.kind.action}: {found.text.removeprefix(start)}" if found else "") == said
 

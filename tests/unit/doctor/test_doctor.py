@@ -15,7 +15,7 @@ import pytest
 from farmd.base.errors import KernelError
 from farmd.base.net.port_owner import Holder
 from farmd.cli.output import Style
-from farmd.cli.report.doctor import render
+from farmd.cli.report.doctor import render_diagnoses
 from farmd.config.farm.values import AttachMode, Delivery
 from farmd.doctor import farm, host, link
 from farmd.doctor.facts import (
@@ -125,7 +125,7 @@ def test_host(changes: dict[str, Any], check: str, level: Level, text: str) -> N
 
 
 def test_pins_must_be_on_a_bpffs() -> None:
-    assert_finding(host.bpffs(replace(WELL, bpffs_at=None), Path("/var/pins")), FAIL, "on no bpffs")
+    assert_finding(host.check_bpffs(replace(WELL, bpffs_at=None), Path("/var/pins")), FAIL, "on no bpffs")
 
 
 def test_a_witness_is_asked_only_what_concerns_its_engine() -> None:
@@ -215,8 +215,8 @@ def test_settings_are_only_wrong_once_farmd_has_set_them(
 
 
 def test_without_a_link_local_address_ipv6_clients_get_no_answer() -> None:
-    assert_finding(link.link_local(NIC), OK, "has an IPv6 link-local address")
-    assert_finding(link.link_local(nic(has_link_local=False)), FAIL, "new IPv6 clients get no answer")
+    assert_finding(link.check_link_local(NIC), OK, "has an IPv6 link-local address")
+    assert_finding(link.check_link_local(nic(has_link_local=False)), FAIL, "new IPv6 clients get no answer")
 
 
 def test_a_farm_without_ipv4_is_not_asked_about_arp() -> None:
@@ -237,7 +237,7 @@ def test_a_farm_without_ipv4_is_not_asked_about_arp() -> None:
     ],
 )
 def test_a_vip_belongs_on_lo_behind_the_filter(on: tuple[str, ...], attached: bool, level: Level, text: str) -> None:
-    assert_finding(farm.vip_place(VipFacts(VIP, on, ()), attached), level, text)
+    assert_finding(farm.check_vip_place(VipFacts(VIP, on, ()), attached), level, text)
 
 
 IPVS_HEAD = """IP Virtual Server version 1.2.1 (size=4096)
@@ -272,13 +272,15 @@ def test_ipvs_must_track_its_connections(
     monkeypatch.setattr(conntrack, "Path", lambda path: tmp_path / path.lstrip("/"))
     monkeypatch.setattr(conntrack, "_IPVS_TRACKS", tmp_path / str(conntrack._IPVS_TRACKS).lstrip("/"))
 
-    assert_finding(farm.nat(conntrack.ipvs_untracked()), level, "are kept" if level is OK else "IPVS does not track")
+    assert_finding(
+        farm.check_nat(conntrack.ipvs_untracked()), level, "are kept" if level is OK else "IPVS does not track"
+    )
 
 
 def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
-    assert_finding(farm.vip_conflict(VipFacts(VIP, (), ())), OK, "no other host has")
+    assert_finding(farm.check_vip_conflict(VipFacts(VIP, (), ())), OK, "no other host has")
     stranger = bytes.fromhex("02000000beef")
-    assert_finding(farm.vip_conflict(VipFacts(VIP, (), (stranger,))), FAIL, "02:00:00:00:be:ef")
+    assert_finding(farm.check_vip_conflict(VipFacts(VIP, (), (stranger,))), FAIL, "02:00:00:00:be:ef")
 
 
 @pytest.mark.parametrize(
@@ -303,7 +305,7 @@ def test_somebody_else_with_a_vip_is_named_by_its_mac() -> None:
     ],
 )
 def test_port(error: int, holder: Holder | None, level: Level, text: str) -> None:
-    assert_finding(farm.port(PortFacts(ip_address("192.0.2.1"), 4804, error, holder)), level, text)
+    assert_finding(farm.check_port(PortFacts(ip_address("192.0.2.1"), 4804, error, holder)), level, text)
 
 
 @pytest.mark.parametrize(
@@ -318,7 +320,7 @@ def test_port(error: int, holder: Holder | None, level: Level, text: str) -> Non
     ],
 )
 def test_key_file(mode: int | None, problem: str, level: Level, text: str) -> None:
-    assert_finding(farm.key_file(KeyFacts("/etc/farmd/farm.key", mode, problem)), level, text)
+    assert_finding(farm.check_key_file(KeyFacts("/etc/farmd/farm.key", mode, problem)), level, text)
 
 
 PEER = ip_address("192.0.2.2")
@@ -339,11 +341,11 @@ PEER = ip_address("192.0.2.2")
     ],
 )
 def test_peer(state: str | None, silent: Any, unasked: Any, level: Level, text: str) -> None:
-    assert_finding(farm.peer(PeerFacts("node2", state, silent, unasked)), level, text)
+    assert_finding(farm.check_peer(PeerFacts("node2", state, silent, unasked)), level, text)
 
 
 def test_the_text_for_people() -> None:
-    text = render([ok("kernel", "Linux 6.1"), Diagnosis("port", FAIL, "it is taken", "Free it")], Style())
+    text = render_diagnoses([ok("kernel", "Linux 6.1"), Diagnosis("port", FAIL, "it is taken", "Free it")], Style())
 
     assert text.splitlines() == [
         "OK    kernel  Linux 6.1",

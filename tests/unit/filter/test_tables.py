@@ -49,7 +49,7 @@ def test_the_fast_hash_refuses_a_wrong_key() -> None:
 def encoded(value: Bitmaps, *, directed: bool = False) -> bytes:
     """As the kernel's map has it: a byte a bucket, with a bit for each bitmap."""
     states = bytearray(BUCKETS)
-    bitmaps._put(ffi.from_buffer("uint64_t[]", states, require_writable=True), value, directed)
+    bitmaps._write_bitmaps(ffi.from_buffer("uint64_t[]", states, require_writable=True), value, directed)
     return bytes(states)
 
 
@@ -177,9 +177,9 @@ def test_the_table_of_a_directed_farm() -> None:
     table = ffi.from_buffer("struct farm_table *", tables.encode(config, farms.KEY, [ETH0]))
     assert (table.directed, table.node) == (1, 2)
     assert bytes(table.interfaces[0].announced) == ETH0.mac
-    assert table.marker.to_bytes(4, "little") == tables.marker("test")
-    assert tables.marker("test")[0] & 3 == 2  # unicast, and nobody's by a manufacturer
-    assert tables.marker("test") != tables.marker("other")
+    assert table.marker.to_bytes(4, "little") == tables.forwarding_mac_prefix("test")
+    assert tables.forwarding_mac_prefix("test")[0] & 3 == 2  # unicast, and nobody's by a manufacturer
+    assert tables.forwarding_mac_prefix("test") != tables.forwarding_mac_prefix("other")
 
 
 def test_later_fragments_have_a_rule_where_all_rules_agree() -> None:

@@ -13,7 +13,7 @@ import pytest
 
 from farmd.base.envelope import error_data
 from farmd.base.errors import FarmError, NotFound, error_from, writing
-from farmd.base.net.rpc_format import answer_line, opened
+from farmd.base.net.rpc_format import answer_line, answer_or_error
 from farmd.findings.catalogue import codes_by_event, kinds_by_code
 from farmd.findings.catalogue.system import FILE_UNWRITABLE
 from farmd.findings.finding import FindingKind, refusal
@@ -126,7 +126,10 @@ def test_an_error_keeps_its_finding_between_processes() -> None:
     kind = refusal("stale", "{folder}", "it is stale", "Promote it", raises=NotFound)
     raised = kind.error(folder=Path("/srv"), accept="stale")
 
-    for arrived in (error_from(json.loads(json.dumps(error_data(raised)))), opened(json.loads(answer_line(1, raised)))):
+    for arrived in (
+        error_from(json.loads(json.dumps(error_data(raised)))),
+        answer_or_error(json.loads(answer_line(1, raised))),
+    ):
         assert (type(arrived), str(arrived)) == (NotFound, "/srv: it is stale. Promote it: --accept stale")
         assert kind.matches(arrived)
         assert (arrived.values, arrived.accept) == ({"folder": "/srv", "accept": "stale"}, "stale")

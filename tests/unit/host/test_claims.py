@@ -68,7 +68,7 @@ def send(monkeypatch: pytest.MonkeyPatch) -> Iterator[Send]:
                 wire.send(frame)
 
     with ExitStack() as undo:
-        monkeypatch.setattr(claims, "hear", hear)
+        monkeypatch.setattr(claims, "open_capture", hear)
         yield bring
 
 
@@ -174,5 +174,5 @@ async def test_a_claim_that_a_move_makes_true_meanwhile_names_no_rival(
     monkeypatch.setattr(address_conflicts, "readable", AsyncMock(side_effect=[None, EOFError]))
     monkeypatch.setattr(address_conflicts, "_MOVE_S", -1.0)  # No claim stays in doubt.
     with pytest.raises(EOFError):
-        await watch._hear()
+        await watch._watch_claims()
     assert watch.seen.now() == ((farms.VIP4, b"rival!"),)

@@ -238,7 +238,7 @@ def test_a_script_opens_ports_only_with_yes_and_is_never_asked(yes, calls, monke
     monkeypatch.setattr("sys.stdin", Mock(isatty=lambda: False))
     examine = Mock(return_value={"firewall": "ufw", "closed": ["TCP 80"], "remark": ""})
     broken = Mock(side_effect=FIREWALL_FAILED.error(program="ufw", why="it is broken"))
-    assert cli.offer({"node1": examine, "node2": broken}, yes=yes) is yes
+    assert cli.offer_to_open({"node1": examine, "node2": broken}, yes=yes) is yes
     assert [call.args[0] for call in examine.call_args_list] == calls
     said = capsys.readouterr().err
     assert ("TCP 80" in said, "it is broken" in said, "they stay closed" in said) == (True, True, not yes)

@@ -95,17 +95,17 @@ def test_a_gap_does_not_count_if_the_peers_farmd_was_stopped(
 
 def test_a_farmd_that_starts_again_leaves_the_vips_where_they_are(tmp_path: Path) -> None:
     config = replace(farms.config(), engine_socket=tmp_path / "engine.sock")
-    assert reach.recall(config) == config
+    assert reach.with_saved_virtual_mac(config) == config
     assert config.spare_mac is not None
 
     moved = replace(config, virtual_mac=config.spare_mac)
-    reach.note(moved)
-    assert reach.recall(config) == moved
-    assert reach.recall(replace(config, virtual_mac=b"other!")).virtual_mac == b"other!", (
+    reach.save_virtual_mac(moved)
+    assert reach.with_saved_virtual_mac(config) == moved
+    assert reach.with_saved_virtual_mac(replace(config, virtual_mac=b"other!")).virtual_mac == b"other!", (
         "farm.toml has another one now"
     )
-    reach.note(config)
-    assert reach.recall(config) == config
+    reach.save_virtual_mac(config)
+    assert reach.with_saved_virtual_mac(config) == config
 
 
 def test_a_note_of_the_last_farmd_that_cannot_be_read_is_told_and_a_missing_one_is_not(tmp_path: Path) -> None:
@@ -113,7 +113,7 @@ def test_a_note_of_the_last_farmd_that_cannot_be_read_is_told_and_a_missing_one_
 
     def told() -> list[str]:
         said: list[str] = []
-        assert reach.recall(config, said.append) == config
+        assert reach.with_saved_virtual_mac(config, said.append) == config
         AnswerWatch(tmp_path, said.append)
         return [text.partition(". ")[0] for text in said]
 
@@ -130,7 +130,7 @@ def test_a_server_without_free_descriptors_says_that_it_cannot_hear(monkeypatch:
 
     monkeypatch.setattr("farmd.base.net.packet_socket.PacketSocket.__init__", refuse)
     with raises_kind(CANNOT_LISTEN_FOR_FRAMES, interface="eth0", cause="Too many open files"):
-        packet_filter.hear("eth0", 0, [])
+        packet_filter.open_capture("eth0", 0, [])
 
 
 def test_the_node_at_whose_port_the_switch_has_learned_the_usual_address_moves_too() -> None:

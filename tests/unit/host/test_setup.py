@@ -83,7 +83,7 @@ def test_doctor_and_daemon_agree_on_a_vip_that_an_interface_has(bench: Bench, is
     bench.apply()
     bench.host.ip("address add 10.1.0.100/24 dev eth0")
     config = replace(bench.config, floating_vips=bench.config.vips if is_floating else ())
-    named = {one.address for one in bench.host.run(ask_farm.vips, config, ()) if farm.vip_place(one, True).code}
+    named = {one.address for one in bench.host.run(ask_farm.vips, config, ()) if farm.check_vip_place(one, True).code}
     assert named == set(bench.host.run(setup.vip_faults, config))
     assert len(named) == (0 if is_floating else 1)
 
@@ -366,7 +366,7 @@ def test_what_cannot_be_noted_is_not_changed(bench: Bench) -> None:
 
 
 def test_a_setting_is_spelt_as_sysctl_does() -> None:
-    assert sysctl.spoken("ipv4/conf/eth0.5/arp_ignore") == "net.ipv4.conf.eth0/5.arp_ignore"
+    assert sysctl.sysctl_name_of("ipv4/conf/eth0.5/arp_ignore") == "net.ipv4.conf.eth0/5.arp_ignore"
     assert sysctl.read("ipv4/conf/no-such-interface/arp_ignore") is None
 
 

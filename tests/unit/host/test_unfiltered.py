@@ -13,7 +13,7 @@ import pytest
 from farmd.config.farm import reader
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Delivery, FarmConfig
-from farmd.daemon.changes.files import parse_here
+from farmd.daemon.changes.files import parse_for_this_node
 from farmd.daemon.changes.host_rules import check_node_table
 from farmd.daemon.changes.startup import load_at_start
 from farmd.doctor import examine
@@ -55,7 +55,7 @@ def test_no_command_revision_or_restart_takes_the_wrong_card(server: Namespace, 
     with raises_kind(INTERFACE_UNUSABLE) as caught:
         server.run(check_node_table, edited, replace(edited, interfaces=()))
     assert BOTH in caught.value.values["cause"]
-    assert server.run(parse_here, folder.read(edited), edited.path).interfaces == ("eth0",)
+    assert server.run(parse_for_this_node, folder.read(edited), edited.path).interfaces == ("eth0",)
     newest, _, told = server.run(partial(load_at_start, as_ordered=False), edited.path)
     assert (newest.config.interfaces, BOTH in told) == (("eth0",), True)
 

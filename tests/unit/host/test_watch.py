@@ -48,7 +48,7 @@ def test_a_change_is_told_at_once() -> None:
     news = watch.subscribe()
     try:
         for verb in ("add", "del"):
-            watch.forget(news)
+            watch.drain_changes(news)
             subprocess.run(["ip", "addr", verb, "192.0.2.77/32", "dev", "lo"], check=True)
             assert select.select([news], [], [], 5)[0] == [news]
     finally:

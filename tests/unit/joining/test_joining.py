@@ -15,8 +15,8 @@ import pytest
 
 from farmd.base.errors import BadRequest
 from farmd.config.farm.values import Profile
-from farmd.config.store_url import part_of
-from farmd.daemon.changes.edits import back_to
+from farmd.config.store_url import cluster_store_url
+from farmd.daemon.changes.edits import rolled_back_files
 from farmd.daemon.membership.join import newcomer
 from farmd.findings.catalogue.founding import (
     ADDRESS_RESERVED,
@@ -175,7 +175,7 @@ def test_an_older_file_keeps_the_servers_of_now() -> None:
     now = farm_text.with_member(farm_text.with_address(one, "node1", "192.0.2.99"), THIRD)
     weighed = older.replace('name = "node2"', 'name = "node2"\nweight = 50')
 
-    back = parse(back_to(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
+    back = parse(rolled_back_files(1, ClusterFiles(older, {}), ClusterFiles(now, {}))[0].farm_toml)
 
     assert [rule.port for rule in back.rules] == [81]
     assert back.members == parse(now).members
@@ -185,14 +185,14 @@ def test_an_older_file_keeps_the_servers_of_now() -> None:
 def test_clusters_that_use_one_store_never_meet_there() -> None:
     """They may even have the same name."""
     store = "https://s3.example/votes"
-    first, second = part_of(store, ""), part_of(f"{store}/", "")
+    first, second = cluster_store_url(store, ""), cluster_store_url(f"{store}/", "")
     assert first != second
     assert first.startswith(f"{store}/farmd-")
-    assert part_of(store, first) == part_of(first, first) == first
-    assert part_of(store, store) == store, "by an earlier version"
-    assert part_of(store, f"{store}2") != f"{store}2"
+    assert cluster_store_url(store, first) == cluster_store_url(first, first) == first
+    assert cluster_store_url(store, store) == store, "by an earlier version"
+    assert cluster_store_url(store, f"{store}2") != f"{store}2"
     with pytest.raises(BadRequest):
-        part_of("https://s3.example", "")
+        cluster_store_url("https://s3.example", "")
 
 
 def test_the_tiebreaker_makes_two_servers_exclusive() -> None:

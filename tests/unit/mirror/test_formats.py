@@ -22,7 +22,7 @@ from farmd.mirror.activitylog.extents import (
     ExtentKind,
     JournalLine,
     Mark,
-    touched,
+    extents_of_write,
 )
 from farmd.mirror.connection.peer import ConnectionKind
 from farmd.mirror.protocol.messages import (
@@ -286,14 +286,16 @@ def test_a_message_with_a_wrong_field_is_refused(text: str) -> None:
 
 
 def test_a_write_touches_the_blocks_that_it_touches() -> None:
-    assert touched(b"f", 0, 1) == {Extent(ExtentKind.DATA, b"f", 0): 1}
-    assert touched(b"f", BLOCK_BYTES - 1, 2) == {Extent(ExtentKind.DATA, b"f", 0): 0b11}
-    assert touched(b"f", EXTENT_BYTES - 1, 2) == {
+    assert extents_of_write(b"f", 0, 1) == {Extent(ExtentKind.DATA, b"f", 0): 1}
+    assert extents_of_write(b"f", BLOCK_BYTES - 1, 2) == {Extent(ExtentKind.DATA, b"f", 0): 0b11}
+    assert extents_of_write(b"f", EXTENT_BYTES - 1, 2) == {
         Extent(ExtentKind.DATA, b"f", 0): 1 << 255,
         Extent(ExtentKind.DATA, b"f", 1): 1,
     }
-    assert touched(b"f", 0, 2 * EXTENT_BYTES) == {Extent(ExtentKind.DATA, b"f", n): (1 << 256) - 1 for n in (0, 1)}
-    assert touched(b"f", 5, 0) == {}
+    assert extents_of_write(b"f", 0, 2 * EXTENT_BYTES) == {
+        Extent(ExtentKind.DATA, b"f", n): (1 << 256) - 1 for n in (0, 1)
+    }
+    assert extents_of_write(b"f", 5, 0) == {}
 
 
 def test_records_are_values() -> None:

@@ -73,7 +73,7 @@ def restart(mode: ModuleMode, state: ModuleState, *only: str, ill: bool) -> list
         config, cast(ScriptRunner, scripts), lambda _, text, __: troubles.append(text), NO_AGENTS
     )
     row: Transition = next(one for one in TRANSITIONS if (one.source, one.target) == (state, state))
-    assert asyncio.run(runner.carry_out(row, only, ill=ill)) == ""
+    assert asyncio.run(runner.run_transition(row, only, ill=ill)) == ""
     assert not troubles
     return scripts.ran
 
@@ -123,7 +123,7 @@ async def test_only_farmd_starts_a_database_again(monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(systemd, "override", override)
     checks = tuple(replace(one, family="proc") for one in service_checks(["mariadb"]))
     config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("cache",), checks=checks)
-    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).prepare()
+    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).write_unit_overrides()
     assert found == dict.fromkeys(
         ("cache", "mariadb"), ({"Restart": "no"}, "farm-mirror@db.service farm-engine.service")
     )
@@ -161,7 +161,7 @@ def test_an_application_with_other_data_than_those_replicated_does_not_serve(
         pair = PairConfig(("node1", "node2"), (str(place),), works_in=str(place))
         config = ModuleConfig("db", Path("db"), ModuleMode.MIRROR, services=("db",), pair=pair)
         runner = ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS)
-        assert asyncio.run(runner.carry_out(start, (), ill=False)) == trouble
+        assert asyncio.run(runner.run_transition(start, (), ill=False)) == trouble
     assert units == [("db", "started")] * 2
 
 
@@ -184,7 +184,7 @@ def test_an_application_ends_also_without_farmd(tmp_path: Path, monkeypatch: pyt
     runner = ApplicationRunner(
         config, ScriptRunner(config, group, tmp_path, tmp_path / "api.sock"), lambda *_: None, NO_AGENTS
     )
-    script = f"PATH={tmp_path}:$PATH\n{runner.last_will()}"
+    script = f"PATH={tmp_path}:$PATH\n{runner.emergency_stop_script()}"
     said = subprocess.run(["sh", "-e"], input=script, capture_output=True, check=True, text=True).stdout
     assert said.splitlines() == [
         *("stop --no-block -- nginx", "stop --no-block -- cache", f"{tmp_path}/web/bin it's ALONE STOP stop")
@@ -200,5 +200,5 @@ async def test_services_of_a_package_are_killed_when_their_files_are_gone(
     watched = tuple(replace(check, family="proc") for check in service_checks(["docker"]))
     named = {"SERVICES": "mariadb, app"}
     config = ModuleConfig("db", Path(), checks=watched, environment=named, strict_scripts=not is_package)
-    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).abandon()
+    await ApplicationRunner(config, cast(ScriptRunner, Scripts()), lambda *_: None, NO_AGENTS).kill_application()
     assert units == [(unit, "killed") for unit in killed]

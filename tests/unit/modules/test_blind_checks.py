@@ -53,5 +53,5 @@ async def test_a_check_that_gets_only_a_redirect_is_blind(make, monkeypatch, che
         await rest(supervisor)
         for number in 3 * list(range(len(checks))):
             assert (await supervisor.checks.poll_now(f"http.{number}"))[0]
-        assert supervisor.checks.blind() == blind
+        assert supervisor.checks.redirect_only_checks() == blind
         await end(supervisor)

@@ -73,10 +73,10 @@ async def test_a_module_that_farmd_cannot_take_up_is_stopped_all_the_same(tmp_pa
         await supervisor.begin()
     supervisor.wait_reason = "it refuses the setting"
     supervisor.command("stop")
-    assert supervisor.standing[0] is not ModuleState.STOP
+    assert supervisor.displayed_state[0] is not ModuleState.STOP
     await supervisor.begin()
     await end(supervisor)
-    assert supervisor.standing[0] is ModuleState.STOP
+    assert supervisor.displayed_state[0] is ModuleState.STOP
     assert units.running == set()
 
 
@@ -101,11 +101,11 @@ class Standby:
     async def start_farmd(self):
         supervisor = supervisor_of(self.home, 'mode = "mirror"\ndirectories = ["/srv/web"]')
         second = ModuleState.SECOND, Readiness.READY
-        supervisor.placement.standing = lambda *own: second if own[0] is ModuleState.WAIT else own
+        supervisor.placement.displayed_state = lambda *own: second if own[0] is ModuleState.WAIT else own
         await supervisor.begin()
         await rest(supervisor)
         for _ in range(2):
-            supervisor.note_others(can=True)
+            supervisor.set_others_can_run(can=True)
             await asyncio.sleep(0)
         return supervisor
 

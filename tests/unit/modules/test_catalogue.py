@@ -91,7 +91,7 @@ def test_a_database_that_answers_its_own_server_only_is_opened_or_refused(monkey
     entries = {entry.name: entry for entry in catalogue.entries()}
 
     def ports(name: str, unit: str) -> tuple[str, ...]:
-        return catalogue._ports(replace(entries[name], only=()), unit, state, ReadyOptions(), [])
+        return catalogue._choose_ports(replace(entries[name], only=()), unit, state, ReadyOptions(), [])
 
     assert ports("postgresql", "postgresql@15-main") == ("5433/tcp",)
     assert ports("mariadb", "mariadb") == ("5433/tcp",)
@@ -312,7 +312,7 @@ def test_a_web_server_with_both_usual_ports_gets_a_check_for_each(vip: str, monk
 
 
 def test_a_port_without_a_protocol_is_tcp() -> None:
-    assert routes._ports("8000 53/udp") == ("8000/tcp", "53/udp")
+    assert routes._parse_ports("8000 53/udp") == ("8000/tcp", "53/udp")
 
 
 @pytest.mark.parametrize(("has", "why"), [("db", "it exists already"), ("other", "node2 does not answer")])
@@ -331,7 +331,7 @@ def test_a_refused_add_shows_no_plan(
     new = module_add.NewModule(Path("postgresql"), wanted=wanted)
 
     with pytest.raises(Refused, match=why):
-        session.follow(module_add._add_ready(session, tmp_path, new, "db", MagicMock(yes=True)))
+        session.follow(module_add._add_from_template(session, tmp_path, new, "db", MagicMock(yes=True)))
     assert tuple(capsys.readouterr()) == ("", "")
 
 
@@ -361,7 +361,7 @@ def test_a_folder_is_found_below_a_dead_mount(tmp_path: Path, monkeypatch: pytes
     for name in ("stat", "lstat"):
         monkeypatch.setattr(os, name, failing(getattr(os, name)))
     patterns = [f"{tmp_path}/%I", f"{tmp_path}/*/*", f"{tmp_path}/missing"]
-    assert catalogue._places(patterns, "postgresql@15-main") == [str(dead)] * 2
+    assert catalogue._expand_directories(patterns, "postgresql@15-main") == [str(dead)] * 2
 
 
 async def test_a_unit_that_only_starts_an_instance_stands_for_it(monkeypatch):

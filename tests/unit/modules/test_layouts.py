@@ -24,7 +24,7 @@ def shown(command: str) -> str:
 def test_red_hats_and_pgdgs_units_keep_their_program_and_their_data(unit: str, program: str) -> None:
     entry = POSTGRESQL.for_command(shown(f"{program} -D ${{PGDATA}}"))
     assert catalogue.is_database(unit)
-    assert f'exec {program} -D "$$PGDATA"' in catalogue._settings(entry, unit)["ExecStart"]
+    assert f'exec {program} -D "$$PGDATA"' in catalogue._unit_settings(entry, unit)["ExecStart"]
     assert (entry.also, entry.usual[0]) == ((), "/var/lib/pgsql/data")
 
 

@@ -100,7 +100,7 @@ def test_a_website_whose_database_is_away_four_times_a_day_comes_back_each_time(
     assert run.take(run.machine.fail(ModuleAction.RESTART, "status 500", run.now_s, may_stay_ill=True)) == []
     assert (run.machine.serves, run.machine.left_ill) == (True, True)
 
-    run.machine.well()
+    run.machine.mark_healthy()
     assert not run.machine.left_ill
     for _ in range(2):  # The fault that is over counts once.
         run.take(run.machine.fail(ModuleAction.RESTART, "was killed", run.now_s))
@@ -130,17 +130,17 @@ def test_an_order_of_a_person_and_time_forgive_failures() -> None:
 
 def test_what_is_missing_keeps_it_waiting_and_its_return_starts_it() -> None:
     run = Run()
-    run.take(run.machine.resources("eth0 has no carrier", 0.0, unsure=False))
+    run.take(run.machine.update_wait_cause("eth0 has no carrier", 0.0, unsure=False))
     run.take(run.machine.start())
     assert (run.machine.state, run.machine.readiness) == (ModuleState.WAIT, Readiness.NOT_READY)
 
-    run.take(run.machine.resources("", 0.0, unsure=True))
+    run.take(run.machine.update_wait_cause("", 0.0, unsure=True))
     assert (run.machine.state, run.machine.readiness) == (ModuleState.WAIT, Readiness.TRANSIENT)
 
-    assert run.take(run.machine.resources("", 0.0, unsure=False)) == ["transition", "start_both"]
+    assert run.take(run.machine.update_wait_cause("", 0.0, unsure=False)) == ["transition", "start_both"]
     for _ in range(5):  # Somebody works at the cables. That is no failure of the application.
-        assert run.take(run.machine.resources("eth0 has no carrier", 0.0, unsure=False))[:1] == ["stop_both"]
-        assert run.take(run.machine.resources("", 0.0, unsure=False)) == ["transition", "start_both"]
+        assert run.take(run.machine.update_wait_cause("eth0 has no carrier", 0.0, unsure=False))[:1] == ["stop_both"]
+        assert run.take(run.machine.update_wait_cause("", 0.0, unsure=False)) == ["transition", "start_both"]
 
 
 def test_an_order_that_comes_while_scripts_run_is_done_after_them() -> None:
@@ -181,10 +181,10 @@ def test_a_website_that_no_other_node_serves_is_never_given_up() -> None:
     machine = run.machine
     fail_to_start(machine, machine.start(), 5)
     assert machine.gave_up
-    commands = machine.note_others(can=False)
+    commands = machine.set_others_can_run(can=False)
     assert fail_to_start(machine, commands, 9)[-2:] == [60, 60], "nobody else serves it"
     run.take(machine.finished("", 0.0))
-    run.take(machine.note_others(can=True))
+    run.take(machine.set_others_can_run(can=True))
     assert machine.serves, "what was wrong is over on another node, and here, too"
 
 
@@ -252,10 +252,10 @@ def test_whatever_happens_scripts_run_alone_and_the_last_command_wins(steps: lis
             case "fail" | "fail start":
                 take(machine.fail(ModuleAction.RESTART if step == "fail" else ModuleAction.STOPSTART, "x", 0.0))
             case "missing" | "back" | "unsure":
-                take(machine.resources("x" if step == "missing" else "", 0.0, unsure=step == "unsure"))
+                take(machine.update_wait_cause("x" if step == "missing" else "", 0.0, unsure=step == "unsure"))
             case _:
                 end("x" if step == "end badly" else "")
-    take(machine.resources("", 0.0, unsure=False))
+    take(machine.update_wait_cause("", 0.0, unsure=False))
     for _ in range(10):
         end()
         take(machine.rested())
@@ -360,7 +360,7 @@ def test_an_application_that_starts_at_the_third_try_runs(tmp_path: Path, monkey
         changed = asyncio.Event()
         supervisor.subscribe(changed.set)
         await supervisor.begin()
-        supervisor.note_others(can=False)
+        supervisor.set_others_can_run(can=False)
         supervisor.allow(True, at_once=False)
         while supervisor.machine.state is not ModuleState.PRIM or supervisor.machine.busy is not None:
             changed.clear()
@@ -403,7 +403,7 @@ async def test_nothing_follows_from_paused_checks_until_they_go_on(
     supervisor = await settled()
     supervisor.pause(True)
     supervisor = await settled()  # farmd starts again, and still knows.
-    supervisor.checks.set("custom.queue", ResourceState.DOWN)
+    supervisor.checks.set_resource_state("custom.queue", ResourceState.DOWN)
     assert (supervisor.is_paused, "module.restart" in told) == (True, False)
     with pytest.raises(Refused):
         supervisor.command("restart", "a script wants it")
@@ -423,7 +423,7 @@ def test_a_fault_that_is_over_counts_once_and_the_fourth_fault_stops_the_module(
     for restarts in (3, 2, 1):
         for _ in range(restarts):
             run.take(run.machine.fail(ModuleAction.RESTART, "it has ended", run.now_s))
-        run.machine.well()
+        run.machine.mark_healthy()
     assert run.reports == ["module.restart"] * 6
 
     run.machine.loops.interval_s = 86400.0

@@ -125,7 +125,7 @@ def _order(one: ModuleMachine, step: str) -> list[Any]:
         # Checks look only while the application runs.
         return one.fail(ModuleAction(action), "x", 0.0) if one.serves else []
     if kind in ("missing", "back"):
-        return one.resources("x" if kind == "missing" else "", 0.0, unsure=False)
+        return one.update_wait_cause("x" if kind == "missing" else "", 0.0, unsure=False)
     return one.start() if kind == "start" else one.stop() if kind == "stop" else one.command(ModuleAction(kind))
 
 
@@ -159,7 +159,7 @@ MACHINE_MUTANTS: dict[str, tuple[Any, str, Any]] = {
     "one failure more": (LoopCounter, "allow", _forgetful),
     "orders forgive nothing": (LoopCounter, "reset", lambda self: None),
     "it never gives up": (ModuleMachine, "_give_up", _stays_wanted),
-    "what is back starts nothing": (ModuleMachine, "resources", _never_again),
+    "what is back starts nothing": (ModuleMachine, "update_wait_cause", _never_again),
 }
 
 

@@ -106,7 +106,7 @@ async def test_agents_keep_their_order_and_are_stopped_as_they_were_started(benc
     for word, more in (("old", ""), ("old", 'interval = "1m"'), ("new", "")):
         async with bench.farmd(own("a"), own("b", f'word = "{word}"', more)) as supervisor:
             await until(lambda: supervisor.serving)
-            will = supervisor.last_will()
+            will = supervisor.emergency_stop_script()
     await asyncio.to_thread(subprocess.run, ["sh", "-c", will], check=True)
     once = ["start shop-a", "start shop-b {0}", "stop shop-b {0}", "stop shop-a"]
     assert bench.calls() == [line.format(word) for word in ("old", "new") for line in once]

@@ -49,30 +49,30 @@ def test_the_highest_priority_is_chosen_but_an_owner_stays():
 
 @pytest.mark.parametrize(("failback", "asks"), [("false", False), ("true", True), ('["a"]', True), ('["b"]', False)])
 def test_only_a_node_with_failback_asks_the_owner_to_step_down(failback, asks):
-    assert Preference(module(f"failback = {failback}"), "a", 2).challenges(0, seen(), is_steady=True) is asks
+    assert Preference(module(f"failback = {failback}"), "a", 2).should_preempt(0, seen(), is_steady=True) is asks
 
 
 def test_an_equal_priority_takes_nothing():
-    assert not Preference(module("failback = true"), "a", 2).challenges(0, seen(weight=150), is_steady=True)
+    assert not Preference(module("failback = true"), "a", 2).should_preempt(0, seen(weight=150), is_steady=True)
 
 
 def test_the_delay_begins_again_after_each_fault():
     node = Preference(module('failback = true\nfailback_delay = "10s"'), "a", 2)
     looks = [(0, seen()), (9, seen(able=(1,))), (10, seen()), (19, seen()), (20, seen())]
-    assert [node.challenges(now_s, one, is_steady=True) for now_s, one in looks] == [False] * 4 + [True]
+    assert [node.should_preempt(now_s, one, is_steady=True) for now_s, one in looks] == [False] * 4 + [True]
 
 
 @pytest.mark.parametrize(("plus", "minus", "priority"), [(UP, UP, 152), (DOWN, UP, 150), (UP, DOWN, 1)])
 def test_weights_shift_the_priority_as_in_keepalived(plus, minus, priority):
     node = Preference(module(WEIGHTED), "a", 2)
-    node.weigh({"command.plus": plus, "command.minus": minus})
+    node.update_priority({"command.plus": plus, "command.minus": minus})
     assert node.weight(seen()) == priority
 
 
 def test_a_restart_of_farmd_moves_nothing_before_the_checks_have_answered():
     node = Preference(module(WEIGHTED), "a", 2)
-    node.weigh({"command.plus": UP, "command.minus": INIT})
-    assert not node.challenges(0, seen(), is_steady=True)
+    node.update_priority({"command.plus": UP, "command.minus": INIT})
+    assert not node.should_preempt(0, seen(), is_steady=True)
     assert node.weight(seen(owners=(0,), weight=1)) == 1
 
 
@@ -123,6 +123,6 @@ def test_adding_a_floating_vip_opens_no_port_of_a_firewall(monkeypatch):
     floating = module('floating = true\n[[vip]]\naddress = "192.0.2.1"')
     offered = []
     monkeypatch.setattr(reader, "load", lambda _: replace(farms.config(), modules=(floating,)))
-    monkeypatch.setattr(firewall, "offer", lambda nodes, yes: offered.extend(nodes))
+    monkeypatch.setattr(firewall, "offer_to_open", lambda nodes, yes: offered.extend(nodes))
     firewall.offer_for_module(None, Path("farm.toml"), "m", yes=True)
     assert offered == []

@@ -59,7 +59,7 @@ def test_a_drained_owner_gives_it_up_before_the_next_one_begins() -> None:
 def test_a_drained_node_stands_by() -> None:
     owner = SingleOwner()
     assert not owner.poll(0.0, OwnerSeen(NodeId(0), False, True, nodes(1), nodes(1), drained=nodes(0)), NAMES)
-    assert owner.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
+    assert owner.displayed_state(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
 
 
 def test_a_drained_node_runs_it_only_if_nobody_else_can() -> None:
@@ -102,7 +102,7 @@ class Job:
             hook_scripts=None,
             identity="job",
             subscribe=lambda _: None,
-            checks=SimpleNamespace(for_rules=dict),
+            checks=SimpleNamespace(states_for_rules=dict),
             is_follower=False,
             machine=self.machine,
             has_begun=True,
@@ -110,8 +110,8 @@ class Job:
             serving=False,
             allow=lambda allowed, at_once: self.machine.allow(allowed, at_once=at_once),
             stop_strays=self._stop_strays,
-            note_standby=lambda: None,
-            last_will=lambda: "end it" if self.machine.runs else "",
+            announce_standby=lambda: None,
+            emergency_stop_script=lambda: "end it" if self.machine.runs else "",
         )
         engine = FakeEngine(ask=self._ask)
         supervisor = cast(ModuleSupervisor, self.supervisor)
@@ -140,7 +140,7 @@ class Job:
         report = farms.report(view)
         me, *others = report.peers
         me = replace(me, unavailable=(Unavailability.NOT_WELL if self.is_unavailable else Unavailability.NONE,))
-        asyncio.run(self.module._step(replace(report, peers=(me, *others))))
+        asyncio.run(self.module._follow_view(replace(report, peers=(me, *others))))
         return {node for node, weight in self.weights.items() if weight}
 
 

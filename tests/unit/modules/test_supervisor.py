@@ -151,7 +151,7 @@ async def test_after_the_undo_of_a_version_whose_config_fails_the_module_is_as_b
         script.write_text(version)
         supervisor = make(f'{MODES[mode]}\nservices = ["db"]')
         await supervisor.begin()
-        supervisor.note_others(can=False)
+        supervisor.set_others_can_run(can=False)
         supervisor.allow(True, at_once=False)
         await rest(supervisor)
         return supervisor
@@ -258,7 +258,7 @@ async def test_a_module_that_could_not_be_looked_after_is_tried_again(monkeypatc
             raise error
 
     host = cast(ModuleManager, SimpleNamespace(emit_about=lambda name, kind, text, **_: told.append(text)))
-    await ModuleManager._insist(host, supervisor, begin)
+    await ModuleManager._retry_until_done(host, supervisor, begin)
     assert (tries, len(told), supervisor.wait_reason) == ([], 2, "")
     assert ["a fault" in text for text in obstacles] == [False, True, False]
 
@@ -402,8 +402,8 @@ def test_the_last_word_of_a_checker_that_was_ended_is_forgotten(make) -> None:
     checks = ModuleChecks(
         replace(config, checks=(replace(check, goes_on=True),)), scripts, outside, "", MagicMock(), lambda: None
     )
-    checks.set(check.resource, ResourceState.DOWN)
-    checks.set("custom.queue", ResourceState.DOWN)
+    checks.set_resource_state(check.resource, ResourceState.DOWN)
+    checks.set_resource_state("custom.queue", ResourceState.DOWN)
     assert checks.states() == {"custom.queue": ResourceState.DOWN}
 
 
@@ -416,10 +416,10 @@ async def test_waits_and_failed_starts_are_decisions_that_the_next_farmd_knows(
     supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down) then wait();" """)
     await supervisor.begin()
     await rest(supervisor)
-    supervisor.checks.set("custom.a", ResourceState.DOWN)
+    supervisor.checks.set_resource_state("custom.a", ResourceState.DOWN)
     await rest(supervisor)
     monkeypatch.setattr(systemd, "start", refuse)
-    supervisor.checks.set("custom.a", ResourceState.UP)
+    supervisor.checks.set_resource_state("custom.a", ResourceState.UP)
     await rest(supervisor)
     monkeypatch.setattr(systemd, "start", units.start)
     await end(supervisor)
@@ -452,7 +452,7 @@ async def test_a_rule_hands_a_module_over_if_its_other_node_is_ready(
     supervisor = make("""services = ["db"]\nfailover = "x: if (custom.a == down && cluster() == up) then swap();" """)
     supervisor.placement.hand_over = lambda: is_ready
     await supervisor.begin()
-    supervisor.checks.set("custom.a", ResourceState.DOWN)
+    supervisor.checks.set_resource_state("custom.a", ResourceState.DOWN)
     await rest(supervisor)
     assert not decided(tmp_path)
     supervisor.set_remote({"cluster()": ResourceState.UP})
@@ -496,8 +496,8 @@ def test_a_standby_says_once_what_it_has_become(make, tmp_path: Path) -> None:
     supervisor.placement, supervisor.has_begun = others, True
     catching_up, ready = ((ModuleState.SECOND, one) for one in (Readiness.TRANSIENT, Readiness.READY))
     for standing in (catching_up, catching_up, ready, ready, (ModuleState.WAIT, Readiness.NOT_READY), ready):
-        others.standing.return_value = standing
-        supervisor.note_others(can=supervisor.machine.others_can)
+        others.displayed_state.return_value = standing
+        supervisor.set_others_can_run(can=supervisor.machine.others_can)
     told = [one["text"] for one in EventLog(tmp_path).since(0, 100)]
     assert told == ["is STANDBY (Transient)", "is STANDBY (Ready)", "is STANDBY (Ready)"]
 
@@ -651,7 +651,7 @@ async def test_a_started_application_is_shown_as_ready_only_when_it_answers(
 
     supervisor = make(text)
     await supervisor.begin()
-    await until(lambda: "nothing listens" in supervisor.checks.seen().values())
+    await until(lambda: "nothing listens" in supervisor.checks.last_messages().values())
     data = data_of(supervisor, [])
     assert (data["state"], data["readiness"]) == ("ALONE", "Transient")
     assert [one["severity"] for one in module_problems([{**data, "vips": ["192.0.2.1"]}])] == ["error"]

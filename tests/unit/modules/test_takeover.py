@@ -93,7 +93,7 @@ def test_a_lost_primary_is_replaced_at_once(node: Node) -> None:
 def test_a_primary_that_dies_while_this_node_joins_the_farm_is_replaced_at_once(node: Node) -> None:
     """Their replicas are connected a few seconds before this node is in a view."""
     assert node.poll(in_view=False, peer_in_view=False) == []
-    assert node.machine.standing(ModuleState.WAIT, Readiness.READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
+    assert node.machine.displayed_state(ModuleState.WAIT, Readiness.READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
 
     assert node.poll(in_view=True) == [MirrorVerb.PEER_GONE]
     node.machine.answered(node.now_s)
@@ -147,7 +147,7 @@ def test_a_primary_whose_mirror_answers_late_keeps_its_application(node: Node) -
 def test_a_secondary_whose_mirror_is_silent_is_not_ready(node: Node) -> None:
     for replica, readiness in ((FOLLOWS, "Ready"), (ReplicaSeen(ReplicaRole.SILENT), "Transient"), (FOLLOWS, "Ready")):
         node.poll(replica)
-        assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, readiness)
+        assert node.machine.displayed_state(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, readiness)
 
 
 def test_a_primary_whose_mirror_hangs_ends_its_application_before_the_other_node_takes_over() -> None:
@@ -406,18 +406,24 @@ def test_behind_a_balancer_the_application_ends_without_a_lease() -> None:
 def test_a_primary_between_two_views_says_prim_only_if_the_other_replica_is_in_sync(node: Node, in_sync: bool) -> None:
     """People and scripts wait for PRIM before they switch this server off."""
     node.poll(replace(SERVES, in_sync=in_sync), in_view=False)
-    state, _ = node.machine.standing(ModuleState.PRIM, Readiness.READY)
+    state, _ = node.machine.displayed_state(ModuleState.PRIM, Readiness.READY)
     assert state is (ModuleState.PRIM if in_sync else ModuleState.ALONE)
 
 
 def test_people_see_safekits_states(node: Node) -> None:
     node.poll()
-    assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
+    assert node.machine.displayed_state(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.READY)
     node.poll(replace(FOLLOWS, role=ReplicaRole.TARGET, in_sync=False))
-    assert node.machine.standing(ModuleState.WAIT, Readiness.NOT_READY) == (ModuleState.SECOND, Readiness.TRANSIENT)
+    assert node.machine.displayed_state(ModuleState.WAIT, Readiness.NOT_READY) == (
+        ModuleState.SECOND,
+        Readiness.TRANSIENT,
+    )
     node.poll(replace(SERVES, in_sync=False))
-    assert node.machine.standing(ModuleState.PRIM, Readiness.READY) == (ModuleState.ALONE, Readiness.READY)
-    assert node.machine.standing(ModuleState.STOP, Readiness.NOT_READY) == (ModuleState.STOP, Readiness.NOT_READY)
+    assert node.machine.displayed_state(ModuleState.PRIM, Readiness.READY) == (ModuleState.ALONE, Readiness.READY)
+    assert node.machine.displayed_state(ModuleState.STOP, Readiness.NOT_READY) == (
+        ModuleState.STOP,
+        Readiness.NOT_READY,
+    )
 
 
 def test_a_drain_waits_while_the_arbiter_would_not_promote_the_other_node() -> None:

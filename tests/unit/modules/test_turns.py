@@ -19,7 +19,7 @@ def test_nodes_that_claim_at_the_same_moment_restart_one_by_one(count, seed):
     for tick in range(600):
         now_s = tick / 10
         for node, turns in enumerate(nodes):
-            turns.see(now_s, serving, everyone - serving)
+            turns.record_view(now_s, serving, everyone - serving)
             is_due = node not in back_s and now_s >= (count - node) / 2  # That cancels the stagger.
             turn = turns.decide(now_s, is_due=is_due, hangs=False)
             claims = claims | {node} if turn is Turn.CLAIM else claims - {node}
@@ -42,6 +42,6 @@ def test_nodes_that_claim_at_the_same_moment_restart_one_by_one(count, seed):
 )
 def test_beside_a_node_that_never_returns_only_the_last_that_answers_waits_for_ever(serving, hangs, first):
     turns = RestartTurns(0)
-    turns.see(0, frozenset(serving), frozenset({2}))
+    turns.record_view(0, frozenset(serving), frozenset({2}))
     steps = ((now_s, turns.decide(now_s, is_due=True, hangs=hangs)) for now_s in range(1000))
     assert next((step for step in steps if step[1] is not Turn.WAIT), None) == first

@@ -25,7 +25,7 @@ def test_root_runs_ldd_only_on_programs_that_no_user_can_change(
     os.chown(theirs, 65534, 65534)
     monkeypatch.setattr(systemd, "programs", AsyncMock(return_value=[theirs, "/bin/true"]))
 
-    files = asyncio.run(warming._files(["app"]))
+    files = asyncio.run(warming._program_files(["app"]))
 
     assert {os.path.realpath("/bin/true"), theirs} & files == {os.path.realpath("/bin/true")}
     assert any("libc" in name for name in files)

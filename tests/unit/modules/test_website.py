@@ -62,7 +62,9 @@ class Server:
         planned = parse_module(f'[[vip]]\naddress = "192.0.2.1"\n{rules}', Path("nginx/module.toml"))
         planned = SimpleNamespace(vips=[ip_address(VIP)], rules=planned.rules)
         paths = [SimpleNamespace(path=path) for path in shared]
-        config = SimpleNamespace(me=SimpleNamespace(addresses=[]), vips=planned.vips, reached=str, shared=paths)
+        config = SimpleNamespace(
+            me=SimpleNamespace(addresses=[]), vips=planned.vips, local_address_for=str, shared=paths
+        )
         proposal = website.SiteProposal()
         await website._prove_sites(proposal, survey, planned, config)
         proposal.access_logs = [path.removeprefix(f"{self.folder}/") for path in proposal.access_logs]

@@ -13,7 +13,7 @@ from farmd.findings.catalogue import rolling as found
 from farmd.findings.catalogue.sync import SYNC_UNDONE
 from farmd.model.rolling import ReleaseOrder
 from farmd.operations.clients import Clients
-from farmd.operations.deploy import carry_out, find_target
+from farmd.operations.deploy import find_target, run_release_order
 from farmd.operations.module_roll import restart_in_turn
 from farmd.operations.orphan import go_back_alone
 from farmd.operations.progress import Progress, run
@@ -159,7 +159,9 @@ def site(monkeypatch):
 
 
 def deployment(action="deploy", **wanted):
-    return carry_out(CLUSTER, ReleaseOrder(action, ["/www"], within_seconds=0, check_timeout_seconds=0, **wanted))
+    return run_release_order(
+        CLUSTER, ReleaseOrder(action, ["/www"], within_seconds=0, check_timeout_seconds=0, **wanted)
+    )
 
 
 def test_each_node_switches_without_clients_and_a_primary_last(site):

@@ -42,7 +42,7 @@ async def run_check(config, url):
     """Poll a check of the application, as it is in force behind the proxy."""
     proxy, shop = config.modules
     shop = replace(shop, checks=(ModuleCheck(CheckKind.HTTP, "page", url, host="shop", timeout_s=30),))
-    return await poll_once(behind_proxies([proxy, shop])[1].checks[0], CheckContext(reached=config.reached))
+    return await poll_once(behind_proxies([proxy, shop])[1].checks[0], CheckContext(reached=config.local_address_for))
 
 
 async def test_a_redirect_within_the_site_names_the_public_url_and_others_stay():

@@ -77,7 +77,7 @@ class Keepers:
                 await keeper.poll()
 
     async def state_at(self, node):
-        status = self.keepers[node].completed(await self.status(node))
+        status = self.keepers[node].add_cluster_verdict(await self.status(node))
         return {service["name"]: service["state"] for service in status["verdicts"]}["website"], status["healthy"]
 
 

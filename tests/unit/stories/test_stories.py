@@ -9,7 +9,7 @@ from typing import cast
 import pytest
 
 from farmd.base.phrases import listed
-from farmd.daemon.admin.stories import without_last_words
+from farmd.daemon.admin.stories import without_duplicate_accounts
 from farmd.findings.catalogue.roles import PEER_HALF_SYNCED, PEER_IS_PRIMARY, REPLICA_HALF_SYNCED, REPLICA_STALE
 from farmd.findings.finding import event_of
 from farmd.model.answers import EventData
@@ -596,12 +596,12 @@ def test_a_node_that_failed_twice_is_not_silent_about_both() -> None:
 
     own = [story("node1-1", "node1"), story("node1-2", "node1")]
     seen = story("node2-7", "node1")
-    assert without_last_words(own) == own
-    assert without_last_words([*own, seen]) == [seen]
+    assert without_duplicate_accounts(own) == own
+    assert without_duplicate_accounts([*own, seen]) == [seen]
     others = [story("node2-7", "node10"), story("node2-8", "node1-db")]
-    assert without_last_words([*own, *others]) == [*own, *others], "nobody tells of node1"
+    assert without_duplicate_accounts([*own, *others]) == [*own, *others], "nobody tells of node1"
     both = story("node2-9", "node10, node1")
-    assert without_last_words([*own, both]) == [both]
+    assert without_duplicate_accounts([*own, both]) == [both]
 
 
 def test_durations_and_lists_are_as_people_say_them() -> None:

@@ -16,7 +16,7 @@ import pytest
 from farmd.base import libc
 from farmd.base.errors import FarmError
 from farmd.base.files.handles import scoped
-from farmd.operations.sync import _lines
+from farmd.operations.sync import _step_lines
 from farmd.sync import stage, trees
 from farmd.sync.transaction import Transaction
 from tests.unit.sync.cluster import SITE
@@ -91,7 +91,7 @@ def test_an_upload_under_way_is_set_aside_and_the_command_says_where(cluster, su
         upload.write(" end")
 
     assert kept(two, "img/uploads/photo") == ["begin end"]
-    said = [_lines({"step": step, "node": node, "values": values}, is_whole=False) for step, node, values in steps]
+    said = [_step_lines({"step": step, "node": node, "values": values}, is_whole=False) for step, node, values in steps]
     (warning,) = [line for line, kind in itertools.chain(*said) if kind == "warning"]
     assert str(next(two.home.glob("kept/*"))) in warning
 

@@ -20,7 +20,7 @@ def test_a_node_that_was_away_is_closed_until_it_has_asked_the_others_afterwards
     gate = SyncGate(away_ns=100)
     seen = [standing(gate)]
     for answer in (said(sure_ns=50), said("behind", sure_ns=150), said(sure_ns=150)):
-        gate.hear(answer)
+        gate.record_status(answer)
         seen.append(standing(gate))
 
     assert seen == ["closed", "closed", "closed", "open"]
@@ -29,10 +29,10 @@ def test_a_node_that_was_away_is_closed_until_it_has_asked_the_others_afterwards
 def test_a_restart_of_farmd_or_of_the_agent_moves_no_client():
     gate = SyncGate()
     assert standing(gate) == "as it was"
-    gate.hear(said(sure_ns=50, away_ns=100))
+    gate.record_status(said(sure_ns=50, away_ns=100))
     assert standing(gate) == "closed"
-    gate.hear(said(sure_ns=150, away_ns=100))
-    gate.hear(said())
+    gate.record_status(said(sure_ns=150, away_ns=100))
+    gate.record_status(said())
     assert standing(gate) == "as it was"
 
 
@@ -48,6 +48,6 @@ def test_a_restart_of_farmd_or_of_the_agent_moves_no_client():
 )
 def test_each_state_has_its_finding(state, changes, expected, code):
     gate = SyncGate()
-    gate.hear(said(state, sure_ns=1, changes=changes))
+    gate.record_status(said(state, sure_ns=1, changes=changes))
 
     assert (standing(gate), [one.kind.code for one in gate.findings("node1", has_lease=True)]) == (expected, [code])

@@ -101,8 +101,8 @@ def test_a_history_survives_a_restart_with_a_gap_and_is_bounded():
 
 def test_the_history_of_a_dead_node_moves_into_the_past():
     history = ClusterHistory()
-    history.note("dead", {"step_seconds": 5, "services": {"web": [[1], [1]]}}, 0)
-    history.note("other", {"step_seconds": 5, "services": {"web": [[1], [1], [2], [2]]}}, 11)
+    history.update("dead", {"step_seconds": 5, "services": {"web": [[1], [1]]}}, 0)
+    history.update("other", {"step_seconds": 5, "services": {"web": [[1], [1], [2], [2]]}}, 11)
     assert [point.requests for point in sum_of_series(history.of("web").values())] == [2, 2, 2, 2]
 
 

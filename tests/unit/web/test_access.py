@@ -26,7 +26,7 @@ from farmd.client import Client
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.admin.certificate import ServerCertificate
 from farmd.daemon.api import server as api
-from farmd.daemon.runtime.events import EventLog, given
+from farmd.daemon.runtime.events import EventLog, command_context
 from farmd.findings.catalogue.accounts import (
     LAST_ADMIN,
     PASS_EXPIRED,
@@ -74,11 +74,11 @@ def test_a_pass_that_is_forged_old_or_of_another_cluster_is_refused() -> None:
 
 
 def account(name: str, role: AccessRole, password: str = "correct horse") -> Account:
-    return Account(name, role, secrets.of_password(password), 1)
+    return Account(name, role, secrets.hash_password(password), 1)
 
 
 def test_passwords_and_tokens_are_known_again_and_nothing_else_is() -> None:
-    kept = secrets.of_password("correct horse")
+    kept = secrets.hash_password("correct horse")
     token, kept_token = secrets.new_token()
 
     assert secrets.is_password("correct horse", kept)
@@ -88,7 +88,7 @@ def test_passwords_and_tokens_are_known_again_and_nothing_else_is() -> None:
     assert secrets.is_token(token, kept_token)
     assert not secrets.is_token(token, kept)
     with raises_kind(PASSWORD_TOO_SHORT, least=secrets.MIN_LENGTH):
-        secrets.of_password("horse")
+        secrets.hash_password("horse")
 
 
 def test_a_session_ends_when_idle_after_a_day_and_with_another_password() -> None:
@@ -124,22 +124,22 @@ def test_new_keys_end_a_session_even_if_it_is_used_during_the_change():
         return node
 
     new = {2: KeyRing.new().keys[1]}
-    _, session = node_with(RING.keys, 1).let_in("ops")
+    _, session = node_with(RING.keys, 1).start_session("ops")
     during = node_with(RING.keys | new, 2)
-    _, moved = during.admitted(during.ticket(session, "192.0.2.7"), "192.0.2.7")
+    _, moved = during.redeem_ticket(during.ticket(session, "192.0.2.7"), "192.0.2.7")
     after = node_with(new, 2)
 
     for text in (during.renewed(session), moved):
         assert during.session(text)[0].name == "ops"
         with pytest.raises(NotPermitted, match="not valid any more"):
             after.session(text)
-    assert after.session(during.let_in("ops")[1])[0].name == "ops"
+    assert after.session(during.start_session("ops")[1])[0].name == "ops"
 
 
 def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> None:
     start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1), "old": Account("old", AccessRole.MONITOR, "x", 1)}
-    one = accounts.changed(start, "new", AccessRole.CONTROL, "y")
-    other = accounts.removed(start, "old")
+    one = accounts.with_account(start, "new", AccessRole.CONTROL, "y")
+    other = accounts.without_account(start, "old")
 
     both = accounts.merged(one, other)
     assert both == accounts.merged(other, one) == accounts.merged(both, start)
@@ -150,12 +150,12 @@ def test_changes_on_two_nodes_that_do_not_hear_each_other_are_both_kept() -> Non
 def test_changes_on_a_node_that_was_cut_off_bring_no_removed_account_back() -> None:
     here = {"old": Account("old", AccessRole.MONITOR, "x", 1)}
     for _ in range(2):  # An account that was added anew is removed for good, too.
-        gone, cut_off = accounts.removed(here, "old"), here
+        gone, cut_off = accounts.without_account(here, "old"), here
         for secret in "abc":
-            cut_off = accounts.changed(cut_off, "old", AccessRole.CONTROL, secret)
+            cut_off = accounts.with_account(cut_off, "old", AccessRole.CONTROL, secret)
         assert accounts.merged(gone, cut_off) == accounts.merged(cut_off, gone) == gone
 
-        here = accounts.changed(gone, "old", AccessRole.MONITOR, "new")
+        here = accounts.with_account(gone, "old", AccessRole.MONITOR, "new")
         assert accounts.merged(gone, here) == accounts.merged(cut_off, here) == here
 
 
@@ -163,16 +163,16 @@ def test_the_last_admin_stays() -> None:
     start = {"ops": Account("ops", AccessRole.ADMIN, "x", 1)}
 
     with raises_kind(LAST_ADMIN):
-        accounts.removed(start, "ops")
+        accounts.without_account(start, "ops")
     with raises_kind(LAST_ADMIN):
-        accounts.changed(start, "ops", AccessRole.CONTROL, None)
+        accounts.with_account(start, "ops", AccessRole.CONTROL, None)
 
 
 def test_who_guesses_has_to_wait_and_others_have_not() -> None:
     tries = LoginTries()
     for _ in range(FREE):
         tries.check("192.0.2.1", 100)
-        tries.wrong("192.0.2.1", 100)
+        tries.count_wrong_password("192.0.2.1", 100)
 
     with raises_kind(TOO_MANY_LOGINS, count=FREE, left_s=50):
         tries.check("192.0.2.1", 110)
@@ -182,7 +182,7 @@ def test_who_guesses_has_to_wait_and_others_have_not() -> None:
 
 def test_events_of_an_order_name_its_giver_and_later_ones_do_not(tmp_path: Path) -> None:
     log = EventLog(tmp_path)
-    with given("ops"):
+    with command_context("ops"):
         assert log.append("a", "ordered")["data"] == {"by": "ops"}
         context = contextvars.copy_context()
     assert context.run(log.append, "b", "went on by itself")["data"] == {}
@@ -195,7 +195,7 @@ async def test_the_console_is_not_loaded_from_the_files_of_another_installation(
     opened, unopened = (build(tmp_path, Farmd(tmp_path / "none")) for _ in range(2))
 
     assert (await send(opened, "GET", "/nothing", {}))[0] == 404
-    monkeypatch.setattr("farmd.base.installed_code.stamp", lambda: (1, 1))
+    monkeypatch.setattr("farmd.base.installed_code.installation_fingerprint", lambda: (1, 1))
     assert (await send(opened, "GET", "/", {}))[0] == 303
     assert (await send(unopened, "GET", "/", {}))[0] == 503
     assert (await send(unopened, "GET", "/v1/authority", {}))[0] == 200

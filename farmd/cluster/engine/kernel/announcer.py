@@ -74,7 +74,7 @@ class Announcer:
         if has_moved or (has_changed and self._speaks()):
             self.announce()
 
-    def move(self, before: EngineConfig | None, now: EngineConfig) -> None:
+    def adopt_virtual_mac(self, before: EngineConfig | None, now: EngineConfig) -> None:
         """Adopt the virtual MAC of the configuration `now`, which replaces `before`. The core says when to announce it.
 
         If both configurations have the same virtual MAC, the VIPs stay where they are: that may be the spare MAC.
@@ -86,7 +86,7 @@ class Announcer:
         """Schedule the rounds of announcements from the beginning, cancelling any that are pending."""
         self._cancel()
         self._own_macs = own_macs(self._places)
-        self._timers = [asyncio.get_running_loop().call_later(delay_s, self._round) for delay_s in ROUNDS_S]
+        self._timers = [asyncio.get_running_loop().call_later(delay_s, self._send_round) for delay_s in ROUNDS_S]
 
     def contradict(self, *, spokesman_only: bool) -> None:
         """Announce the VIPs at once because another host claims one, unless rounds are under way.
@@ -102,7 +102,7 @@ class Announcer:
         """Repeat the announcement of the virtual MAC every `REMIND_S` from now on."""
         self._reminder = asyncio.get_running_loop().call_later(REMIND_S, self.remind)
         if self._places.virtual_mac is not None and self._speaks():
-            self._round()
+            self._send_round()
 
     def stop(self) -> None:
         """Stop announcing for good, and close the socket."""
@@ -119,12 +119,12 @@ class Announcer:
             timer.cancel()
         self._timers = []
 
-    def _round(self) -> None:
+    def _send_round(self) -> None:
         """Start sending one round: an announcement of every VIP on every interface."""
         self._timers = [timer for timer in self._timers if timer.when() > asyncio.get_running_loop().time()]
-        self._burst(list(announcements(self._places)))
+        self._send_burst(list(announcements(self._places)))
 
-    def _burst(self, frames: list[tuple[str, bytes]]) -> None:
+    def _send_burst(self, frames: list[tuple[str, bytes]]) -> None:
         """Send the first `_BURST` of the (interface, frame) pairs, and schedule the rest. Only
         while this node serves.
         """
@@ -135,7 +135,7 @@ class Announcer:
             with suppress(OSError):  # The interface is down or full: the next round comes.
                 self._wire.sendto(frame, (interface, 0))
         if rest := frames[_BURST:]:
-            self._timers.append(asyncio.get_running_loop().call_later(_PAUSE_S, self._burst, rest))
+            self._timers.append(asyncio.get_running_loop().call_later(_PAUSE_S, self._send_burst, rest))
 
 
 def own_macs(places: Whereabouts) -> dict[str, bytes]:

@@ -42,32 +42,34 @@ class BgpDeputy:
         self._child = Deputy(None)
         self._timer: asyncio.TimerHandle | None = None
 
-    def hear(self, needs: Mapping[str, Sequence[str]]) -> None:
+    def record_renewal(self, needs: Mapping[str, Sequence[str]]) -> None:
         """Record that farmd has just renewed its BGP announcements, and restart the wait for its silence.
 
         `needs` maps each announced VIP to the names of the groups that this node must serve for it.
         """
         self._needs = needs
-        self._child.end()
+        self._child.kill_child()
         if self._timer is not None:
             self._timer.cancel()
         if needs:
-            self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._begin)
+            self._timer = asyncio.get_running_loop().call_later(SILENCE_S, self._start_child)
 
-    def _begin(self) -> None:
+    def _start_child(self) -> None:
         """Start the child process that renews the announcements, because farmd has fallen silent."""
         vips = [ip_address(text) for text in self._needs]
-        self._child = Deputy(partial(_renew, vips, self._until_ns, announcing.LIFETIME_S * self._grant()))
+        self._child = Deputy(
+            partial(_renew_announcements, vips, self._until_ns, announcing.LIFETIME_S * self._write_deadlines())
+        )
         self._child.begin()
         self._timer = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
 
     def _poll(self) -> None:
         """Extend the VIPs' deadlines and schedule the next call, for as long as the child runs."""
         if not self._child.has_ended:
-            self._grant()
+            self._write_deadlines()
             self._timer = asyncio.get_running_loop().call_later(_POLL_S, self._poll)
 
-    def _grant(self) -> int:
+    def _write_deadlines(self) -> int:
         """Write into shared memory until when the child may announce each VIP, and return `Timing.slack`.
 
         The deadline is 0 if this node has no lease, or does not serve all groups that the VIP needs.
@@ -83,7 +85,7 @@ class BgpDeputy:
         return slack
 
 
-def _renew(vips: Sequence[Address], until_ns: Sequence[int], lifetime_s: int) -> None:
+def _renew_announcements(vips: Sequence[Address], until_ns: Sequence[int], lifetime_s: int) -> None:
     """Renew, in the child process, the BGP announcement of each VIP until its deadline in `until_ns` passes.
 
     Returns when no VIP is announced any more.

@@ -87,14 +87,14 @@ class Directed:
         delivery `directed`.
         """
         if self._timer is None and any(config.settings.directed for config in configs):
-            self._bitmaps.send_on()
-            self._repeat()
+            self._bitmaps.enable_forwarding()
+            self._send_macs_periodically()
 
-    def _repeat(self) -> None:
+    def _send_macs_periodically(self) -> None:
         """Send this node's MAC addresses to all peers, and schedule the next time: sooner while a peer is unknown."""
         self._send_macs(None)
         pause_s = _EVERY_S if self._others <= self._known.keys() else _SEARCHING_EVERY_S
-        self._timer = asyncio.get_running_loop().call_later(pause_s, self._repeat)
+        self._timer = asyncio.get_running_loop().call_later(pause_s, self._send_macs_periodically)
 
     def stop(self) -> None:
         """Stop sending MAC addresses. The filter keeps its routes and addresses."""

@@ -40,7 +40,9 @@ class HalfOpenTeller:
         """
         if not rules or (self._thread is not None and self._thread.is_alive()):
             return
-        self._thread = threading.Thread(target=self._list, args=(rules, asyncio.get_running_loop()), daemon=True)
+        self._thread = threading.Thread(
+            target=self._collect_messages, args=(rules, asyncio.get_running_loop()), daemon=True
+        )
         usual_bytes = threading.stack_size(_STACK_BYTES)
         with suppress(RuntimeError):  # No thread can be had.
             self._thread.start()
@@ -48,7 +50,7 @@ class HalfOpenTeller:
         threading.stack_size(usual_bytes)
         self._flush()
 
-    def _list(self, rules: Sequence[Rule], loop: asyncio.AbstractEventLoop) -> None:
+    def _collect_messages(self, rules: Sequence[Rule], loop: asyncio.AbstractEventLoop) -> None:
         """List the half-open connections for `rules` in a worker thread, queue them, and have `loop` send them."""
         with suppress(OSError):  # Below the engine's own thread, if that has real-time priority.
             os.sched_setparam(0, os.sched_param(1))

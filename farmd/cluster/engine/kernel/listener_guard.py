@@ -76,8 +76,8 @@ class ListenerGuard:
 
     def start(self) -> None:
         """Make the filter watch the listeners, and start reading its alarms."""
-        self._write()
-        asyncio.get_running_loop().add_reader(self._guard.fileno(), self._alarmed)
+        self._update_filter()
+        asyncio.get_running_loop().add_reader(self._guard.fileno(), self._on_alarm)
 
     def stop(self) -> None:
         """Stop watching listeners. The filter holds no more clients back, since nobody would read its alarms."""
@@ -96,54 +96,56 @@ class ListenerGuard:
     def set_rules(self, rules: Sequence[Rule], groups: int) -> None:
         """Switch to the filter's new `rules` and number of `groups`. Missing rules stay missing, under new indices."""
         rules = with_listeners(rules)
-        unanswered = {_service(self._rules[index]) for index in self.unanswered}
-        self.unanswered = {rule.index for rule in rules if _service(rule) in unanswered}
-        missing = {_service(self._rules[index]): since_ns for index, since_ns in self.missing.items()}
-        self.missing = {rule.index: missing[_service(rule)] for rule in rules if _service(rule) in missing}
+        unanswered = {_service_key(self._rules[index]) for index in self.unanswered}
+        self.unanswered = {rule.index for rule in rules if _service_key(rule) in unanswered}
+        missing = {_service_key(self._rules[index]): since_ns for index, since_ns in self.missing.items()}
+        self.missing = {rule.index: missing[_service_key(rule)] for rule in rules if _service_key(rule) in missing}
         self._forget_quiet()
         self._rules = {rule.index: rule for rule in rules}
         if missing or unanswered:
             for group in range(groups):  # Also one that has no rules any more: a module has taken them.
-                self._say(group)
-        self._write()
+                self._report_group(group)
+        self._update_filter()
 
     def set_unanswered(self, rules: Sequence[int]) -> None:
         """Set the indices of the rules whose probes fail on this node only, and report the groups that changed."""
         before, self.unanswered = self.unanswered, self._rules.keys() & set(rules)
         for group in sorted({self._rules[index].group for index in before ^ self.unanswered}):
-            self._say(group)
+            self._report_group(group)
 
     def listened(self, rules: Sequence[Rule]) -> set[int]:
         """Return the indices of the new `rules` for which an application has listened here under the old rules."""
-        listened_services = {_service(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)}
-        return {rule.index for rule in rules if _service(rule) in listened_services}
+        listened_services = {
+            _service_key(rule) for rule in self._rules.values() if self._guard.has_listened(rule.index)
+        }
+        return {rule.index for rule in rules if _service_key(rule) in listened_services}
 
-    def others_could_take(self, groups: GuardClients) -> None:
+    def set_relievable_groups(self, groups: GuardClients) -> None:
         """Record the `groups` whose clients other nodes could take, so that the filter holds those clients back."""
         self._relieved = groups
-        self._write()
+        self._update_filter()
 
-    def _write(self) -> None:
+    def _update_filter(self) -> None:
         """Tell the filter which rules to watch, which may raise an alarm, and whose clients to hold back."""
         # Some ports of a range may be unused for good, so its clients are not held back while the rule is served.
         served_single_ports = {
             index for index, rule in self._rules.items() if len(rule.ports) == 1 and index not in self.missing
         }
-        hold = served_single_ports | set(filter(self._is_patient, self.missing))
+        hold = served_single_ports | set(filter(self._should_hold_clients, self.missing))
         self._guard.watch(self._rules, self._rules.keys() - self.missing.keys() - self._quiet.keys(), hold)
 
-    def _is_patient(self, index: int) -> bool:
+    def _should_hold_clients(self, index: int) -> bool:
         """Return whether to hold back the clients of a missing rule: another node, or a restart, may soon answer."""
         return self._rules[index].group in self._relieved.groups or boot_ns() - self.missing[index] < _RESTART_NS
 
-    def _say(self, group: int) -> None:
+    def _report_group(self, group: int) -> None:
         """Report to the core how many rules of `group` are missing or unanswered."""
         missing = sum(self._rules[index].group == group for index in self.missing.keys() | self.unanswered)
         self._mark_unavailable(group, Unavailability.NO_LISTENER, missing)
 
-    def _alarmed(self) -> None:
+    def _on_alarm(self) -> None:
         """Read the filter's alarms, and mark their rules as missing."""
-        self._lose(self._guard.alarms())
+        self._mark_missing(self._guard.alarms())
 
     def examine(self, rules: Sequence[int]) -> None:
         """Check `rules` that farmd has found unserved, and mark those without a listener as missing.
@@ -151,9 +153,9 @@ class ListenerGuard:
         This covers the time before a client comes and raises the filter's alarm.
         """
         watched = self._rules.keys() & set(rules)
-        self._lose({index for index in watched if not self._is_served(self._rules[index], unsure=True)})
+        self._mark_missing({index for index in watched if not self._is_served(self._rules[index], unsure=True)})
 
-    def _lose(self, rules: set[int]) -> None:
+    def _mark_missing(self, rules: set[int]) -> None:
         """Mark the rules with these indices as missing, report their groups, and start polling for their return.
 
         A port range that still has a listener is only muted for `_RANGE_AGAIN_S`.
@@ -162,24 +164,24 @@ class ListenerGuard:
         for index in sorted(rules & self._rules.keys() - self.missing.keys() - self._quiet.keys()):
             rule = self._rules[index]
             if len(rule.ports) > 1 and self._is_served(rule, unsure=True):
-                self._quiet[index] = asyncio.get_running_loop().call_later(_RANGE_AGAIN_S, self._hear, index)
+                self._quiet[index] = asyncio.get_running_loop().call_later(_RANGE_AGAIN_S, self._unmute_range, index)
                 continue
             self.missing[index] = boot_ns()
             lost.append(rule)
         # Tell the core once for each group: an application may have hundreds of rules, and the lease runs meanwhile.
         for group in sorted({rule.group for rule in lost}):
-            self._say(group)
+            self._report_group(group)
         if lost:
-            self._write()
+            self._update_filter()
         for rule in lost:
             self._emit(Event(EventType.SERVICE_LOST, f"nothing listens on {rule.place} any more", {"rule": rule.name}))
         if self.missing and self._timer is None:
             self._poll_later()
 
-    def _hear(self, index: int) -> None:
+    def _unmute_range(self, index: int) -> None:
         """Let a client at an unused port of the range rule `index` raise an alarm again."""
         del self._quiet[index]
-        self._write()
+        self._update_filter()
 
     def _is_served(self, rule: Rule, *, unsure: bool) -> bool:
         """Return whether a listener serves `rule`, or farmd has found that NAT does; `unsure` if the kernel fails."""
@@ -204,7 +206,7 @@ class ListenerGuard:
         served = [index for index in self.missing if self._is_served(self._rules[index], unsure=False)]
         back = [(self._rules[index], self.missing.pop(index)) for index in served]
         if back:
-            self._write()
+            self._update_filter()
         for group in sorted({rule.group for rule, _ in back}):
             if self._replayer is not None:
                 self._replayer.answer(group, min(since for rule, since in back if rule.group == group) - _RESTART_NS)
@@ -213,12 +215,12 @@ class ListenerGuard:
             text = f"something listens on {rule.place} again, after {gone_ms / 1000:.1f} s"
             self._emit(Event(EventType.SERVICE_BACK, text, {"rule": rule.name, "gone_ms": gone_ms}))
         for group in sorted({rule.group for rule, _ in back}):
-            self._say(group)
+            self._report_group(group)
         if self.missing:
-            self._write()  # The time for holding clients back may be over.
+            self._update_filter()  # The time for holding clients back may be over.
             self._poll_later(max(_POLL_EVERY_S, _REST * (boot_ns() - begin_ns) / 1e9))
 
 
-def _service(rule: Rule) -> tuple[Address, Protocol, range]:
+def _service_key(rule: Rule) -> tuple[Address, Protocol, range]:
     """Return the VIP, protocol and ports of `rule`, which identify it even when rules are renumbered."""
     return rule.vip, rule.protocol, rule.ports

@@ -61,7 +61,7 @@ class ServiceWatch:
         return (
             self.host_serves
             and all(carrier_of(name, self._ask) == (True, True) for name in self.names)
-            and not self._silent(now_ns)
+            and not self._is_service_network_silent(now_ns)
         )
 
     @property
@@ -76,7 +76,7 @@ class ServiceWatch:
         lease_ns = self._view().lease_ns or self._first_timing.lease_ns
         return Timing(lease_ns // BEATS_PER_LEASE[0], lease_ns)
 
-    def _silent(self, now_ns: int) -> bool:
+    def _is_service_network_silent(self, now_ns: int) -> bool:
         """Return whether no peer is heard on the service network, while another network still carries heartbeats.
 
         Always False with fewer than two other members.

@@ -32,13 +32,13 @@ class Replayer:
         """Replay the SYNs that `command` selects: the first portion now, the rest in later turns of the event loop."""
         self._commands.append((command.bitmaps, self._syns.first(command.since_ns)))
         if len(self._commands) == 1:
-            self._go_on()
+            self._replay_portion()
 
     def answer(self, group: int, since_ns: int) -> None:
         """Replay the SYNs of the clients that have waited for the application of `group` since `since_ns`."""
         self.begin(ReplaySyns((*[0] * group, ALL_BUCKETS), since_ns))
 
-    def _go_on(self) -> None:
+    def _replay_portion(self) -> None:
         """Replay one portion of SYNs and schedule the next. Logs an event when a command is finished."""
         bitmaps, next_syn = self._commands[0]
         count, next_syn = self._syns.replay(bitmaps, next_syn, _PORTION)
@@ -53,4 +53,4 @@ class Replayer:
                 self._emit(Event(EventType.CLIENTS_ANSWERED, text, {"clients": self._count}))
             self._count = 0
         if self._commands:
-            asyncio.get_running_loop().call_soon(self._go_on)
+            asyncio.get_running_loop().call_soon(self._replay_portion)

@@ -46,7 +46,7 @@ class Thefts:
         self._again_ns: dict[NodeId, int] = {}
         """When a detour last began within a second after the end of the one before."""
 
-    def note(self, now_ns: int, astray: frozenset[NodeId]) -> None:
+    def record_detours(self, now_ns: int, astray: frozenset[NodeId]) -> None:
         """Record that exactly the members in `astray` now get broadcast frames, and notice detours
         that recur at once.
         """

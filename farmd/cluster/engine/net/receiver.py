@@ -152,7 +152,7 @@ class Receiver:
             began_ns = boot_ns()
             if arrivals := self._transport.receive(sock, _BATCH):
                 self._clock.poll()
-                self._hand_on(sock, network, arrivals, began_ns)
+                self._process_batch(sock, network, arrivals, began_ns)
 
     def close(self) -> None:
         """Stop reading the sockets, and close the timer that detects clock steps."""
@@ -181,7 +181,7 @@ class Receiver:
         self.read()
         self._end()
 
-    def _hand_on(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
+    def _process_batch(self, own: socket.socket, network: int, arrivals: list[Arrival], began_ns: int) -> None:
         """Decrypt a batch of `arrivals` from the socket `own`, deliver the messages, and handle the dropped ones."""
         if began_ns - self._rubbish_ns > _QUIET_NS:
             self._flood_source, self._copies = "", 0
@@ -197,7 +197,7 @@ class Receiver:
                 if opened.reason is DropReason.DUPLICATE:
                     self._heard(arrived_ns, network)
                 worthless += 1
-                self._refuse(own, source, datagram, opened)
+                self._handle_dropped(own, source, datagram, opened)
         if worthless:
             self._bound_waste(own, arrivals, worthless, began_ns)
 
@@ -221,10 +221,10 @@ class Receiver:
             loop.call_later(rest_ns / 1e9, self._listen_to, own)
             if self._flood_source and self._siege is None:
                 self._siege_end_ns = now_ns + _SIEGE_NS
-                self._hold_out()
+                self._continue_siege()
                 self._warn(HEARTBEAT_FLOOD(address=self._flood_source))
 
-    def _hold_out(self) -> None:
+    def _continue_siege(self) -> None:
         """Renew the sequence numbers that the kernel admits during a flood, or admit all again once
         the siege is over.
         """
@@ -236,7 +236,7 @@ class Receiver:
             self._numbers = numbers
             with suppress(OSError):  # The kernel has no room for the filter: the other bounds have to do.
                 self._transport.admit(numbers)
-        self._siege = asyncio.get_running_loop().call_later(_NUMBERS_S, self._hold_out)
+        self._siege = asyncio.get_running_loop().call_later(_NUMBERS_S, self._continue_siege)
 
     def is_besieged(self, now_ns: int) -> bool:
         """Return whether the sockets are filtered against a flood, or were within the last second.
@@ -259,7 +259,7 @@ class Receiver:
             return (*recent, HEARTBEAT_PORT_CLOSED(peers=list(map(self._name, self._transport.members)), port=port))
         return (*recent, *self._transport.thefts.warnings(now_ns, self._name, peers))
 
-    def _refuse(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
+    def _handle_dropped(self, own: socket.socket, source: SocketAddress, datagram: bytes, dropped: Dropped) -> None:
         """Handle a datagram that yielded no message: send its reply, report an answered challenge, or warn.
 
         Raises if a peer shows that this server was restored from a snapshot.

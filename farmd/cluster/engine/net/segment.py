@@ -47,7 +47,7 @@ class SegmentFrames:
                 self.wire = PacketSocket(ETH_P_FARM, has_header=False)
                 attach(self.wire, list(accept_if([(LOAD_WORD, 0, int.from_bytes(_TAG))])))
 
-    def note_udp(self) -> None:
+    def record_udp_arrival(self) -> None:
         """Record that a datagram of the peer has arrived by ordinary UDP."""
         self._udp_ns = boot_ns()
 

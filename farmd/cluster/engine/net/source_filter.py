@@ -40,16 +40,18 @@ _FRAME_AT = 5
 
 def accept_only(own: socket.socket, sources: Iterable[str]) -> None:
     """Attach a socket filter to `own` that admits only datagrams from the addresses `sources`."""
-    attach(own, _from(own, sources))
+    attach(own, _match_sources(own, sources))
 
 
 def accept_unknown_sources(raw: socket.socket, sources: Iterable[str], port: int) -> None:
     """Attach a filter to the raw UDP socket `raw` that admits only datagrams for `port` that are not from `sources`."""
-    program = [(RETURN, 0, 0, 0) if instruction[0] == RETURN else instruction for instruction in _from(raw, sources)]
+    program = [
+        (RETURN, 0, 0, 0) if instruction[0] == RETURN else instruction for instruction in _match_sources(raw, sources)
+    ]
     attach(raw, [*program, *accept_if([(LOAD_HALF, _PORT_AT[raw.family], port)])])
 
 
-def _from(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
+def _match_sources(own: socket.socket, sources: Iterable[str]) -> list[Instruction]:
     """Return classic BPF instructions that accept a packet from one of `sources` in the family of the socket `own`."""
     version = 6 if own.family == socket.AF_INET6 else 4
     program: list[Instruction] = []

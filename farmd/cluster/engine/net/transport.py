@@ -95,7 +95,7 @@ class Transport:
         opened: dict[tuple[str, int], socket.socket] = {}
         try:
             for address_and_port in wanted.keys() - self._sockets.keys():
-                opened[address_and_port] = _open(*address_and_port)
+                opened[address_and_port] = _open_socket(*address_and_port)
         except KernelError:
             for new_socket in opened.values():
                 new_socket.close()
@@ -112,7 +112,7 @@ class Transport:
         unbound, self._left = self._left, []
         return unbound
 
-    def send_to(self, now: Sequence[Endpoints], earlier: Sequence[Endpoints], needed: AbstractSet[NodeId]) -> None:
+    def set_peers(self, now: Sequence[Endpoints], earlier: Sequence[Endpoints], needed: AbstractSet[NodeId]) -> None:
         """Set the peers that datagrams go to: all members of `now` at all their addresses, and the nodes `needed`.
 
         The addresses of needed nodes that `now` does not name come from `earlier`. Call `bind(now)` first.
@@ -123,7 +123,7 @@ class Transport:
             for node in endpoints.addresses.keys() - {self._me}:
                 if endpoints in now or node in needed - named:
                     for place, address in enumerate(endpoints.addresses[node]):
-                        for sock in self._own(endpoints, place):
+                        for sock in self._sockets_on_network(endpoints, place):
                             ways.setdefault(node, {})[sock.fileno(), address, endpoints.port] = (
                                 sock,
                                 (address, endpoints.port),
@@ -131,7 +131,7 @@ class Transport:
         self._routes = {node: tuple(node_ways.values()) for node, node_ways in ways.items()}
         self.admit()
 
-    def _own(self, endpoints: Endpoints, place: int) -> Iterator[socket.socket]:
+    def _sockets_on_network(self, endpoints: Endpoints, place: int) -> Iterator[socket.socket]:
         """Yield this node's socket on network number `place` of `endpoints`; without one, all
         sockets on that network.
         """
@@ -197,7 +197,7 @@ class Transport:
         """
         if astray is not None and astray != self._astray:
             self._astray = astray
-            self.thefts.note(boot_ns(), astray)
+            self.thefts.record_detours(boot_ns(), astray)
         for peer in self._routes.keys() - without if to is None else (to,):
             for sock, address in self._routes.get(peer, ()):
                 self._send(sock, address, datagram)
@@ -230,10 +230,10 @@ class Transport:
             return [(0, datagram, (source, 0)) for datagram, source in self.segment.receive(limit, self._nodes_at)]
         # A datagram that is overtaken counts as a copy. In this order only a routine one can be.
         twin = self._twins.get(own)
-        routine = [] if twin is None else _take(twin, limit, _LARGEST_ROUTINE)
-        others = _take(own, limit, _LARGEST_DATAGRAM)
+        routine = [] if twin is None else _read_datagrams(twin, limit, _LARGEST_ROUTINE)
+        others = _read_datagrams(own, limit, _LARGEST_DATAGRAM)
         if routine or others:
-            self.segment.note_udp()
+            self.segment.record_udp_arrival()
         return sorted(routine + others) if routine and others else routine or others
 
     def drop_backlog(self) -> None:
@@ -263,7 +263,7 @@ def is_taken(addresses: Iterable[object], port: int) -> bool:
     return any(bind_error(str(address), port) == errno.EADDRINUSE for address in addresses)
 
 
-def _take(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
+def _read_datagrams(own: socket.socket, limit: int, largest: int) -> list[Arrival]:
     """Read up to `limit` datagrams of at most `largest` bytes from `own`, each with its timestamp and source."""
     taken: list[Arrival] = []
     for _ in range(limit):
@@ -287,7 +287,7 @@ def _open_twin(own: socket.socket) -> socket.socket | None:
     twin = None
     try:
         own.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
-        twin = _open(*own.getsockname()[:2], is_shared=True)
+        twin = _open_socket(*own.getsockname()[:2], is_shared=True)
         set_routine_apart(own)
     except (OSError, KernelError):
         if twin is not None:
@@ -296,7 +296,7 @@ def _open_twin(own: socket.socket) -> socket.socket | None:
     return twin
 
 
-def _open(address: str, port: int, *, is_shared: bool = False) -> socket.socket:
+def _open_socket(address: str, port: int, *, is_shared: bool = False) -> socket.socket:
     """Open a non-blocking UDP socket for heartbeats at `address` and `port`. Raises KernelError.
 
     `is_shared` sets SO_REUSEPORT, for the second socket on a port.

@@ -183,7 +183,7 @@ class Channel:
         self._members = members - {me}
         self._nonce = nonce
         self._seq = 0
-        self._sealer = self._derive(ring.active, me, boot)
+        self._sealer = self._derive_cipher(ring.active, me, boot)
         self._ciphers: dict[tuple[int, NodeId, BootId], SenderCipher] = {}
         self._sessions: dict[NodeId, _Session] = {}
         self._usual: dict[bytes, tuple[NodeId, _Session, SenderCipher]] = {}
@@ -202,7 +202,7 @@ class Channel:
         for node, session in self._sessions.items():
             for number in self._ring.keys:  # A member may begin to seal with another key of the ring at any time.
                 if (name := (number, node, session.boot)) not in self._ciphers:
-                    self._ciphers[name] = self._derive(*name)
+                    self._ciphers[name] = self._derive_cipher(*name)
                 members.append((self._ciphers[name], session.seq))
         challenged = [
             (cipher, cipher.seq)
@@ -218,7 +218,7 @@ class Channel:
         self._ciphers = {name: cipher for name, cipher in self._ciphers.items() if name[0] in same}
         self._usual.clear()
         self._ring = ring
-        self._sealer = self._derive(ring.active, self._me, self._boot)
+        self._sealer = self._derive_cipher(ring.active, self._me, self._boot)
 
     def seal(self, message: ClusterMessage, *, is_routine: bool = False) -> list[bytes]:
         """Encrypt `message` as one or more datagrams, which may go to any number of peers over any networks."""
@@ -242,7 +242,7 @@ class Channel:
 
         `at_source`: the members whose address it came from; only they are believed. None: any is.
         """
-        result = self._open_usual(datagram, at_source) or self._open(datagram, now_ns, at_source)
+        result = self._open_fast(datagram, at_source) or self._open(datagram, now_ns, at_source)
         if isinstance(result, Dropped) and result.reason is not DropReason.PIECE:
             self.counters[result.reason] += 1
         return result
@@ -260,7 +260,7 @@ class Channel:
         """Return `header` followed by the encrypted `body`. `piece` is its number within a long message, else 0."""
         return header + self._sealer.aead.encrypt(_gcm_nonce(self._seq, piece), body, header)
 
-    def _open_usual(self, datagram: bytes, at_source: frozenset[NodeId] | None) -> Opened | Dropped | None:
+    def _open_fast(self, datagram: bytes, at_source: frozenset[NodeId] | None) -> Opened | Dropped | None:
         """Decrypt the next message of an established session by a fast path. None: `_open` must handle `datagram`."""
         usual = self._usual.get(datagram[:_SEQ_AT])
         if usual is None or not HEADER.size + TAG_BYTES <= len(datagram) <= MAX_DATAGRAM:
@@ -293,7 +293,7 @@ class Channel:
             return Dropped(DropReason.UNKNOWN_KEY)
         session = self._sessions.get(sender)
         if session is not None and session.boot == boot and seq <= session.seq:
-            return self._send_past(session, sender, datagram, now_ns)
+            return self._drop_old_datagram(session, sender, datagram, now_ns)
         cipher = self._ciphers.get((key_id, sender, boot))
         if cipher is not None and (seq < cipher.seq or (seq == cipher.seq and cipher.copies >= _MOST_COPIES)):
             return Dropped(DropReason.DUPLICATE)  # Somebody replays an incarnation that has ended.
@@ -318,9 +318,9 @@ class Channel:
     ) -> Opened | Dropped:
         """Handle an authentic `body` by its frame type. A message from an unknown boot id is dropped and challenged."""
         if frame is Frame.CHALLENGE:
-            return self._answer(body)
+            return self._answer_challenge(body)
         if frame is Frame.ANSWER:
-            return self._believe(sender, boot, seq, body, now_ns)
+            return self._accept_answer(sender, boot, seq, body, now_ns)
         if frame is Frame.PAST:
             return Dropped(DropReason.OVERTAKEN if self._is_past(body) else DropReason.DUPLICATE)
         session = self._sessions.get(sender)
@@ -347,7 +347,7 @@ class Channel:
             challenge.sealed_ns = now_ns
         return challenge.datagram
 
-    def _answer(self, body: bytes) -> Dropped:
+    def _answer_challenge(self, body: bytes) -> Dropped:
         """Handle a peer's challenge: reply with its nonce if it names this node and its current boot id."""
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
@@ -355,7 +355,7 @@ class Channel:
         is_for_me = (node, boot) == (self._me, self._boot)
         return Dropped(DropReason.CHALLENGE, self._seal(Frame.ANSWER, body) if is_for_me else None)
 
-    def _believe(self, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int) -> Dropped:
+    def _accept_answer(self, sender: NodeId, boot: BootId, seq: int, body: bytes, now_ns: int) -> Dropped:
         """Handle the answer to a challenge: begin a session with `sender` if it has returned the nonce in time."""
         if len(body) != _CHALLENGE.size:
             return Dropped(DropReason.MALFORMED)
@@ -369,7 +369,7 @@ class Channel:
             self._ciphers = {key: cipher for key, cipher in self._ciphers.items() if key[1] != sender or key[2] == boot}
         return Dropped(DropReason.ANSWER)
 
-    def _send_past(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
+    def _drop_old_datagram(self, session: _Session, sender: NodeId, datagram: bytes, now_ns: int) -> Dropped:
         """Drop a datagram with an old sequence number, and reply with a PAST notice if its sender is far behind.
 
         The notice goes out only once a second, because anybody can replay such a datagram.
@@ -399,7 +399,7 @@ class Channel:
         """
         key = (key_id, sender, boot)
         cached = self._ciphers.get(key)
-        cipher = cached or self._derive(*key)
+        cipher = cached or self._derive_cipher(*key)
         is_piece = HEADER.unpack_from(datagram)[2] == Frame.PIECE
         number, count = _PIECE.unpack_from(datagram, HEADER.size) if is_piece else (0, 0)
         size = HEADER.size + is_piece * _PIECE.size
@@ -417,7 +417,7 @@ class Channel:
         cipher.seq = max(cipher.seq, seq)
         return body
 
-    def _derive(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
+    def _derive_cipher(self, key_id: int, sender: NodeId, boot: BootId) -> SenderCipher:
         """Derive the cipher for one sender and boot id from the ring's key `key_id`, by HKDF."""
         info = b"farmd" + struct.pack(">IH", self._cluster, sender)
         derived = HKDF(algorithm=SHA256(), length=64, salt=struct.pack(">Q", boot), info=info)

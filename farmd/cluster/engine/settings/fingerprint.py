@@ -8,7 +8,7 @@ from dataclasses import replace
 
 from farmd.config.farm.config_id import hashed_text
 from farmd.config.farm.values import FarmConfig
-from farmd.config.module.pair import check_contents
+from farmd.config.module.pair import refuse_fixed_changes
 from farmd.findings.catalogue.engine import FARM_RENAMED
 
 
@@ -28,7 +28,7 @@ def fingerprint(config: FarmConfig) -> str:
 
 
 def check_change(before: FarmConfig, after: FarmConfig) -> None:
-    """Raise Refused if `after` can never replace `before`: the cluster is renamed, or `check_contents` objects.
+    """Raise Refused if `after` can never replace `before`: the cluster is renamed, or `refuse_fixed_changes` objects.
 
     Servers with different names of the farm do not hear each other.
     """
@@ -36,7 +36,7 @@ def check_change(before: FarmConfig, after: FarmConfig) -> None:
         raise FARM_RENAMED.error(farm=before.farm, new_name=after.farm)
     pairs = {module.name: module.pair for module in before.modules}
     for module in after.modules:
-        check_contents(module.name, pairs.get(module.name), module.pair)
+        refuse_fixed_changes(module.name, pairs.get(module.name), module.pair)
 
 
 def needing_new_engine(before: FarmConfig, after: FarmConfig) -> list[str]:

@@ -44,18 +44,18 @@ class Fitness:
         `is_commanded`: a person wants it, for example a restart. That makes no later hold-down longer.
         A commanded end of NOT_WELL needs no hold-down at all: a rolling operation has just checked the node.
         """
-        before = self._rules(group)
+        before = self._unavailable_rules(group)
         self.there[group, cause] = count
-        after = self._rules(group)
+        after = self._unavailable_rules(group)
         if after > before:
             if not before and not is_commanded:
-                self._hold_down.failed(now_ns, group)
+                self._hold_down.record_failure(now_ns, group)
             self._until_ns.pop(group, None)
         elif after < before and is_commanded and cause is Unavailability.NOT_WELL:
             self._until_ns.pop(group, None)
         elif after < before:
             self._until_ns[group] = now_ns + self._hold_down.needed_ns(now_ns, group)
-        self.note(now_ns)
+        self.recompute(now_ns)
 
     def set_last_resort(self, group: int, is_last_resort: bool) -> None:
         """Set whether NOT_WELL costs only `LAST_RESORT_PENALTY` in `group`. Takes effect with the next `change`."""
@@ -69,13 +69,13 @@ class Fitness:
         self._until_ns = {numbers[group]: until_ns for group, until_ns in self._until_ns.items() if group in numbers}
         self.last_resort = frozenset(numbers[group] for group in self.last_resort if group in numbers)
         self._hold_down = self._hold_down.renumbered(config.timing, numbers)
-        self.note(now_ns)
+        self.recompute(now_ns)
 
-    def _rules(self, group: int) -> int:
+    def _unavailable_rules(self, group: int) -> int:
         """Return how many rules of `group` are unavailable, summed over all causes."""
         return sum(count for (affected, _), count in self.there.items() if affected == group)
 
-    def note(self, now_ns: int) -> bool:
+    def recompute(self, now_ns: int) -> bool:
         """End expired hold-downs, recompute what heartbeats report for each group, and return whether that changed."""
         self._until_ns = {group: until_ns for group, until_ns in self._until_ns.items() if until_ns > now_ns}
         worst = dict.fromkeys(self._until_ns, Unavailability.RECOVERING)

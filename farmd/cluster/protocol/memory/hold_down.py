@@ -27,7 +27,7 @@ class HoldDown:
         copy._failures = {numbers[old]: failures for old, failures in self._failures.items() if old in numbers}
         return copy
 
-    def failed(self, now_ns: int, node: int) -> None:
+    def record_failure(self, now_ns: int, node: int) -> None:
         """Count a failure of `node`, which lengthens its next hold-down."""
         self._failures[node] = (self._count(now_ns, node) + 1, now_ns)
 

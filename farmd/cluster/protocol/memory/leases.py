@@ -93,7 +93,7 @@ class Lease:
         self.proven = False
         """The deadline rests on echoes under the view adopted now."""
 
-    def sending(self, seq: int, now_ns: int) -> None:
+    def record_sending(self, seq: int, now_ns: int) -> None:
         """Record the time at which heartbeat `seq` is sent. `now_ns` must have been read before the sending."""
         self._sent[seq] = now_ns
         if len(self._sent) > _KEPT_SENDS:

@@ -38,7 +38,7 @@ class SwitchPatience:
     """For how long that member could still be waited for at `_back_ns`."""
     _had_majority: bool = True
 
-    def note(
+    def track_outage(
         self,
         now_ns: int,
         members: frozenset[NodeId],

@@ -114,7 +114,7 @@ class Peer:
             return False
         if heartbeat is not self.last:
             self.last = heartbeat
-            self.mine_place, self.mine = self.says_of(me, boot) or (0, None)
+            self.mine_place, self.mine = self.entry_for(me, boot) or (0, None)
         if self.mine is not None:
             self.mine_seq = heard_seqs[self.mine_place] if heard_seqs else self.mine.seq
         self.seq, self.heard_seqs, self.direct_ns = seq, heard_seqs, arrived_ns
@@ -122,11 +122,11 @@ class Peer:
             self.heard_ns = arrived_ns
         return True
 
-    def note_gap(self, is_gap: bool) -> None:
+    def update_loss(self, is_gap: bool) -> None:
         """Update the peer's moving loss rate. `is_gap`: a heartbeat was lost just before the newest one."""
         self.loss += (is_gap - self.loss) / _LOSS_SAMPLES
 
-    def in_contact(self, arrived_ns: int, gap_ns: int) -> None:
+    def record_mutual_contact(self, arrived_ns: int, gap_ns: int) -> None:
         """Record that a heartbeat of the peer says that it hears this node.
 
         A silence longer than `gap_ns` before it restarts the time of steady contact.
@@ -148,7 +148,7 @@ class Peer:
             if self.mine is not None:
                 self.mutual_ns = arrived_ns
 
-    def says_of(self, node: NodeId, boot: BootId) -> tuple[int, Heard] | None:
+    def entry_for(self, node: NodeId, boot: BootId) -> tuple[int, Heard] | None:
         """Return the position and entry with which the peer's last heartbeat names the engine run `boot` of `node`.
 
         Returns None if the peer does not hear that run.

@@ -197,7 +197,7 @@ class State:
             voter_set,
             lease_ns=settings.timing.lease_ns,
         )
-        self.keep_time()
+        self.update_timing()
         self.adopted_ns = self.born_ns
         self.shares = self.contested = self.unanswered = (0,) * groups
         self.bitmaps = (CLOSED,) * groups
@@ -229,7 +229,7 @@ class State:
         """Whether this node is a quorum by itself, because the others were removed or an administrator gave them up."""
         return self.disk is not None and self.disk.quorum({self.me})
 
-    def beside(self, now_ns: int) -> frozenset[NodeId]:
+    def peers_serving_outside(self, now_ns: int) -> frozenset[NodeId]:
         """Return the peers that serve outside this node's view; empty unless this node is a quorum by itself.
 
         That happens when an administrator told this node to decide alone although they were healthy.
@@ -256,7 +256,7 @@ class State:
             for node, peer in self.peers.items()
         )
 
-    def keep_time(self) -> None:
+    def update_timing(self) -> None:
         """Recompute the heartbeat, contact, promise and lease times, from the settings and the adopted view's lease.
 
         A voter that lacks the view's configuration must still echo often enough for that lease.
@@ -371,7 +371,7 @@ class State:
             return started or founds
         return self.has_voter_set(voter_set) or (voter_set.covers(self.disk) and not founds)
 
-    def prove(self) -> None:
+    def mark_voter_set_proven(self) -> None:
         """Mark the view's voter set as in force: some node has a lease under it, so a quorum has adopted it."""
         self.proven = self.view.voter_set.since
 
@@ -459,7 +459,7 @@ class State:
         tables = NO_CONFIG if self.tables is None else self.tables.config_id
         return ConfigStatus(self.configs.keys(), tables, self.voter_set.voters, self.writing)
 
-    def know(self, ballot: Ballot) -> None:
+    def record_ballot(self, ballot: Ballot) -> None:
         """Record the counter of a `ballot` that was seen, so that this node's next ballot is above it."""
         self.top_counter = max(self.top_counter, ballot.counter)
 

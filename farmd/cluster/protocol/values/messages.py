@@ -277,7 +277,7 @@ _REQUEST_KINDS: tuple[type[Request], ...] = (Drain, Ready, SetWeight, Leave)
 
 
 @lru_cache(maxsize=4)
-def _heartbeat(message: Heartbeat) -> bytes:
+def _pack_heartbeat(message: Heartbeat) -> bytes:
     """Serialize a heartbeat, without the byte that names the kind of message."""
     flags = sum(1 << bit for bit, name in enumerate(_FLAGS) if getattr(message, name))
     head = _HEARTBEAT.pack(
@@ -348,7 +348,7 @@ def _read_repeat(data: bytes) -> Repeat:
     return Repeat(heartbeat, numbers[2], numbers[3:])
 
 
-def _prevote_reply(message: PreVoteReply) -> bytes:
+def _pack_prevote_reply(message: PreVoteReply) -> bytes:
     """Serialize a `PreVoteReply`, without the byte that names the kind of message."""
     remaining = (_REMAINING.pack(node, microseconds) for node, microseconds in message.remaining)
     ballots = (pack_ballot(ballot) for ballot in (message.ballot, message.adopted, message.highest))
@@ -366,7 +366,7 @@ def _read_prevote_reply(reader: Reader) -> PreVoteReply:
 
 
 @lru_cache(maxsize=2)  # It goes to each node by itself.
-def _propose(message: Propose) -> bytes:
+def _pack_propose(message: Propose) -> bytes:
     """Serialize a `Propose` with its view, without the byte that names the kind of message."""
     view = message.view
     # The list of answered requests also names each node that waits to leave: with boot id 0, and number 1 if drained.
@@ -425,7 +425,7 @@ def _request_id(reader: Reader) -> RequestId:
     return RequestId(node_of(node), BootId(boot), number)
 
 
-def _ask(message: Ask) -> bytes:
+def _pack_ask(message: Ask) -> bytes:
     """Serialize an `Ask`, without the byte that names the kind of message.
 
     A `Depart` is written as a drain or ready with weight 1.
@@ -456,7 +456,7 @@ def _read_ask(reader: Reader) -> Ask:
     return Ask(asked, (Drain if wanted is Drain else Ready)(node_of(node)), after)
 
 
-def _connection(connection: ClientConnection) -> bytes:
+def _pack_connection(connection: ClientConnection) -> bytes:
     """Serialize a connection's client and VIP addresses and ports, for a `HalfOpen` message."""
     client, vip = mapped(connection.client), mapped(connection.vip)
     return _CONNECTION.pack(client, connection.client_port, vip, connection.vip_port)
@@ -473,17 +473,19 @@ def encode(message: ClusterMessage) -> bytes:
     match message:
         case Repeat():
             count = len(message.heard_seqs)
-            return _REPEAT_HEADS[count].pack(_REPEAT, count, message.seq, *message.heard_seqs) + _heartbeat(message.of)
+            return _REPEAT_HEADS[count].pack(_REPEAT, count, message.seq, *message.heard_seqs) + _pack_heartbeat(
+                message.of
+            )
         case Heartbeat():
-            return b"\x01" + _heartbeat(message)
+            return b"\x01" + _pack_heartbeat(message)
         case PreVote(ballot, voter_set):
             return b"\x02" + pack_ballot(ballot) + pack_voter_set(voter_set)
         case PreVoteReply():
-            return b"\x03" + _prevote_reply(message)
+            return b"\x03" + _pack_prevote_reply(message)
         case Fetch():
             return b"\x04"
         case Propose():
-            return b"\x05" + _propose(message)
+            return b"\x05" + _pack_propose(message)
         case Promise(ballot, voting, claims):
             return b"\x06" + pack_ballot(ballot) + BYTE.pack(voting) + packing.pack_bitmaps(claims)
         case Start(holders=holders) if any(holders):
@@ -493,13 +495,13 @@ def encode(message: ClusterMessage) -> bytes:
         case Goodbye(boot):
             return b"\x08" + NUMBER.pack(boot)
         case Ask():
-            return b"\x09" + _ask(message)
+            return b"\x09" + _pack_ask(message)
         case Macs(macs):
             return b"\x0b" + b"".join(macs)
         case TrafficReports(packed, wants_reply):
             return b"\x0d" + NUMBER.pack(len(packed)) + packed + BYTE.pack(wants_reply)
         case HalfOpen(connections):
-            return b"\x0e" + BYTE.pack(len(connections)) + b"".join(map(_connection, connections))
+            return b"\x0e" + BYTE.pack(len(connections)) + b"".join(map(_pack_connection, connections))
 
 
 _READERS: dict[int, Callable[[Reader], ClusterMessage]] = {

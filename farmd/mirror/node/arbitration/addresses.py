@@ -70,7 +70,7 @@ class AddressMonitor:
             if new.ack != agent.config.ack:
                 await agent.primary.set_ack_mode(AckMode(new.ack))
                 agent.config = replace(agent.config, ack=new.ack)
-            agent.failover.file_fault = self._not_in_force(new)
+            agent.failover.file_fault = self._unapplied_edit_warning(new)
         agent.failover.notify_peer()
         generation = agent.core.record.generation
         if agent.config.arbiter == "operator" and agent.failover.former_arbiters.left_at(generation):
@@ -82,7 +82,7 @@ class AddressMonitor:
         """Return whether this node is a primary that acknowledges writes without a connected peer."""
         return self._agent.peer.control is None and self._agent.core.status().gate is AckGate.ALONE
 
-    def _not_in_force(self, new: MirrorConfig) -> str:
+    def _unapplied_edit_warning(self, new: MirrorConfig) -> str:
         """Return a warning if `new` has an edit that matters for a failover but is not in effect yet; otherwise ""."""
         now = self._agent.config
         if new == now or now.has_module(self._folder):
@@ -129,11 +129,11 @@ class AddressMonitor:
             except (OSError, FarmError) as error:
                 agent.failure = ARBITER_NOT_CHANGED(cause=reason_and_file(error))
                 return
-            agent.failover.former_arbiters.note_current(wanted, now.record.generation)
+            agent.failover.former_arbiters.set_current(wanted, now.record.generation)
             # Change the setting only after `make` has succeeded: a primary that hears of it changes its arbiter, too.
             agent.config = changed
             self._read_at_s = 0.0
-            agent.forget(ARBITER_NOT_CHANGED)
+            agent.clear_failure(ARBITER_NOT_CHANGED)
             if agent.questions.error_while_claiming() is not None:
                 agent.failure = None  # It was about the old arbiter.
             if now.record.consistent:

@@ -15,7 +15,7 @@ from farmd.base.errors import FarmError, reason
 from farmd.base.files.slots import read_slots, write_slots
 from farmd.base.places import DEFAULT_CONFIG
 from farmd.channel.keys import WITNESS, Keys
-from farmd.config.mirror.reader import MirrorConfig, address, voter_places
+from farmd.config.mirror.reader import MirrorConfig, parse_host_port, voter_places
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.node.local.disk import NO_ROOM
@@ -133,7 +133,7 @@ class StoreArbiter:
     def _read(self) -> Register:
         """Read the register from the store, blocking, and cache the stored value for the next claim."""
         self._stored = self._store.read(self._name)
-        return self._register(self._stored)
+        return self._decode(self._stored)
 
     def _claim(self, claim: Claim) -> RegisterAnswer:
         """Decide on `claim` and store the result, retrying until the compare-and-swap succeeds. Blocks."""
@@ -141,7 +141,7 @@ class StoreArbiter:
         while True:
             is_fresh = stored is None
             stored = stored or self._store.read(self._name)
-            before = self._register(stored)
+            before = self._decode(stored)
             answer = decide(before, claim, self._me)
             if answer.register != before:
                 stored = self._store.swap(self._name, stored, encode_register(self._mirror, answer.register))
@@ -151,7 +151,7 @@ class StoreArbiter:
                 self._stored = stored
                 return answer
 
-    def _register(self, stored: StoredValue) -> Register:
+    def _decode(self, stored: StoredValue) -> Register:
         """Decode the `stored` value as this mirror's register. Raises FarmError if it is damaged or
         another mirror's.
         """
@@ -175,7 +175,7 @@ def make(config: MirrorConfig, folder: Path, keys: Keys | None) -> Arbiter:
     mirror, me = bytes.fromhex(config.mirror), NodeId(config.node)
     kind, _, where = config.arbiter.partition(":")
     if kind in ("witness", "voters") and keys is not None:
-        servers = voter_places(where) if kind == "voters" else {NodeId(1): address(where)}
+        servers = voter_places(where) if kind == "voters" else {NodeId(1): parse_host_port(where)}
         voters = VoterConnections(servers, keys.client, WITNESS)
         return StoreArbiter(VotersStore(voters, asyncio.get_running_loop()), config.mirror, mirror, me)
     if kind == "file":

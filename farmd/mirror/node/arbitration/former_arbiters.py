@@ -26,7 +26,7 @@ class FormerArbiters:
         with suppress(ValueError):  # The file is missing or damaged.
             self._current, self._left_at = json.loads(self._file.detail)
 
-    def note_current(self, arbiter: str, generation: Generation) -> None:
+    def set_current(self, arbiter: str, generation: Generation) -> None:
         """Record that this node uses `arbiter` from now on, while its replica has `generation`."""
         if arbiter != self._current:
             left = self.left_at(generation) | {self._current} - {""}

@@ -79,7 +79,7 @@ class FailoverCheck:
         self.file_fault = ""
         """Why this node does not go by its mirror.toml; "" if it does. `AddressMonitor` sets this."""
         self.former_arbiters = FormerArbiters(agent.folder)
-        agent.peer.handlers |= FailoverReadiness.handled_by(self._hear)
+        agent.peer.handlers |= FailoverReadiness.handled_by(self._on_peer_report)
 
     # ---- reading and reporting ----
 
@@ -95,7 +95,7 @@ class FailoverCheck:
         reading = self._readings[arbiter]
         await asyncio.wait({reading}, timeout=_READ_S)
         if not reading.done():
-            self._note(
+            self._set_fault(
                 arbiter, f"gets no answer from the arbiter within {_READ_S:g} s. Check the network and the arbiter"
             )
         return reading.result() if reading.done() else None
@@ -106,7 +106,7 @@ class FailoverCheck:
         Return None if the read fails, or if the arbiter is `operator`.
         """
         if isinstance(arbiter, OperatorArbiter):  # This node's own register says nothing about a failover.
-            self._note(arbiter, "")
+            self._set_fault(arbiter, "")
             return None
         # Take the record before reading the register. A new generation reaches the register before it reaches a record.
         # So if both nodes share this arbiter, the register that is read below is never older than `record`.
@@ -114,7 +114,7 @@ class FailoverCheck:
         try:
             register = await arbiter.read()
         except (OSError, FarmError) as error:
-            self._note(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
+            self._set_fault(arbiter, f"cannot read the arbiter: {reason_and_file(error).rstrip('.')}")
             return None
         own_generation, registered = record.generation, register.generation
         is_lacking = record.consistent and registered != own_generation and registered.epoch <= own_generation.epoch
@@ -134,10 +134,10 @@ class FailoverCheck:
                 f"has generation {own_generation}, but the arbiter has recorded {registered}, "
                 "which is different but not newer"
             )
-        self._note(arbiter, lacks if is_lacking else "")
+        self._set_fault(arbiter, lacks if is_lacking else "")
         return register
 
-    def _note(self, arbiter: Arbiter, fault: str) -> None:
+    def _set_fault(self, arbiter: Arbiter, fault: str) -> None:
         """Record `fault` ("" for none) if `arbiter` is still in use, and notify the peer of a change."""
         if arbiter is self._agent.arbiter and fault != self._fault:
             self._fault = fault
@@ -150,9 +150,11 @@ class FailoverCheck:
             with suppress(OSError):  # If the check fails, as for lack of descriptors, its last result stands.
                 self._is_unwritable = bool(why_unwritable(config, agent.folder))
         state = (self._is_unwritable, self._has_files, bool(agent.receiver_hang))
-        agent.peer.say(FailoverReadiness(config.arbiter, config.ack, self._fault, asks, answers, *state).encode())
+        agent.peer.send_message(
+            FailoverReadiness(config.arbiter, config.ack, self._fault, asks, answers, *state).encode()
+        )
 
-    def _hear(self, message: FailoverReadiness) -> None:
+    def _on_peer_report(self, message: FailoverReadiness) -> None:
         """Store the peer's report on its readiness for a failover, and answer if it asks for ours."""
         if message.is_unwritable != self._heard.is_unwritable:
             self._agent.post(PeerUnwritable(message.is_unwritable))
@@ -175,7 +177,7 @@ class FailoverCheck:
 
         Returns True without asking if the peer is lost, or has sent no `register` yet.
         """
-        if not self._said.ack:
+        if not self._current_peer_report.ack:
             return True
         question = self._questions = self._questions + 1
         self.notify_peer(asks=question)
@@ -188,7 +190,7 @@ class FailoverCheck:
     # ---- warnings and refusals ----
 
     @property
-    def _said(self) -> FailoverReadiness:
+    def _current_peer_report(self) -> FailoverReadiness:
         """The peer's last message over the present connection, or an empty one."""
         peer = self._agent.peer
         is_current = peer.control is not None and self._heard_in_session == peer.session
@@ -210,26 +212,26 @@ class FailoverCheck:
     @property
     def peer_arbiter(self) -> str:
         """The arbiter that the peer asks; "" while the peer is lost, or has not named its arbiter yet."""
-        return self._said.arbiter
+        return self._current_peer_report.arbiter
 
     @property
     def peer_fault(self) -> str:
         """The reason why the arbiter would not grant the peer's claim; "" if none is known."""
-        return f"{self._peer} {self._said.fault}" if self._said.fault else ""
+        return f"{self._peer} {self._current_peer_report.fault}" if self._current_peer_report.fault else ""
 
     @property
     def is_peer_replica_unwritable(self) -> bool:
         """Whether the peer reports that its file system accepts no writes: see `why_unwritable`."""
-        return self._said.is_unwritable
+        return self._current_peer_report.is_unwritable
 
     @property
     def peer_receiver_hangs(self) -> bool:
         """Whether the peer reports that its receiving process waits for a disk that hangs."""
-        return self._said.receiver_hangs
+        return self._current_peer_report.receiver_hangs
 
     def why_unready(self) -> str:
         """Return why losing a node might end the service, lose writes or give two primaries; "" if nothing is known."""
-        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._said.ack
+        config, arbiter, ack = self._agent.config, self.peer_arbiter, self._current_peer_report.ack
         if not arbiter:
             return self.file_fault
         reasons = [self.file_fault] if self.file_fault else []
@@ -283,7 +285,7 @@ class FailoverCheck:
                     await asyncio.sleep(_POLL_S)
         if not (await self._ask() and self.peer_arbiter):
             peer_state, step = "does not answer. It may have files", "Start the mirror there, and try again"
-        elif self._said.has_files:
+        elif self._current_peer_report.has_files:
             peer_state, step = "has files", "Promote that node instead"
         else:
             return

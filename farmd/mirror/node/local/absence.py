@@ -27,7 +27,7 @@ _STOPPED_AT = "stopped-at"
 """This flag is set from an agent's orderly stop to the next start. Its detail is the time of the stop, in ns."""
 
 
-def note_stop(folder: Path, wall_offset_ns: int) -> None:
+def record_stop_time(folder: Path, wall_offset_ns: int) -> None:
     """Store the time of the agent's stop in `folder`. The mirror's own writes to the replica are all older.
 
     `wall_offset_ns` is the wall clock minus `boot_ns` at the agent's start. If the clock was set back since, this
@@ -37,7 +37,7 @@ def note_stop(folder: Path, wall_offset_ns: int) -> None:
         FlagFile(folder / _STOPPED_AT).set(b"%d" % max(time.time_ns(), boot_ns() + wall_offset_ns))
 
 
-def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
+def flag_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
     """Set the flag BYPASSED if a file of the replica is newer than the agent's last stop. Raises OSError.
 
     Call this function before the agent changes the replica.
@@ -49,7 +49,7 @@ def note_writes_since_stop(config: MirrorConfig, folder: Path) -> None:
         for directory in config.directories:
             with suppress(OSError):  # The resync reports what cannot be read.
                 if _was_written(guard_mounts.backing(folder, directory), int(stopped_ns)):
-                    guard_mounts.note_bypass(folder, directory.path)
+                    guard_mounts.flag_bypass(folder, directory.path)
     stop.clear()
     with suppress(OSError):  # The disk may be full at the next stop. If it is full now, the agent still starts.
         stop.reserve()

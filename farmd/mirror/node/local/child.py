@@ -46,7 +46,7 @@ class ChildProcess:
         """Seconds of a deadlock after which the child is killed; None: it is not watched."""
         self.is_frozen = False
         """The agent has frozen changes. Threads then sleep on a lock until the thaw, and that is not a deadlock."""
-        self._reader = asyncio.create_task(self._read())
+        self._reader = asyncio.create_task(self._forward_events())
         self._reaped = asyncio.Event()
         self._watchdog = asyncio.create_task(self._keep_running())
         ending = os.pidfd_open(process.pid)
@@ -140,7 +140,7 @@ class ChildProcess:
                     _log.error("%s (process %d) is deadlocked; the agent kills it", _NAME, self.pid)
                     os.kill(self.pid, signal.SIGKILL)
 
-    async def _read(self) -> None:
+    async def _forward_events(self) -> None:
         """Pass the child's events to `on_event` until its socket closes, then report `WorkerGone`."""
         try:
             await self._line.listen(lambda event: self.on_event(event))  # The owner sets `on_event` later.

@@ -29,7 +29,7 @@ from farmd.base.files.durable import write_all
 from farmd.base.files.handles import OpenFd, scoped
 from farmd.config.mirror.reader import IMAGE_FILE
 from farmd.findings.catalogue.replica import CLONE_DISK_FULL, NO_ROOM_FOR_CLONE
-from farmd.mirror.activitylog.ranges import Range, layout
+from farmd.mirror.activitylog.ranges import Range, split_data_and_holes
 from farmd.trees import attributes
 from farmd.trees.beneath import SuppressGone, open_below, open_regular, remove_tree
 from farmd.trees.native import PIECE_BYTES, PIECES
@@ -190,7 +190,7 @@ class DirectoryClone:
         with scoped(os.open(target, os.O_RDWR | os.O_CREAT, 0o600)) as new:
             if self.shares:
                 os.ftruncate(new, 0)  # FICLONE does not shorten its target.
-                if btrfs.has(old):
+                if btrfs.is_on_btrfs(old):
                     btrfs.set_nocow(new, btrfs.has_nocow(old))
                 fcntl.ioctl(new, FICLONE, old)
                 return
@@ -207,7 +207,7 @@ class DirectoryClone:
         """Yield the ranges in which `old` may differ from its earlier copy."""
         yield from _piece_ranges(pieces, size)
         # No piece tells that a file was cut and has grown again. That leaves a hole, and zeros just before it.
-        for filled, holes in layout(old, [(0, size)], size + 1, block_bytes=1):
+        for filled, holes in split_data_and_holes(old, [(0, size)], size + 1, block_bytes=1):
             yield from _filled_ranges(new, holes)
             yield from ((max(0, at + length - PIECE_BYTES), PIECE_BYTES) for at, length in filled)
 
@@ -249,14 +249,18 @@ def _piece_ranges(pieces: Sequence[int], size: int) -> Iterator[Range]:
 
 def _all_ranges(old: int, new: int, size: int) -> Iterator[Range]:
     """Yield all ranges but those in which both files have a hole."""
-    for filled, holes in layout(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
+    for filled, holes in split_data_and_holes(old, [(0, size)], _BLOCK_BYTES, block_bytes=1):
         yield from filled
         yield from _filled_ranges(new, holes)
 
 
 def _filled_ranges(fd: int, ranges: list[Range]) -> list[Range]:
     """Return the parts of `ranges` in which the file `fd` has data, not holes."""
-    return [byte_range for filled, _ in layout(fd, ranges, _BLOCK_BYTES, block_bytes=1) for byte_range in filled]
+    return [
+        byte_range
+        for filled, _ in split_data_and_holes(fd, ranges, _BLOCK_BYTES, block_bytes=1)
+        for byte_range in filled
+    ]
 
 
 def room_bytes(clone: DirectoryClone) -> int:
@@ -289,6 +293,6 @@ def _is_one_file_system(source: Path, place: Path) -> bool:
     """Return whether both paths are on one file system. On Btrfs device numbers cannot tell: each subvolume has its
     own.
     """
-    if not (btrfs.has(source) and btrfs.has(place)):
+    if not (btrfs.is_on_btrfs(source) and btrfs.is_on_btrfs(place)):
         return source.stat().st_dev == place.stat().st_dev
     return btrfs.file_system(source) == btrfs.file_system(place)

@@ -30,11 +30,11 @@ def waiting_threads(pid: int) -> list[dict[str, str]]:
             folder = f"/proc/{pid}/task/{thread}"
             with suppress(OSError), scoped(os.open(f"{folder}/stat", os.O_RDONLY)) as stat:
                 if b") D " in os.read(stat, _STATE_BYTES):
-                    threads.append(_facts(Path(folder)))
+                    threads.append(_thread_status(Path(folder)))
     return threads
 
 
-def _facts(thread: Path) -> dict[str, str]:
+def _thread_status(thread: Path) -> dict[str, str]:
     """Return the fields of the `status` file in the /proc folder `thread`, by name."""
     return dict(line.split(":\t", 1) for line in (thread / "status").read_text().splitlines() if ":\t" in line)
 
@@ -58,7 +58,7 @@ class DeadlockMonitor:
         sleeps, is_at_work = [], False
         with suppress(OSError):  # A thread has just ended, so the process was not idle: this call counts nothing.
             for thread in self._tasks.iterdir():
-                facts = _facts(thread)
+                facts = _thread_status(thread)
                 is_at_work |= facts["State"].startswith(_AT_WORK)
                 serves = facts["Name"] == FUSE_THREAD_NAME or facts["Pid"] == facts["Tgid"]
                 if serves and "futex" in (thread / "wchan").read_text():

@@ -228,7 +228,7 @@ def _has_no_room(place: Path) -> bool:
     if disk.f_ffree < min(_NO_INODES, disk.f_files // 100):
         return True
     # Root may use all free blocks of an ext4. On Btrfs `f_bfree` includes blocks that are reserved for metadata.
-    return _is_too_little(disk.f_bavail if btrfs.has(place) else disk.f_bfree, disk)
+    return _is_too_little(disk.f_bavail if btrfs.is_on_btrfs(place) else disk.f_bfree, disk)
 
 
 def _is_too_little(free_blocks: int, disk: os.statvfs_result) -> bool:

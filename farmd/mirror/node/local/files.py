@@ -9,7 +9,7 @@ from pathlib import Path
 from farmd.base.clock import boot_ns
 from farmd.channel.keys import Keys
 from farmd.compat.activity_log import drop_old_activity_log
-from farmd.config.mirror.reader import MirrorConfig, remember
+from farmd.config.mirror.reader import MirrorConfig, save_started_config
 from farmd.mirror.datapath import directories, directory_identity, guard_mounts
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.image import Image
@@ -56,17 +56,17 @@ class AgentFiles:
             # directory's disk is mounted late (`nofail` in fstab), over the guard mount, and a database starts there.
             # 3. The agent guards the directory again. No log names what the database has written.
             FlagFile(folder / MUST_COMPARE_ALL).set()
-            guard_mounts.note_unmounted_guard_mounts(config, folder)
+            guard_mounts.flag_removed_guard_mounts(config, folder)
         if not holds_replica:
             directories.refuse_subvolumes(config)
         with guard_mounts.close_replicas_on_failure(folder):
             self.root = directories.open_root(config, folder)
             """A descriptor of the backing directory, or of the common root of several backing directories."""
-            with directories.opened(config, self.root) as descriptors:
+            with directories.open_directories(config, self.root) as descriptors:
                 if not holds_replica:
                     directory_identity.refuse_if_replaced_since_create(config, descriptors)
                 directory_identity.check(folder, descriptors, holds_replica=holds_replica)
-        remember(folder, config)
+        save_started_config(folder, config)
         directories.set_watched(folder, is_watched=True)
 
 

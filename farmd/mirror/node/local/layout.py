@@ -18,7 +18,7 @@ from pathlib import Path
 from farmd.base.errors import FarmError, reason_and_file
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.handles import scoped
-from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, MirrorConfig, clash, load, parse
+from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, STARTED_WITH, MirrorConfig, load, overlap_error, parse
 from farmd.config.toml_text import read_text
 from farmd.findings.catalogue.mirror_changes import DIRECTORY_IS_ANOTHER
 from farmd.mirror.datapath import directories, directory_identity, guard_mounts
@@ -44,13 +44,13 @@ def take_next_layout(folder: Path) -> None:
             Image(Path(old.directory), folder, old.directories[0].name).drop()
         directories.clear(old, folder)
         try:
-            _try(old, new, folder)
+            _test_layout(old, new, folder)
         except (FarmError, OSError) as error:
             with suppress(OSError):  # A full disk must not keep the mirror from starting.
                 replace_file(folder / NEXT_REFUSED, reason_and_file(error).encode(errors="replace"))
             (folder / NEXT).unlink()
         else:
-            _change(old, new, folder)
+            _switch_layout(old, new, folder)
         sync_folder(folder)
 
 
@@ -62,14 +62,14 @@ def _without(config: MirrorConfig, other: MirrorConfig) -> MirrorConfig:
     )
 
 
-def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
+def _test_layout(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     """Test the `new` layout by guarding and opening it. Raises FarmError or OSError, after undoing the new guards."""
     added = _without(new, old)
     kept = _without(new, added)
-    if (refused := clash(new, folder.parent)) is not None:
+    if (refused := overlap_error(new, folder.parent)) is not None:
         raise refused
     directories.refuse_subvolumes(added)
-    guard_mounts.note_unmounted_guard_mounts(kept, folder)
+    guard_mounts.flag_removed_guard_mounts(kept, folder)
     bypass = FlagFile(folder / guard_mounts.BYPASSED)
     was_bypassed = bypass.is_set
     try:
@@ -85,7 +85,7 @@ def _try(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     guard_mounts.close_replicas(folder)
 
 
-def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
+def _switch_layout(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     """Switch the mirror from the `old` layout to the `new` one, and make the next resync compare everything."""
     # The activity log knows nothing of the new files, and names the others by their directory's number.
     NodeJournal(folder, bytes.fromhex(new.mirror), new.exclude).mark_everything()
@@ -95,7 +95,7 @@ def _change(old: MirrorConfig, new: MirrorConfig, folder: Path) -> None:
     for directory in dropped.directories:
         with suppress(OSError):
             remove_private(beside(directory, SNAPSHOT), FILES)
-    # Both describe the old layout, and the agent writes them again. `_try` has just checked the identities.
+    # Both describe the old layout, and the agent writes them again. `_test_layout` has just checked the identities.
     for file in (directory_identity.FILE, STARTED_WITH):
         (folder / file).unlink(missing_ok=True)
     sync_folder(folder)

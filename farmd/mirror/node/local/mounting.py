@@ -93,7 +93,7 @@ class Mounting:
             case calls.AckAlone():
                 self._go_alone(unless_attached=command.unless_attached)
             case calls.RefuseChanges():
-                self._fs.refuse()
+                self._fs.refuse_changes()
             case calls.AwaitAcks():
                 self._fs.await_acks(command.timeout_ms)
             case calls.LimitStall():

@@ -164,7 +164,7 @@ def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | No
             with private_folder(unfinished) as private:
                 if not mkdir_and_test_sharing(private / _FILES) or private.stat().st_dev != source.stat().st_dev:
                     _check_room(private, unfinished.parent, needed_bytes)
-                _replica(source, names, private / _FILES)
+                _copy_names(source, names, private / _FILES)
         except OSError:
             remove_private(unfinished, _FILES)
             raise
@@ -189,7 +189,7 @@ def _check_room(place: Path, shown: Path, needed_bytes: int) -> None:
         raise OSError(f"their {in_bytes(needed_bytes)} are over half of the {in_bytes(free_bytes)} free in {shown}")
 
 
-def _replica(source: Path, names: list[str], target: Path) -> None:
+def _copy_names(source: Path, names: list[str], target: Path) -> None:
     """Copy `names` from `source` to `target` with all attributes, and sync them. Raises OSError."""
     # The agent may end meanwhile. Its successor must not find cp at work.
     command = ["setpriv", "--pdeathsig", "KILL", "cp", "--archive", "--reflink=auto", "--parents", "-t", str(target)]

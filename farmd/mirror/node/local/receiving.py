@@ -75,7 +75,7 @@ class Receiving:
             case calls.ReceiveResync():
                 self._receive_resync(command, fds)
             case calls.ReceiveStream():
-                self._streaming.begin(partial(self._apply, command), fds[0])
+                self._streaming.begin(partial(self._apply_stream, command), fds[0])
             case calls.PauseStream():
                 pause_received(command.ms)
             case calls.TakePieces():
@@ -182,7 +182,7 @@ class Receiving:
 
     # ---- the stream ----
 
-    def _apply(self, command: calls.ReceiveStream, fd: int) -> calls.StreamEnded:
+    def _apply_stream(self, command: calls.ReceiveStream, fd: int) -> calls.StreamEnded:
         """Apply the primary's stream of changes from `fd` until it ends, and return the event with the reason."""
         try:
             with scoped(fd):

@@ -98,7 +98,7 @@ class ReplicaSnapshot:
         """The replica's record from before the resync, or None once the resync has changed the replica."""
         return read_record(self.before)
 
-    def note_unchanged(self, record: MirrorRecord) -> None:
+    def save_record_before_resync(self, record: MirrorRecord) -> None:
         """Save `record` in the file `before` at the start of a resync, to show that the replica is still unchanged."""
         with suppress(OSError):  # as on a full disk; then the replica counts as half-synced from now on
             if self.record_if_unchanged != record:
@@ -117,7 +117,7 @@ class ReplicaSnapshot:
             self.remove_old_record()
             self._files.give_up()
         if not self._path.exists():
-            self._begin(self._remove)
+            self._queue_work(self._remove)
 
     def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None, at_s: int = 0) -> None:
         """Update the snapshot after the agent has written `record` over `replaced`: remove it if the replica is
@@ -128,7 +128,7 @@ class ReplicaSnapshot:
         """
         if record.is_blank and replaced is not None and replaced.consistent:
             self._is_given_up = True
-            self._begin(lambda: self._make(replaced, at_s))
+            self._queue_work(lambda: self._make(replaced, at_s))
         if not record.consistent:
             return
         self.remove_old_record()
@@ -138,7 +138,7 @@ class ReplicaSnapshot:
         self.at_risk = ""
         if self._path.exists() or self._awaited is not None or self._is_given_up:
             self._files.give_up()
-            self._begin(self._remove)
+            self._queue_work(self._remove)
         self._awaited, self._is_given_up = None, False
 
     async def make(self, record: MirrorRecord | None, at_s: int = 0) -> bool:
@@ -149,13 +149,13 @@ class ReplicaSnapshot:
         snapshot can be made, because the resync is more important.
         """
         if record is not None:
-            self.note_unchanged(record)
+            self.save_record_before_resync(record)
             if record.generation != self._awaited:
                 self._awaited = record.generation
-                self._begin(lambda: self._make(record, at_s))
+                self._queue_work(lambda: self._make(record, at_s))
         failure, self._failure = self._failure, ""
         if failure and time.monotonic() < self._failure_ends_s:
-            self._begin(lambda: self._remove_because(failure))
+            self._queue_work(lambda: self._remove_because(failure))
         if self._work is not None:
             await asyncio.wait({self._work}, timeout=_WAIT_S)
             if not self._work.done():
@@ -203,7 +203,7 @@ class ReplicaSnapshot:
     async def check(self) -> None:
         """Check the snapshot for damage now. If it is damaged, `record` is None afterwards."""
         if self._path.exists():
-            await asyncio.wait({self._begin(self._check)})
+            await asyncio.wait({self._queue_work(self._check)})
 
     def note_failure(self, cause: str) -> None:
         """Record that a resync failed because of the snapshot or a full disk, so that the next one runs without it."""
@@ -215,12 +215,12 @@ class ReplicaSnapshot:
         """Restore the copy from its snapshot. Returns the snapshot's record, or None. Raises FarmError."""
         record = self.record
         if record is not None:
-            await asyncio.shield(self._begin(self._restore))
+            await asyncio.shield(self._queue_work(self._restore))
         return record
 
     # ---- work in threads, one after the other ----
 
-    def _begin(self, act: Callable[[], None]) -> asyncio.Task[None]:
+    def _queue_work(self, act: Callable[[], None]) -> asyncio.Task[None]:
         """Queue `act` to run in a thread after the earlier work on the snapshot, and return its task."""
         before = self._work
 
@@ -249,7 +249,7 @@ class ReplicaSnapshot:
                     await calls.CloseUndoLogs().send(child.do)
 
     @property
-    def _where(self) -> str:
+    def _places_text(self) -> str:
         """The snapshot's folders, as a list for messages."""
         return ", ".join(map(str, self._files.places))
 
@@ -263,7 +263,7 @@ class ReplicaSnapshot:
             self._log_bytes = 0
         except OSError as error:
             self._remove()
-            self.lost = f"no snapshot of this replica could be made in {self._where} ({reason_and_file(error)})"
+            self.lost = f"no snapshot of this replica could be made in {self._places_text} ({reason_and_file(error)})"
 
     def _lack_of_room(self, expected_bytes: int | None) -> str:
         """Return a warning if an undo log has less room than the resync may overwrite; otherwise ""."""
@@ -295,13 +295,13 @@ class ReplicaSnapshot:
         """Mark the snapshot as damaged by `error`, unless it was removed on purpose meanwhile."""
         if self._path.exists():  # else it was removed on purpose meanwhile
             self._is_damaged = True
-            self.lost = f"its snapshot in {self._where} cannot be used ({error.strerror})"
+            self.lost = f"its snapshot in {self._places_text} cannot be used ({error.strerror})"
 
     def _remove_because(self, cause: str) -> None:
         """Delete the snapshot so that the resync can go on, and note `cause` for the status."""
         if self._path.exists():
             self._remove()
-            self.lost = f"its snapshot in {self._where} was given up, so that the resync can go on ({cause})"
+            self.lost = f"its snapshot in {self._places_text} was given up, so that the resync can go on ({cause})"
 
     def _remove(self) -> None:
         """Delete the snapshot's files, and reset its damage and warnings. Blocks."""
@@ -320,7 +320,7 @@ class ReplicaSnapshot:
         except OSError as error:
             if error.errno != errno.EUCLEAN:
                 cause = f"the replica cannot be restored from this snapshot ({reason_and_file(error)})"
-                raise SNAPSHOT_UNREADABLE.error(path=self._where, cause=cause) from error
+                raise SNAPSHOT_UNREADABLE.error(path=self._places_text, cause=cause) from error
             self._is_incomplete = True
             self._note_damage(error)
             raise SNAPSHOT_GONE.error(cause=f"this replica cannot be restored: {self.lost}") from error

@@ -50,7 +50,7 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
             continue
         waits.poll(waiting_threads(primary.data_path_pid) if primary.data_path_pid else [])
         stuck, was_hanging = waits.stuck(limit_s), bool(agent.hanging_disk)
-        primary.is_stuck, agent.hanging_disk = bool(stuck), _cause(agent, stuck, limit_s) if stuck else ""
+        primary.is_stuck, agent.hanging_disk = bool(stuck), _describe_hang(agent, stuck, limit_s) if stuck else ""
         if stuck or was_hanging:
             is_overdue = bool(waits.stuck(agent.config.handover_s))
             agent.post(DiskHangs(agent.hanging_disk, is_overdue))
@@ -68,10 +68,10 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
         child = agent.secondary.last_child
         waits.poll(waiting_threads(child.pid) if child and not child.is_reaped else [])
         stuck = waits.stuck(limit_s)
-        agent.receiver_hang = _cause(agent, stuck, limit_s) if stuck else ""
+        agent.receiver_hang = _describe_hang(agent, stuck, limit_s) if stuck else ""
 
 
-def _cause(agent: Agent, stuck: set[str], limit_s: float) -> str:
+def _describe_hang(agent: Agent, stuck: set[str], limit_s: float) -> str:
     """Return the sentence that says which disk hangs, judged by the names of the `stuck` threads."""
     places = list(agent.config.paths)
     if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the replica, or write the activity log.

@@ -26,7 +26,7 @@ class PrimaryMonitor:
         self._news = ""
         """The part of the event's text that says what became of the primary. It is kept until the phase is WAITING."""
 
-    def note(self, event: MirrorInput | None) -> None:
+    def observe(self, event: MirrorInput | None) -> None:
         """Track whether the peer is still primary. Call this method after the state machine has handled `event`."""
         message = event.message if isinstance(event, PeerSaid) else None
         if self._agent.core.phase is MirrorPhase.PRIMARY:

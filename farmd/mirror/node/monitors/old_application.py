@@ -25,29 +25,29 @@ class OldApplication:
         self._peer = peer
         self._said_in_session: int | None = None
         """The number of the control connection over which the peer has said that its old application may still run."""
-        peer.handlers |= OldApplicationState.handled_by(self._hear)
+        peer.handlers |= OldApplicationState.handled_by(self._on_peer_state)
 
     @property
     def might_run_there(self) -> bool:
         """Whether the peer's last report over the present connection says that its old application may still run."""
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
-    def note(self, event: MirrorEventType) -> None:
+    def on_mirror_event(self, event: MirrorEventType) -> None:
         """Set `might_run` at a promotion, and tell the peer when a resync starts, since one precedes every handover."""
         if event is MirrorEventType.PRIMARY:
             self.might_run = True
         elif event is MirrorEventType.RESYNC_STARTED:
             self._notify_peer()
 
-    def note_end(self) -> None:
+    def mark_ended(self) -> None:
         """Record that the application on this node has ended, and tell the peer."""
         self.might_run = False
         self._notify_peer()
 
     def _notify_peer(self) -> None:
         """Tell the peer whether this node's old application may still run."""
-        self._peer.say(OldApplicationState(self.might_run).encode())
+        self._peer.send_message(OldApplicationState(self.might_run).encode())
 
-    def _hear(self, message: OldApplicationState) -> None:
+    def _on_peer_state(self, message: OldApplicationState) -> None:
         """Remember, for the present connection, whether the peer's old application may still run."""
         self._said_in_session = self._peer.session if message.may_run else None

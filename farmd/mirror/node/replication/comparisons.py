@@ -85,7 +85,7 @@ class Comparisons:
             raise COMPARISON_RUNNING.error(command=what.name.lower(), running=running.what)
         job = self.job = Job(what.name.lower(), (before.number if before else 0) + 1)
         if what is PassMode.DIFF:
-            self._tasks.start(self._compare(job, self._diff()))
+            self._tasks.start(self._run_job(job, self._diff()))
             return job
         self._requested = job
         try:
@@ -95,7 +95,7 @@ class Comparisons:
             raise
         return job
 
-    async def _compare(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
+    async def _run_job(self, job: Job, work: Coroutine[Any, Any, dict[str, Any]]) -> None:
         """Await the comparison `work`, and store its result or error in `job`."""
         try:
             job.result = await work
@@ -115,7 +115,7 @@ class Comparisons:
         job, self._requested = self._requested, None
         if job is not None:
             job.state, job.result = "running", {}  # The request may have waited while a connection was lost.
-            self._tasks.start(self._compare(job, self._verify(command)))
+            self._tasks.start(self._run_job(job, self._verify(command)))
 
     async def _diff(self) -> dict[str, Any]:
         """Compare both replicas without changing them. Return the report, with an estimate of a resync's duration."""
@@ -146,7 +146,7 @@ class Comparisons:
         result = self._outcome(counters, findings) | {"repaired": command.repair}
         not_compared = counters["errors"] + counters["files_changing"]
         differences = 0 if command.repair else result["differences"]
-        self._note(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
+        self._save_result(differences, not_compared, has_disk_errors=bool(result["disk_errors"]))
         self._post(on.VerifyEnded(command.session, differences, not_compared))
         return result
 
@@ -186,11 +186,11 @@ class Comparisons:
         )
         # An unfinished verify must not overwrite the differences that an earlier verify found.
         if findings and not self._resync.last_verify.differences:
-            self._note(differences, len(findings) - differences, has_disk_errors=bool(disk_errors(findings)))
+            self._save_result(differences, len(findings) - differences, has_disk_errors=bool(disk_errors(findings)))
 
-    def _note(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
+    def _save_result(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
         """Save a verify's counts. If anything is in doubt, delete the memos so that the next pass skips no file."""
-        self._resync.last_verify.note(differences, not_compared, has_disk_errors=has_disk_errors)
+        self._resync.last_verify.record_result(differences, not_compared, has_disk_errors=has_disk_errors)
         if differences or not_compared:
             # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
             # The memo may list a damaged file as equal. If the memo were kept:
@@ -236,11 +236,11 @@ class Comparisons:
                     return await resync.run_pass(PassMode.VERIFY, Reads.CONTENTS, only=names)
                 self._repair_is_open = True
                 self._post(on.ReplicasDisputed(False))  # A person chose this replica: a resync may finish the repair.
-                await primary.note_repair(begins=True)
+                await primary.set_repairing(begins=True)
                 again, findings = await resync.run_pass(PassMode.COPY, Reads.CONTENTS, only=names)
                 if findings:
                     await resync.attach_stream(primary, epoch, anew=True)
-                await primary.note_repair(begins=False)
+                await primary.set_repairing(begins=False)
                 self._repair_is_open = False
                 return again, findings
         except TimeoutError as error:

@@ -35,19 +35,19 @@ class LastVerify:
         self._is_damaged = False
         """The flag is set, but its finding cannot be read. That counts as one difference."""
         if finding := self._flag.detail:
-            self._read(from_json(VerifyFinding, json.loads(finding)))
+            self._adopt(from_json(VerifyFinding, json.loads(finding)))
         elif self._flag.is_set:
             self.differences, self._is_damaged = 1, True
-        peer.handlers |= VerifyFinding.handled_by(self._take)
+        peer.handlers |= VerifyFinding.handled_by(self._on_peer_finding)
 
-    def note(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
+    def record_result(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
         """Save what a verify has found, even if it is unfinished, and notify the peer.
 
         A call without arguments says that the replicas are equal.
         """
         self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
         self._unreadable_on = self._config.node if has_disk_errors else 0
-        self._peer.say(self._message())
+        self._peer.send_message(self._message())
         try:
             self._save()
         except OSError as error:  # Go on: the secondary, whose replica is in doubt, saves the finding, too.
@@ -56,14 +56,14 @@ class LastVerify:
     def remind_peer(self) -> None:
         """Send the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
         if (self.differences or self._not_compared) and not self._is_damaged:
-            self._peer.say(self._message())
+            self._peer.send_message(self._message())
 
-    def _take(self, message: VerifyFinding) -> None:
+    def _on_peer_finding(self, message: VerifyFinding) -> None:
         """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
 
         The primary then goes on alone, so this replica does not count as in sync.
         """
-        self._read(message)
+        self._adopt(message)
         try:
             self._save()
         except OSError as error:
@@ -81,7 +81,7 @@ class LastVerify:
         """Return the finding encoded as a message, for the peer and for the flag file."""
         return VerifyFinding(self.differences, self._not_compared, self._unreadable_on).encode()
 
-    def _read(self, message: VerifyFinding) -> None:
+    def _adopt(self, message: VerifyFinding) -> None:
         """Take over the counts of `message` as the current finding."""
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False

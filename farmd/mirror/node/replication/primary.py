@@ -25,7 +25,7 @@ from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath import directories, guard_mounts
 from farmd.mirror.datapath.filesystem import MountSettings, MountState
 from farmd.mirror.datapath.image import Image
-from farmd.mirror.datapath.kernel_mounts import bind, is_ours
+from farmd.mirror.datapath.kernel_mounts import bind, is_mirror_mount
 from farmd.mirror.datapath.mount_places import fuse_point
 from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.child import ChildProcess
@@ -156,7 +156,7 @@ class PrimarySide:
         self._gate = gate
         try:
             if gate is AckGate.CLOSED and self.is_stuck:
-                await self._end()
+                await self._end_data_path()
             elif gate is AckGate.ALONE and self._child is not None:
                 # Once a resync has attached a stream, ALONE takes effect only after `detach` and `go_on_alone`.
                 await calls.AckAlone(unless_attached=True).send(self._child.do)
@@ -164,7 +164,7 @@ class PrimarySide:
                 await self.detach()
                 await calls.RefuseChanges().send(self._data_path().do)
             elif gate is AckGate.CLOSED and self._child is not None:
-                await self._end()
+                await self._end_data_path()
         except KernelError as error:  # the data path is dead or hangs; the agent must go on
             self._post(LocalFailure(str(error)))
 
@@ -196,7 +196,7 @@ class PrimarySide:
                     await self._drop_image(self._image)
                 if self._mounted:
                     await calls.UnmountReplica(force=True).send(self._child.do)
-            await self._end()
+            await self._end_data_path()
 
     async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
         """Unmount when no file is open. After `idle_wait_s`, call `warn` and unmount anyway. Posts ServingEnded."""
@@ -243,7 +243,7 @@ class PrimarySide:
         if self._unguarded:
             self._unmounting = True  # A primary is about to step down: nothing may be mounted again meanwhile.
             self._peer.barred = "its directory was unguarded, and programs may still write to its replica"
-            await asyncio.to_thread(guard_mounts.note_bypass, self._folder, min(self._unguarded))
+            await asyncio.to_thread(guard_mounts.flag_bypass, self._folder, min(self._unguarded))
             await self.mark_everything()  # If this raises, `_unguarded` stays, and the next call tries again.
             for path in sorted(self._unguarded):
                 self._post(ReplicaTouched(path))
@@ -283,9 +283,9 @@ class PrimarySide:
         gone = [
             directory
             for directory in self._config.directories
-            if not directory.image_bytes and not is_ours(Path(directory.path))
+            if not directory.image_bytes and not is_mirror_mount(Path(directory.path))
         ]
-        if gone and not is_ours(fuse_point(self._folder)):
+        if gone and not is_mirror_mount(fuse_point(self._folder)):
             raise UNMOUNTED.error()
         for directory in gone:
             bind(fuse_point(self._folder) / directory.name, Path(directory.path))
@@ -356,7 +356,7 @@ class PrimarySide:
         else:
             self._journal.mark_everything()
 
-    async def note_repair(self, *, begins: bool) -> None:
+    async def set_repairing(self, *, begins: bool) -> None:
         """Durably set MUST_COMPARE_ALL when a repair of the peer's replica `begins`, and clear it
         when the repair ends.
         """
@@ -422,11 +422,11 @@ class PrimarySide:
             raise NOT_MOUNTED.error()
         return self._child
 
-    async def _end(self) -> None:
+    async def _end_data_path(self) -> None:
         """End the data path's process, or abandon it if it is stuck on a disk, and remove its mounts."""
         child, self._child = self._child, None
         self._mounted = False
-        _finish(self._resync_end, DATA_PATH_WORK_FAILED.error(work="resync", cause="the directory was unmounted"))
+        _resolve(self._resync_end, DATA_PATH_WORK_FAILED.error(work="resync", cause="the directory was unmounted"))
         if child is not None and self.is_stuck:
             child.abandon()
             self._abandoned = child
@@ -444,14 +444,14 @@ class PrimarySide:
             case calls.StreamLost(code=code, text=text) if text != _ENDED_HERE:
                 self._peer.on_stream_end(code, text or "the stream ended")
             case calls.CheckpointDone():
-                _finish(self._checkpoint_end, None)
+                _resolve(self._checkpoint_end, None)
             case calls.CheckpointFailed(text):
-                _finish(self._checkpoint_end, DATA_PATH_WORK_FAILED.error(work="checkpoint", cause=text))
+                _resolve(self._checkpoint_end, DATA_PATH_WORK_FAILED.error(work="checkpoint", cause=text))
             case calls.LogResyncDone(result):
-                _finish(self._resync_end, result)
+                _resolve(self._resync_end, result)
             case calls.LogResyncFailed(text, log_is_wrong):
                 kind = LOG_RESYNC_GIVEN_UP if log_is_wrong else DATA_PATH_WORK_FAILED
-                _finish(self._resync_end, kind.error(work="resync", cause=text))
+                _resolve(self._resync_end, kind.error(work="resync", cause=text))
             case calls.BothSynced(number):
                 self._post(DisksSynced(self._peer.session, number))
             case calls.BackingFailed(text=text):
@@ -468,7 +468,7 @@ class PrimarySide:
                 self._post(LocalFailure("the mirror's data path ended unexpectedly"))
 
 
-def _finish(end: asyncio.Future[Reply] | None, result: Reply | FarmError) -> None:
+def _resolve(end: asyncio.Future[Reply] | None, result: Reply | FarmError) -> None:
     """Complete the future `end` with `result`, or fail it if `result` is an error. Skip a missing or done future."""
     if end is None or end.done():
         return

@@ -137,7 +137,7 @@ class Resync:
         self._rate, reads = rate_bytes_s, READ_FACTOR * rate_bytes_s
         if self._checksum_pass is not None and self.may_be_throttled:
             self._checksum_pass.limit(rate_bytes_s, reads)
-            self._peer.say(messages.PassPace(reads).encode())
+            self._peer.send_message(messages.PassPace(reads).encode())
         await self._pace_log_resync(rate_bytes_s)
 
     def _on_found(self, message: messages.TargetFound) -> None:
@@ -201,27 +201,27 @@ class Resync:
         self.last_verify.remind_peer()  # A resync from the log does not fix what a verify has found.
         if not await primary.must_compare_everything():
             try:
-                await self._from_log(primary, epoch)
+                await self._resync_from_log(primary, epoch)
                 return
             except (MustCompareAll, PeerError) as error:
-                # The stream that `_from_log` announced was closed unused. The target treats a stream's end as a
+                # The stream that `_resync_from_log` announced was closed unused. The target treats a stream's end as a
                 # failure, unless a newer stream was announced. So announce one, and never open it.
-                self._peer.say(messages.ExpectStream(_token(), epoch).encode())
+                self._peer.send_message(messages.ExpectStream(_token(), epoch).encode())
                 if not isinstance(error, MustCompareAll):
                     raise
                 _log.warning("%s", error)
                 await primary.mark_everything()
-        await self._by_comparing(primary, epoch)
+        await self._resync_by_comparing(primary, epoch)
 
-    async def _from_log(self, primary: PrimarySide, epoch: int) -> None:
+    async def _resync_from_log(self, primary: PrimarySide, epoch: int) -> None:
         """Send the peer only what the activity logs name, then attach the stream of changes."""
         self.running = RunningWork("resync from the log")
         try:
             expected_bytes = (await primary.stats()).get("dirty_bytes", 0)
             log_token, token = _token(), _token()
             # Announce the stream first: that makes the target end the old stream's child before the resync begins.
-            self._peer.say(messages.ExpectStream(token, epoch).encode())
-            self._peer.say(messages.ExpectResync(log_token, self.config.shape, expected_bytes).encode())
+            self._peer.send_message(messages.ExpectStream(token, epoch).encode())
+            self._peer.send_message(messages.ExpectResync(log_token, self.config.shape, expected_bytes).encode())
             async with self._expecting_answer(log_token):
                 link = await self._peer.call(ConnectionKind.LOG_RESYNC, log_token)
                 with link, await self._peer.call(ConnectionKind.STREAM, token) as stream:
@@ -231,7 +231,7 @@ class Resync:
         finally:
             self.running = None
 
-    async def _by_comparing(self, primary: PrimarySide, epoch: int) -> None:
+    async def _resync_by_comparing(self, primary: PrimarySide, epoch: int) -> None:
         """Resync by comparing all files in several passes. The last pass freezes changes, and attaches the stream."""
         self.running = work = RunningWork("resync")
         try:
@@ -247,7 +247,7 @@ class Resync:
             async with changes_frozen(primary):
                 work.freezes_changes = True
                 await self._last_pass(primary, work, epoch)
-            self.last_verify.note()
+            self.last_verify.record_result()
             self.last = {"plan": "compare", "passes": work.passes, "bytes_moved": work.bytes_moved}
             self.last |= {"names": work.names_differing, "seconds": round(time.monotonic() - work.began, 3)}
         finally:
@@ -293,7 +293,7 @@ class Resync:
         """Send the peer every change from now on. `anew`: end the current stream first."""
         token = _token()
         # Send the new token first, so that the peer does not treat the end of the old stream as a failure.
-        self._peer.say(messages.ExpectStream(token, epoch).encode())
+        self._peer.send_message(messages.ExpectStream(token, epoch).encode())
         if anew:
             await primary.end_stream()
         with await self._peer.call(ConnectionKind.STREAM, token) as sock:
@@ -318,10 +318,12 @@ class Resync:
         """Let the checksum engine compare all names, or those in `only`. Returns the target's counters and findings."""
         token = _token()
         for names in in_parts(only or (), lambda path: path):
-            self._peer.say(messages.PassPaths(token, names).encode())
+            self._peer.send_message(messages.PassPaths(token, names).encode())
         probe = PROBE_BYTES if mode is PassMode.DIFF else 0
         async with self._expecting_answer(token) as answered:
-            self._peer.say(messages.ExpectPass(token, mode, reads, probe, self.config.shape, only is not None).encode())
+            self._peer.send_message(
+                messages.ExpectPass(token, mode, reads, probe, self.config.shape, only is not None).encode()
+            )
             sock = await self._peer.call(ConnectionKind.CHECKSUM_PASS, token)
             options = Options(Path(through(self.root)), self._receiver_folder / "checksum", mode, reads, only)
             options = replace(options, rate_bytes_s=rate, probe_bytes=probe, excluded=self.config.exclude)

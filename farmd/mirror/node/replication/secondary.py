@@ -62,7 +62,7 @@ class SecondarySide:
         self._journal, self._snapshot = journal, snapshot
         self._config, self._keys = config, files.keys
         self._receiver_folder, self._root = files.receiver_folder, files.root
-        self._take_child, self._say, self._drop_peer = take_child, peer.say, peer.drop
+        self._take_child, self._say, self._drop_peer = take_child, peer.send_message, peer.drop
         self._expected: dict[int, messages.ExpectedConnection] = {}
         self._unmatched: dict[int, tuple[ConnectionKind, socket.socket]] = {}
         self._child: ChildProcess | None = None
@@ -98,8 +98,8 @@ class SecondarySide:
         self._is_read_from_disk = False
         """A pass of this resync has read all of the replica past the page cache."""
         self._is_room_checked = False
-        peer.handlers[messages.ANNOUNCE] = self._expect
-        peer.handlers |= messages.PassPaths.handled_by(self._take_names) | messages.PassPace.handled_by(self._pace)
+        peer.handlers[messages.ANNOUNCE] = self._on_announcement
+        peer.handlers |= messages.PassPaths.handled_by(self._on_pass_paths) | messages.PassPace.handled_by(self._pace)
         peer.on_socket = self._on_socket
 
     def _on_socket(self, kind: ConnectionKind, token: int, sock: socket.socket) -> None:
@@ -109,7 +109,7 @@ class SecondarySide:
             self._unmatched.pop(next(iter(self._unmatched)))[1].close()
         self._start_if_matched(token)
 
-    def _expect(self, data: Message) -> None:
+    def _on_announcement(self, data: Message) -> None:
         """Remember what the primary has announced for the connection with a token, and start if it is here already."""
         message = messages.AnnouncedConnection.decode(data)
         if not isinstance(message, messages.ExpectedConnection):
@@ -121,7 +121,7 @@ class SecondarySide:
             self._expected.pop(next(iter(self._expected)))
         self._start_if_matched(message.token)
 
-    def _take_names(self, message: messages.PassPaths) -> None:
+    def _on_pass_paths(self, message: messages.PassPaths) -> None:
         """Store paths that the primary sends for the next pass to compare."""
         while len(self._names) >= _MOST_WAITING:
             self._names.pop(next(iter(self._names)))
@@ -259,7 +259,7 @@ class SecondarySide:
             Reads.CONTENTS if from_disk else message.reads,
             message.probe_bytes,
             message.only,
-            self._target(token),
+            self._target_settings(token),
             root=Path(through(self._root)),
             memo=Path(receiver_folder, "checksum"),
             memo_scope=_MEMO_SCOPE,
@@ -298,7 +298,7 @@ class SecondarySide:
             # after that wait, the primary's TLS handshake could time out.
             with os.fdopen(as_memory_file(await self._paths_that_differ())) as differences:
                 child = await self._receiver(changes=True)
-                command = calls.ReceiveResync(self._root, self._target(message.token))
+                command = calls.ReceiveResync(self._root, self._target_settings(message.token))
                 await command.send(child.do, sock.fileno(), differences.fileno())
 
         self._distrust_if_failed(await self._answer_after(message.token, sock, begin))
@@ -356,7 +356,7 @@ class SecondarySide:
         with suppress(FarmError):
             await calls.PacePass(read_bytes_s).send(child.do)
 
-    def _target(self, token: int) -> calls.TargetSettings:
+    def _target_settings(self, token: int) -> calls.TargetSettings:
         """Return the settings that the receiving process needs for the pass or resync with `token`."""
         keys, peer = self._config.keys, node_name(self._config.other)
         before = f"{through(self._receiver_folder)}/{self._snapshot.before.name}"

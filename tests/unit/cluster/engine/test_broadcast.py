@@ -91,7 +91,7 @@ def detours(*spans_s: tuple[float, float], nodes: tuple[int, ...] = (1,)) -> bro
     thefts = broadcast.Thefts()
     for tenth in range(int(spans_s[-1][1] * 10)):
         is_on = any(began_s <= tenth / 10 < ended_s for began_s, ended_s in spans_s)
-        thefts.note(tenth * S // 10, frozenset(map(NodeId, nodes if is_on else ())))
+        thefts.record_detours(tenth * S // 10, frozenset(map(NodeId, nodes if is_on else ())))
     return thefts
 
 
@@ -130,7 +130,7 @@ def test_a_pulled_cable_is_no_theft() -> None:
 
 
 def test_the_engine_ignores_what_icmp_says_of_a_paths_mtu() -> None:
-    with transport._open("127.0.0.1", 0) as own:
+    with transport._open_socket("127.0.0.1", 0) as own:
         assert own.getsockopt(socket.IPPROTO_IP, 10) == 5, "IP_MTU_DISCOVER is IP_PMTUDISC_OMIT"
 
 
@@ -141,7 +141,10 @@ def test_datagrams_for_servers_that_are_off_leave_room_for_heartbeats_to_a_live_
         here.wire("eth0", live, "eth0")
         here.ip("addr add 10.1.0.1/24 dev eth0")
         live.ip("addr add 10.1.0.2/24 dev eth0")
-        with here.run(transport._open, "10.1.0.1", 4804) as own, live.run(transport._open, "10.1.0.2", 4804) as peer:
+        with (
+            here.run(transport._open_socket, "10.1.0.1", 4804) as own,
+            live.run(transport._open_socket, "10.1.0.2", 4804) as peer,
+        ):
             for number in range(3, 10):
                 for _ in range(1000):
                     with suppress(BlockingIOError):

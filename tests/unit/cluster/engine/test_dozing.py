@@ -98,7 +98,7 @@ def test_only_other_datagrams_wake_an_engine_that_dozes_and_then_all_come_in_ord
 
     with closing(Transport(config)) as transport, socket.socket(type=socket.SOCK_DGRAM) as peer:
         transport.bind(places := [Endpoints(config.port, {A: ("127.0.0.1",), B: ("127.0.0.2",)})])
-        transport.send_to(places, (), frozenset())
+        transport.set_peers(places, (), frozenset())
         peer.bind(("127.0.0.2", 0))
         peer.connect(("127.0.0.1", config.port))
         wait_for_timestamps()

@@ -120,7 +120,7 @@ async def warnings_after(folder: Path, *, copies: int, strange_before: bool = Fa
     transport = Transport(config)
     places = [Endpoints(config.port, {A: ("127.0.0.1",), B: ("127.0.0.2",)})]
     transport.bind(places)
-    transport.send_to(places, (), frozenset())
+    transport.set_peers(places, (), frozenset())
     ours, theirs = channel(A, 11), channel(B, 22)
     meet(ours, theirs)
     waiting: list[bytes] = []

@@ -66,7 +66,7 @@ async def test_the_engine_steps_aside_from_when_it_is_late_until_a_farmd_offers_
     watch = Unattended(Mock(), node, LATE, {}, Mock(), Mock(), Mock())
 
     def is_unfit_after(call) -> bool:
-        watch.hear(call)
+        watch.record_daemon_call(call)
         watch._poll_again()
         return watch.is_unfit
 
@@ -108,7 +108,7 @@ def test_farmd_tells_its_engine_when_the_undo_is_due_and_knows_when_it_is_stuck(
     keeper.archive.add(keeper.newest().taken_back(before))
     assert configs().offer().undo_due_ns <= boot_ns(), "the undo is archived, but its files are not in their place"
 
-    asyncio.run(keeper._finish())
+    asyncio.run(keeper._finish_install())
     assert configs().offer().undo_due_ns is None
     assert configs().offer().is_undo
     later_ns = boot_ns() + 2 * LATE_NS

@@ -75,7 +75,7 @@ def test_a_range_is_gone_when_none_of_its_ports_is_served(filter_: FakeGuard, mo
     async def work() -> None:
         guard = ListenerGuard(filter_, lambda *what: said.append(what), events.append)
         guard.set_rules((ONE, MANY), 3)
-        guard.others_could_take(GuardClients(frozenset((0, 1))))
+        guard.set_relievable_groups(GuardClients(frozenset((0, 1))))
         guard.start()
         assert filter_.watched == ({1, 2}, {1, 2}, {1})  # clients of an unused port are refused
         await filter_.alarm(2)
@@ -133,7 +133,7 @@ async def test_who_is_refused_and_who_waits(filter_: FakeGuard, monkeypatch: pyt
     await asyncio.sleep(0.6)
     assert answered == [1]
     assert filter_.watched[2] == {2}, "a refusal is honest"
-    guard.others_could_take(GuardClients(frozenset({0})))
+    guard.set_relievable_groups(GuardClients(frozenset({0})))
     assert filter_.watched[2] == {1, 2}
     guard.stop()
 

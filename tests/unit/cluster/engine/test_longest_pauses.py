@@ -33,6 +33,6 @@ def test_a_restart_and_an_outage_are_no_pauses():
 def test_a_peer_that_has_not_changed_its_timing_yet_is_not_late():
     pauses = LongestPauses(0, 100 * MS)
     heard_at(pauses, 100)
-    pauses.keep_time(150 * MS, 10 * MS)
+    pauses.set_interval(150 * MS, 10 * MS)
     heard_at(pauses, 200, 300, 360, 374)
     assert pauses.take(0).heartbeat_ns == 4 * MS

@@ -27,23 +27,23 @@ def silent_ns(run_dir: Path, now_ns: int, timing=USUAL) -> int:
 
 
 def test_the_default_timing_writes_nothing_and_waits_for_its_own_promise(tmp_path: Path) -> None:
-    PromiseFile(tmp_path).note(NOW, USUAL.lease_ns)
+    PromiseFile(tmp_path).record_promises(NOW, USUAL.lease_ns)
     assert list(tmp_path.iterdir()) == []
     assert silent_ns(tmp_path, NOW) == USUAL.promise_ns + 50_000_000
     assert silent_ns(tmp_path, NOW, SLOW) == SLOW.promise_ns + 50_000_000
 
 
 def test_a_voter_waits_out_a_long_promise_although_its_own_file_says_default(tmp_path: Path) -> None:
-    PromiseFile(tmp_path).note(NOW, SLOW.lease_ns)
+    PromiseFile(tmp_path).record_promises(NOW, SLOW.lease_ns)
     assert silent_ns(tmp_path, NOW + S) > SLOW.promise_ns - S
     assert silent_ns(tmp_path, NOW + 10 * S) < S
 
 
 def test_the_step_that_adopts_a_shorter_lease_is_noted_too(tmp_path: Path) -> None:
     file = PromiseFile(tmp_path)
-    file.note(NOW, SLOW.lease_ns)
-    file.note(NOW + 2 * S, USUAL.lease_ns)
-    file.note(NOW + 9 * S, USUAL.lease_ns)
+    file.record_promises(NOW, SLOW.lease_ns)
+    file.record_promises(NOW + 2 * S, USUAL.lease_ns)
+    file.record_promises(NOW + 9 * S, USUAL.lease_ns)
     assert NOW + 2 * S + SLOW.promise_ns <= file.read(NOW + 9 * S) < NOW + 9 * S
 
 

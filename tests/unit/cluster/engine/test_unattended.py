@@ -157,8 +157,8 @@ async def test_only_the_successor_takes_clients_if_the_filter_was_lost(
     task = asyncio.create_task(engine.run())
     assert await until(filter_.accepts_everything)
     if comes_late:
-        engine._unattended._begin()
-    engine._do("pulse", {})
+        engine._unattended._drain_unattended()
+    engine._dispatch_call("pulse", {})
     assert gives_away(engine) is is_lost
     assert any(map(FILTER_LOST.matches, traffic_findings(config, engine._report(boot_ns())))) is is_lost
     handover = engine._node.export_state()
@@ -203,7 +203,7 @@ async def test_it_waits_for_no_daemon_once_a_vip_has_vanished(
 
     async with running(alone(tmp_path), filter_) as engine:
         assert await until(filter_.accepts_everything)
-        engine._do("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
+        engine._dispatch_call("service", {"vips": [str(had)], "interfaces": [], "mac": ""})
         await asyncio.sleep(0.3)
         assert not gives_away(engine)
         there.intersection_update({farms.VIP6})
@@ -236,7 +236,7 @@ async def test_it_is_unfit_while_a_daemon_talks_and_does_not_put_a_vip_back(
         return engine._node.status(boot_ns()).peers[0].state is MemberState.UNFIT
 
     assert await until(filter_.accepts_everything)
-    engine._do("service", {"vips": [str(vip)], "interfaces": [], "mac": ""})
+    engine._dispatch_call("service", {"vips": [str(vip)], "interfaces": [], "mac": ""})
     there.clear()
     if case == "vanishes":
         assert await until(is_unfit)
@@ -299,7 +299,9 @@ async def test_new_clients_go_elsewhere_if_the_mac_address_changes_while_no_daem
 def test_a_daemon_that_was_stopped_makes_no_later_wait_longer(*, hangs: bool) -> None:
     node, mark_unavailable = Mock(), Mock()
     node.status.return_value.bitmaps = [Mock()]
-    unattended.Unattended(Mock(is_called=hangs), node, NodeId(0), {}, mark_unavailable, Mock(), Mock())._say(True)
+    unattended.Unattended(
+        Mock(is_called=hangs), node, NodeId(0), {}, mark_unavailable, Mock(), Mock()
+    )._mark_all_groups(True)
     mark_unavailable.assert_called_once_with(0, Unavailability.UNATTENDED, True, is_commanded=not hangs)
 
 

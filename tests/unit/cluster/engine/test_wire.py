@@ -130,9 +130,9 @@ def test_a_member_whose_key_was_made_apart_is_named(number: int) -> None:
     datagram, own = other.seal(Fetch())[0], SimpleNamespace()
     refused = ours.open(datagram, 0)
     assert isinstance(refused, Dropped)
-    receiver._refuse(own, ("192.0.2.99", 4804), datagram, refused)  # type: ignore[arg-type]
+    receiver._handle_dropped(own, ("192.0.2.99", 4804), datagram, refused)  # type: ignore[arg-type]
     assert receiver.warnings() == ()
-    receiver._refuse(own, ("192.0.2.12", 4804), datagram, refused)  # type: ignore[arg-type]
+    receiver._handle_dropped(own, ("192.0.2.12", 4804), datagram, refused)  # type: ignore[arg-type]
     assert "node2 (192.0.2.12), or somebody with its address, uses another farm.key" in receiver.warnings()[0].text
     for state, warnings in ((MemberState.UP, 0), (MemberState.FAILED, 1), (MemberState.UNHEARD, 1)):
         states = {A: MemberState.UP, B: state}
@@ -145,7 +145,7 @@ def test_whoever_forges_a_members_number_makes_nobody_break_a_good_file() -> Non
     transport: Any = SimpleNamespace(segment=BY_UDP, thefts=Thefts(), nodes_at=lambda source: frozenset({B}))
     receiver = Receiver(transport, channel(A, 11), {A: "node1", B: "node2"}.__getitem__, *[lambda *_: None] * 3)
     datagram = channel(A, 22).seal(Fetch())[0]
-    receiver._refuse(SimpleNamespace(), ("192.0.2.12", 4804), datagram, Dropped(DropReason.MISNUMBERED))  # type: ignore[arg-type]
+    receiver._handle_dropped(SimpleNamespace(), ("192.0.2.12", 4804), datagram, Dropped(DropReason.MISNUMBERED))  # type: ignore[arg-type]
     (warning,) = map(str, receiver.warnings())
     assert "node2 (192.0.2.12), or somebody with its address, sends as node number 0, which is node1" in warning
     assert "If this persists, compare" in warning

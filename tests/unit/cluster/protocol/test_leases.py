@@ -78,7 +78,7 @@ def test_remaining_times_are_rounded_up() -> None:
 def test_a_lease_runs_from_the_sending_of_what_a_majority_echoed() -> None:
     lease = Lease(500, TWO)
     for seq, at in enumerate((0, 100, 200)):
-        lease.sending(seq, at)
+        lease.record_sending(seq, at)
     assert not lease.echoed(210, N0, 2, clear=True)
     assert lease.echoed(220, N1, 1, clear=True)
     assert lease.deadline_ns == 600, "the majority has echoed what was sent at 100"
@@ -88,7 +88,7 @@ def test_a_lease_runs_from_the_sending_of_what_a_majority_echoed() -> None:
 
 def test_echoes_that_are_unclear_unknown_or_late_extend_nothing() -> None:
     lease = Lease(500, ONE)
-    lease.sending(1, 0)
+    lease.record_sending(1, 0)
     assert not lease.echoed(10, N0, 1, clear=False)
     assert not lease.echoed(10, N0, 99, clear=True)
     assert not lease.echoed(500, N0, 1, clear=True)
@@ -97,8 +97,8 @@ def test_echoes_that_are_unclear_unknown_or_late_extend_nothing() -> None:
 
 def test_a_new_view_keeps_the_deadline_but_not_the_echoes() -> None:
     lease = Lease(500, TWO)
-    lease.sending(1, 0)
-    lease.sending(2, 100)
+    lease.record_sending(1, 0)
+    lease.record_sending(2, 100)
     lease.echoed(1, N0, 1, clear=True)
     lease.echoed(1, N1, 1, clear=True)
     assert lease.proven
@@ -114,7 +114,7 @@ def test_hold_down_doubles_with_every_failure_and_is_forgiven_in_the_end() -> No
     assert hold_down.needed_ns(0, N1) == 3
     waits = []
     for _ in range(5):
-        hold_down.failed(0, N1)
+        hold_down.record_failure(0, N1)
         waits.append(hold_down.needed_ns(0, N1))
     assert waits == [3, 6, 12, 20, 20]
     assert hold_down.needed_ns(201, N1) == 3

@@ -55,7 +55,7 @@ class TwoKeepers:
     async def call(self, peer, _method, _path, body, **_):
         if self.is_cut:
             raise FarmError(peer, "it does not answer", "")
-        return Mock(data=self.nodes[peer].hear(from_json(BackupRecord, body)))
+        return Mock(data=self.nodes[peer].merge_peer_record(from_json(BackupRecord, body)))
 
     def run(self, hours, failure="", node="standby"):
         """Return the local times of day at which backups began."""

@@ -148,7 +148,7 @@ async def test_the_name_may_be_at_user_info_and_an_account_stays_with_its_person
 def people(*names):
     known = {}
     for name in names:
-        known = accounts.changed(known, name, AccessRole.CONTROL, "hash")
+        known = accounts.with_account(known, name, AccessRole.CONTROL, "hash")
     return known
 
 
@@ -160,9 +160,9 @@ def test_an_account_is_free_again_after_its_removal_or_with_another_provider() -
 
     assert owners.parse(owners.render(first | later)) == first | later
     with pytest.raises(NotPermitted):
-        owners.account_of(other, first | later, accounts.changed(known, "ada", None, "another password"), 30)
+        owners.account_of(other, first | later, accounts.with_account(known, "ada", None, "another password"), 30)
     assert owners.account_of(replace(other, issuer="https://new.example"), first, known, 30)[0] == "ada"
-    anew = accounts.changed(accounts.removed(known, "ada"), "ada", AccessRole.CONTROL, "hash")
+    anew = accounts.with_account(accounts.without_account(known, "ada"), "ada", AccessRole.CONTROL, "hash")
     assert owners.account_of(other, first, anew, 30)[0] == "ada"
 
 

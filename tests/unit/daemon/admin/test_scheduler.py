@@ -135,7 +135,7 @@ async def test_an_order_that_is_given_while_another_one_is_planned_stays_given(t
 
     running = asyncio.create_task(night.plans.poll())
     await asyncio.sleep(0)  # It has begun to write that the first order is given.
-    await night.plans._keep(new=later)
+    await night.plans._update_schedule(new=later)
     await running
     assert len(night.given) == 1
     assert [one["id"] for one in json.loads((tmp_path / "planned.json").read_text())] == ["2"]

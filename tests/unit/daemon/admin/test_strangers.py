@@ -107,7 +107,7 @@ async def test_wrong_passwords_leave_few_events_and_nothing_that_was_typed(
     events, clock = [], SimpleNamespace(monotonic=lambda: 0.0)
     monkeypatch.setattr(users, "time", clock)
     known = Authenticator(KeyRing.new())
-    known.accounts = accounts.changed({}, "ops", AccessRole.ADMIN, secrets.of_password("the right password"))
+    known.accounts = accounts.with_account({}, "ops", AccessRole.ADMIN, secrets.hash_password("the right password"))
     people = Users(tmp_path, known, SimpleNamespace(others=[]), lambda *event: events.append(event))
     app = api.from_network(api.build(FakeFarmd(tmp_path), people.routes, known))
 
@@ -209,13 +209,13 @@ async def test_who_guesses_many_passwords_at_once_gets_no_more_of_them(
 def test_all_addresses_of_an_ipv6_network_guess_together() -> None:
     tries = LoginTries()
     for number in range(FREE):
-        tries.wrong(f"2001:db8::{number}", 100)
+        tries.count_wrong_password(f"2001:db8::{number}", 100)
 
     with pytest.raises(NotPermitted):
         tries.check("2001:db8::ffff", 110)
     tries.check("2001:db8:0:1::1", 110)
     for number in range(FREE):
-        tries.wrong(f"::ffff:192.0.2.{number}", 100)
+        tries.count_wrong_password(f"::ffff:192.0.2.{number}", 100)
     tries.check("::ffff:192.0.2.99", 110)
 
 
@@ -231,7 +231,7 @@ async def test_only_an_admin_gives_up_data(tmp_path: Path) -> None:
     headers = {}
     for role in (AccessRole.CONTROL, AccessRole.ADMIN):
         token, kept = secrets.new_token()
-        known.accounts = accounts.changed(known.accounts, role, role, kept)
+        known.accounts = accounts.with_account(known.accounts, role, role, kept)
         headers[role] = authenticator.header(authenticator.token_text(role, token))
 
     app, stale = api_of(tmp_path, routes.paths(Desk(), None, None), known), b'{"accept": "stale"}'  # type: ignore[arg-type]

@@ -16,7 +16,7 @@ from farmd.config.module.values import CheckKind, CheckPhase, ModuleCheck, Modul
 from farmd.daemon.admin.drills import TimedSwaps
 from farmd.daemon.api import server as api
 from farmd.model.answers import Operation
-from farmd.modules.as_client import clients_check
+from farmd.modules.as_client import vip_check
 from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
 from tests.unit.console.browsing import send
@@ -99,6 +99,6 @@ async def test_answers_of_a_module_that_has_come_back_do_not_count(tmp_path: Pat
 def test_it_asks_with_a_check_of_the_vip_that_needs_an_answer() -> None:
     port, page = ModuleCheck(CheckKind.TCP, "a", f"{VIP}:80"), ModuleCheck(CheckKind.HTTP, "b", f"http://{VIP}/")
     others = (replace(page, target="http://192.0.2.9/"), replace(page, phase=CheckPhase.BEFORE))
-    assert clients_check(replace(DATABASE, checks=(*others, port, page))) == page
-    assert clients_check(replace(DATABASE, checks=(*others, port))) == port
-    assert clients_check(replace(DATABASE, checks=others)) is None
+    assert vip_check(replace(DATABASE, checks=(*others, port, page))) == page
+    assert vip_check(replace(DATABASE, checks=(*others, port))) == port
+    assert vip_check(replace(DATABASE, checks=others)) is None

@@ -73,7 +73,7 @@ class TrialStage(PlainProcesses):
         config = parse_module(MODULE.format(service="db") + more, folder / "db/module.toml")
         config.scripts.mkdir(parents=True, exist_ok=True)
         (config.scripts / "trial").write_text("#!/bin/sh\n")
-        self.keeper = Mock(config=config, standing=STANDBY, serving=False, machine=Mock(runs=False))
+        self.keeper = Mock(config=config, displayed_state=STANDBY, serving=False, machine=Mock(runs=False))
         self.keeper.scripts.environment = {}
         self.keeper.first_mark = folder / "first"
         self.nodes = Mock(others=())
@@ -84,7 +84,7 @@ class TrialStage(PlainProcesses):
         def emit(kind, *_):
             self.events.append(kind.removeprefix("module.trial_"))
 
-        cluster = Mock(modules=(), reached=str)
+        cluster = Mock(modules=(), local_address_for=str)
         self.trial = StandbyTrial(self.keeper, Mock(directories=()), self.folder, self, self.nodes, cluster, emit)
 
     async def start(self, _):

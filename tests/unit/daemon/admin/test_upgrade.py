@@ -64,7 +64,7 @@ async def test_a_package_that_comes_while_another_one_is_looked_at_is_not_instal
 
     monkeypatch.setattr(systemd, "present", lambda: True)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=SimpleNamespace(runs=False)))
-    monkeypatch.setattr(upgrade.PackageUpgrade, "_check", lambda _: coming.write_bytes(b"theirs"))
+    monkeypatch.setattr(upgrade.PackageUpgrade, "_check_package_fits", lambda _: coming.write_bytes(b"theirs"))
     part = upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)
     order = json.dumps({"sha256": hashlib.sha256(b"mine").hexdigest()}).encode()
 
@@ -118,7 +118,7 @@ def test_only_a_package_of_farmd_that_fits_is_installed(
     coming = deb(tmp_path / "upgrade" / "coming.package", name, architecture=architecture)
 
     with raises_variant(kind, **values):
-        upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)._check()
+        upgrade.PackageUpgrade(tmp_path, SystemdUnits(), lambda *_: None)._check_package_fits()
     assert coming.exists()
 
 

@@ -141,8 +141,10 @@ def module_says(module: ModuleConfig, report: EngineReport, here: ModuleHere | N
     async def main() -> list[bool | None]:
         farm = replace(FARM, modules=(module,))
         checks = HealthChecks(farm, engine, lambda: EVERYWHERE, lambda: NOW_NS, {module.name: here}.get)
-        assert await checks.of("/health/module/other") is None
-        found = [await checks.of(f"/health/module/{module.name}{role}") for role in ("", "/primary", "/secondary")]
+        assert await checks.health_at("/health/module/other") is None
+        found = [
+            await checks.health_at(f"/health/module/{module.name}{role}") for role in ("", "/primary", "/secondary")
+        ]
         return [None if one is None else one.healthy for one in found]
 
     return asyncio.run(main())

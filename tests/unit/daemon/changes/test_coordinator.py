@@ -25,7 +25,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
-from farmd.daemon.changes.edits import back_to
+from farmd.daemon.changes.edits import rolled_back_files
 from farmd.daemon.changes.initial_data import MirrorContent
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody, NewestBody
 from farmd.daemon.changes.round import NEWEST, AskServer
@@ -62,7 +62,7 @@ from farmd.registers.files import FolderStore
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import ClusterFiles, StoredFile, difference, shared, summary, with_own
-from farmd.revisions.rekeying import KeyStep, after, former_members
+from farmd.revisions.rekeying import KeyStep, apply_key_step, former_members
 from farmd.revisions.revision import Revision
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.coordinator import (
@@ -127,7 +127,7 @@ async def test_a_change_with_a_module_is_on_all_servers_and_each_keeps_its_own_t
 
     assert (made.number, later) == (1, [])
     for name, keeper in cluster.keepers.items():
-        config, here = keeper.here()
+        config, here = keeper.read_from_disk()
         assert here == files
         assert config.me.name == name
         assert [str(vip) for vip in config.vips] == ["192.0.2.100", "192.0.2.102", "192.0.2.101"]
@@ -149,7 +149,7 @@ async def test_an_error_on_one_server_changes_nothing_anywhere(cluster: Cluster)
 async def test_a_farm_keeps_its_name(cluster: Cluster) -> None:
     """Or half of it would hear nobody while the change spreads."""
     files = cluster.files("node0")
-    name = cluster.keepers["node0"].here()[0].farm
+    name = cluster.keepers["node0"].read_from_disk()[0].farm
     other = replace(files, farm_toml=files.farm_toml.replace(f'name = "{name}"', 'name = "other"', 1))
     with raises_kind(FARM_RENAMED, new_name="other"):
         await cluster.change("node0", other, "ops", "a test")
@@ -225,7 +225,7 @@ async def test_a_new_server_takes_the_place_of_one_of_two(tmp_path: Path, monkey
     with raises_kind(TOO_FEW_REACHED, reached=1, voters=2):
         await new.join(replaced="node1")
     await new.join(replaced="node1", alone=True)
-    assert str(new.keeper.here()[0].members[1].addresses[0]) == "192.0.2.40"
+    assert str(new.keeper.read_from_disk()[0].members[1].addresses[0]) == "192.0.2.40"
 
 
 async def test_a_server_that_not_all_members_reach_is_not_let_in(
@@ -305,7 +305,7 @@ async def test_a_removed_server_says_that_it_was_removed(cluster: Cluster) -> No
         return {NodeId(number): ConfigId(7) for number in range(3)}
 
     removed.heard = all_heard
-    await removed.catch_up(removed.here()[0].members[:1])
+    await removed.catch_up(removed.read_from_disk()[0].members[:1])
     assert removed.exclusion == "", "a reload on the others has added it again"
 
 
@@ -387,7 +387,7 @@ async def test_a_change_that_nobody_confirms_takes_itself_back_on_every_server(
     assert applied["made_at"] == keeper.newest().made_at
     assert undone["made_at"] == "2096-10-02T07:06:40.000Z", "the history says when it was undone"
     with raises_variant(CHANGE_UNDONE, number=1, cause=keeper.basis().why):
-        api_of(keeper)._wanted(ChangeBody(confirm=True), keeper.basis())
+        api_of(keeper)._requested_files(ChangeBody(confirm=True), keeper.basis())
 
 
 async def test_a_confirmed_change_stays(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -407,7 +407,7 @@ def test_a_power_cut_in_the_middle_is_made_good_at_the_next_start(cluster: Clust
     keeper.farm_toml.write_text(keeper.farm_toml.read_text() + f'state_dir = "{keeper.farm_toml.parent / "state"}"\n')
     RevisionArchive(keeper.farm_toml.parent / "state").add(Revision(1, "", "ops", "a test", files))
 
-    assert folder.finish(keeper.farm_toml, folder.archive_of(keeper.farm_toml))
+    assert folder.install_newest(keeper.farm_toml, folder.archive_of(keeper.farm_toml))
 
     assert cluster.files("node0") == files
 
@@ -418,7 +418,7 @@ async def test_an_older_revision_is_not_installed_because_the_newest_cannot_be_r
         await cluster.change("node0", files := cluster.with_vip("node0", vip), "ops", "a test")
     keeper.archive._path(keeper.newest()).write_text("")
 
-    assert not folder.finish(keeper.farm_toml, keeper.archive)
+    assert not folder.install_newest(keeper.farm_toml, keeper.archive)
     assert cluster.files("node0") == files
 
 
@@ -428,7 +428,7 @@ def test_an_edit_that_nobody_has_applied_outlives_a_restart(cluster: Cluster) ->
     edited = f'{farm_toml.read_text()}{state}[[vip]]\naddress = "192.0.2.103"\n'
     farm_toml.write_text(edited)
 
-    assert not folder.finish(farm_toml, folder.archive_of(farm_toml))
+    assert not folder.install_newest(farm_toml, folder.archive_of(farm_toml))
 
     assert farm_toml.read_text() == edited
 
@@ -452,7 +452,7 @@ async def test_a_revision_that_found_the_disk_full_is_put_in_its_place_later(
         await cluster.change("node1", files, "ops", "or it would go back to the old files everywhere")
     is_full = False
     late.farm_toml.write_text(f"# ours\n{late.farm_toml.read_text()}")
-    await late._finish()
+    await late._finish_install()
     assert cluster.files("node1") == files
     assert "# ours" in late.farm_toml.with_name(folder.EDITED).read_text()
 
@@ -461,11 +461,11 @@ async def test_an_error_in_one_servers_own_table_keeps_nobody_from_changing_anyt
     keeper = cluster.keepers["node1"]
     good = f'{keeper.farm_toml.read_text()}state_dir = "state"\n'
     keeper.farm_toml.write_text(good)
-    folder.note_used(keeper.here()[0])
+    folder.note_used(keeper.read_from_disk()[0])
     keeper.farm_toml.write_text(f'{good}attach_mode = "sideways"\n')
     files = cluster.with_vip("node0", "192.0.2.102")
     _, later = await cluster.change("node0", files, "ops", "a test")
-    assert (later, keeper.here()[1]) == ([], files)
+    assert (later, keeper.read_from_disk()[1]) == ([], files)
     assert "sideways" in keeper.farm_toml.with_name(folder.EDITED).read_text()
 
 
@@ -477,7 +477,7 @@ async def test_a_revision_puts_an_own_table_aside_that_a_reload_would_refuse(
     """Or the server would start again as another member."""
     keeper = cluster.keepers["node1"]
     keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
-    folder.note_used(keeper.here()[0])
+    folder.note_used(keeper.read_from_disk()[0])
     keeper.farm_toml.write_text(wrong := good.replace('[node]\nname = "node1"', f"[node]\n{edit}"))
     files = cluster.with_vip("node0", "192.0.2.102")
     _, later = await cluster.change(maker, files, "ops", "a test")
@@ -500,13 +500,13 @@ async def test_a_revision_brings_in_no_edit_that_ends_the_connections_of_a_serve
     """After `farmctl node leave` the server has none, and such an edit is what the documents ask for."""
     keeper = cluster.keepers["node1"]
     keeper.farm_toml.write_text(good := f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
-    folder.note_used(keeper.here()[0])
+    folder.note_used(keeper.read_from_disk()[0])
     api = api_of(keeper)
     if has_left:
-        keeper.archive.note_left()
+        keeper.archive.record_left()
     keeper.farm_toml.write_text(edited := f"{good}{edit}\n")
     with pytest.raises(ConfigError, match=rf'"{edit.split()[0]}" in .node.: .* ends this node'):
-        api._wanted(ChangeBody(), keeper.basis())
+        api._requested_files(ChangeBody(), keeper.basis())
     files = cluster.with_vip("node0", "192.0.2.102")
     await cluster.change("node0", files, "ops", "a test")
     assert keeper.farm_toml.read_text() == with_own(files.farm_toml, edited if has_left else good)
@@ -518,12 +518,12 @@ async def test_nobody_examines_the_own_table_while_there_is_nothing_to_install(
 ) -> None:
     """farmd looks every ten seconds whether a revision is left to install."""
     monkeypatch.setattr("farmd.daemon.changes.files._table_to_keep", lambda *_: pytest.fail("it was examined"))
-    await cluster.keepers["node0"]._finish()
+    await cluster.keepers["node0"]._finish_install()
 
 
 async def test_a_revision_keeps_a_harmless_edit_of_the_own_table(cluster: Cluster) -> None:
     keeper = cluster.keepers["node1"]
-    folder.note_used(replace(keeper.here()[0], state_dir=keeper.farm_toml.with_name("state")))
+    folder.note_used(replace(keeper.read_from_disk()[0], state_dir=keeper.farm_toml.with_name("state")))
     keeper.farm_toml.write_text(f'{keeper.farm_toml.read_text()}state_dir = "state"\n')
     await cluster.add_vip("node0", "192.0.2.102")
     assert keeper.farm_toml.read_text().endswith('state_dir = "state"\n')
@@ -539,11 +539,11 @@ async def test_a_start_takes_edited_files_as_revision_0_only_if_they_are_in_forc
     before = cluster.files("node0")
     edit = cluster.with_vip("node0", "192.0.2.102")
     folder.put(edit, keeper.farm_toml)
-    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.archive.set_used(folder.snapshot(keeper.read_from_disk()[0]))
     folder.put(later := cluster.with_vip("node0", "192.0.2.103"), keeper.farm_toml)  # While farmd starts.
     monkeypatch.setattr(keeper, "take_back_unconfirmed", AsyncMock(side_effect=EOFError))  # The start's last step.
     with pytest.raises(EOFError):
-        await ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=is_in_force).run()
+        await ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=is_in_force).run()
     assert (keeper.basis().files, cluster.files("node0")) == (edit if is_in_force else before, later)
 
 
@@ -554,7 +554,7 @@ async def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with
     module = farm_toml.parent / "modules" / "shop" / "module.toml"
     module.parent.mkdir(parents=True)
     module.write_bytes(MODULE)
-    before, text = keeper.here()
+    before, text = keeper.read_from_disk()
     folder.note_used(before)
     assert folder.go_back(farm_toml, RevisionArchive(before.state_dir)) == ""
 
@@ -562,7 +562,7 @@ async def test_an_edit_that_was_not_applied_gives_way_to_what_farmd_came_up_with
     module.write_text("mode =")
     assert str(edited) in folder.go_back(farm_toml, RevisionArchive(before.state_dir))
     assert edited.read_text().endswith("[[vip\n")
-    assert (keeper.here()[1], keeper.here()[0].state_dir) == (text, before.state_dir)
+    assert (keeper.read_from_disk()[1], keeper.read_from_disk()[0].state_dir) == (text, before.state_dir)
 
     await cluster.add_vip("node0", "192.0.2.102")
     assert folder.go_back(farm_toml, RevisionArchive(before.state_dir)) == "", (
@@ -617,7 +617,7 @@ def test_servers_with_neighbouring_keys_understand_each_other() -> None:
     """New keys come in three revisions; at any moment a server is at one of them, and others one before or behind."""
     files = [ClusterFiles("", {"farm.key": KEY, "ca.pem": "old", "ca.key": "old"})]
     for step in KeyStep:
-        files.append(after(step, files[-1], lambda *_: ("new", "new")))
+        files.append(apply_key_step(step, files[-1], lambda *_: ("new", "new")))
     rings = [KeyRing.parse(each.keys["farm.key"], Path("farm.key")) for each in files]
 
     for one, other in pairwise(rings):
@@ -627,14 +627,14 @@ def test_servers_with_neighbouring_keys_understand_each_other() -> None:
     assert {each.hash_key for each in rings} == {rings[0].hash_key}  # Clients stay where they are.
     assert (files[2].keys["ca.pem"], files[3].keys["ca.pem"]) == ("old", "new")
     with pytest.raises(Refused, check=NO_NEW_KEY.matches):
-        after(KeyStep.USE, files[0], lambda *_: ("", ""))
+        apply_key_step(KeyStep.USE, files[0], lambda *_: ("", ""))
 
 
 def test_a_former_member_is_named_until_the_keys_are_new() -> None:
     three, two = (ClusterFiles(FARM_TOML + members(count), {"farm.key": KEY}) for count in (3, 2))
-    added = after(KeyStep.ADD, two, lambda *_: ("", ""))
-    used = after(KeyStep.USE, added, lambda *_: ("", ""))
-    new = after(KeyStep.DROP, used, lambda *_: ("", ""))
+    added = apply_key_step(KeyStep.ADD, two, lambda *_: ("", ""))
+    used = apply_key_step(KeyStep.USE, added, lambda *_: ("", ""))
+    new = apply_key_step(KeyStep.DROP, used, lambda *_: ("", ""))
 
     assert former_members([two, three], three) == []
     assert [former_members([three, two, added, used, new], now) for now in (two, added, used)] == [["node2"]] * 3
@@ -645,7 +645,7 @@ def test_a_member_with_another_number_has_not_left(cluster: Cluster) -> None:
     old = cluster.files("node0")
     new = replace(old, farm_toml=old.farm_toml.replace("number = 2", "number = 5"))
     assert former_members([old, new], new) == []
-    changes = api_of(cluster.keepers["node0"])._changes(old, new)
+    changes = api_of(cluster.keepers["node0"])._describe_changes(old, new)
     assert changes.endswith("join again, so their connections are reset: node2")
 
 
@@ -663,8 +663,8 @@ def test_one_call_makes_one_change(tmp_path: Path) -> None:
     api = api_of(keeper)
 
     with raises_variant(SEVERAL_CHANGES, changes=["remove", "keys"]):
-        api._wanted(ChangeBody(remove="node1", keys="add", confirm=False), keeper.newest())
-    files, why = api._wanted(ChangeBody(remove="node1", keys=None), keeper.newest())
+        api._requested_files(ChangeBody(remove="node1", keys="add", confirm=False), keeper.newest())
+    files, why = api._requested_files(ChangeBody(remove="node1", keys=None), keeper.newest())
     assert why == "node1 is removed"
     assert "node1" not in files.farm_toml
 
@@ -703,7 +703,7 @@ async def test_a_server_with_a_new_address_is_not_taken_for_another_one(cluster:
 
     async def told(ask: AskServer) -> list[str]:
         keeper.ask = ask
-        await keeper.catch_up(keeper.here()[0].members[1:2])
+        await keeper.catch_up(keeper.read_from_disk()[0].members[1:2])
         return [problem["text"] for problem in (await api.show()).problems]
 
     assert [await told(ask) for ask in (refuse, deliver, refuse)] == [[], [], []]
@@ -722,7 +722,7 @@ def test_nobody_is_called_excluded_while_new_keys_spread(cluster: Cluster, monke
 
     def told(ask: AskServer) -> str:
         keeper.ask = ask
-        asyncio.run(keeper.catch_up(keeper.here()[0].members[1:]))
+        asyncio.run(keeper.catch_up(keeper.read_from_disk()[0].members[1:]))
         now[0] += 15_000_000_000
         return keeper.exclusion
 
@@ -736,9 +736,9 @@ def test_nobody_is_told_that_new_keys_are_taken_back(tmp_path: Path) -> None:
     new = replace(old, keys={"farm.key": KeyRing.new().render()})
     more = replace(new, farm_toml=f"{new.farm_toml}\n# more\n")
     with raises_variant(ONLY_KEYS_DIFFER):
-        back_to(1, old, new)
-    assert back_to(1, old, more) == (new, "back to revision 1, except for the keys")
-    assert back_to(1, new, more) == (new, "back to revision 1")
+        rolled_back_files(1, old, new)
+    assert rolled_back_files(1, old, more) == (new, "back to revision 1, except for the keys")
+    assert rolled_back_files(1, new, more) == (new, "back to revision 1")
 
 
 async def test_farmd_names_the_files_that_a_timed_undo_keeps(tmp_path: Path) -> None:
@@ -755,9 +755,9 @@ def test_a_rollback_says_that_it_leaves_an_address_as_it_is(tmp_path: Path) -> N
     old = Cluster(tmp_path).files("node0")
     moved = replace(old, farm_toml=farm_text.with_address(old.farm_toml, "node2", "10.77.0.31"))
     with raises_variant(ONLY_MEMBERS_DIFFER):
-        back_to(1, old, moved)
+        rolled_back_files(1, old, moved)
     more = replace(moved, farm_toml=f"{moved.farm_toml}\n# more\n")
-    assert back_to(1, old, more) == (moved, "back to revision 1, except for the nodes and their addresses")
+    assert rolled_back_files(1, old, more) == (moved, "back to revision 1, except for the nodes and their addresses")
 
 
 def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None:
@@ -765,7 +765,7 @@ def test_apply_takes_no_interface_that_this_server_lacks(tmp_path: Path) -> None
     api = api_of(keeper)
     keeper.farm_toml.write_text(keeper.farm_toml.read_text() + 'interfaces = ["eth99"]\n')
     with pytest.raises(ConfigError, match='no interface "eth99"'):
-        api._wanted(ChangeBody(), keeper.newest())
+        api._requested_files(ChangeBody(), keeper.newest())
 
 
 def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(tmp_path: Path) -> None:
@@ -774,13 +774,13 @@ def test_what_names_a_server_does_not_keep_it_in_the_cluster_unless_it_has_data(
     group = '[[group]]\nname = "slow"\nweights = { node1 = 50, node2 = 10 }\n'
     shop, data = b"[weights]\nnode1 = 5\n", b'mode = "mirror"\nnodes = ["node0", "node2"]\ndirectories = ["/srv"]\n'
     modules = {"shop/module.toml": StoredFile(MODULE + shop), "db/module.toml": StoredFile(data)}
-    now = keeper.here()[1]
+    now = keeper.read_from_disk()[1]
     newest = Revision(1, "", "ops", "", replace(now, farm_toml=now.farm_toml + group, modules=modules))
 
-    files, _ = api._wanted(ChangeBody(remove="node1"), newest)
+    files, _ = api._requested_files(ChangeBody(remove="node1"), newest)
     assert [member.name for member in folder.check(files, keeper.farm_toml).members] == ["node0", "node2"]
     with raises_kind(NODE_HAS_REPLICA, module="db", node="node2"):
-        api._wanted(ChangeBody(remove="node2"), newest)
+        api._requested_files(ChangeBody(remove="node2"), newest)
 
 
 async def test_a_server_is_not_removed_while_it_is_the_only_voter_in_force(cluster: Cluster) -> None:
@@ -859,7 +859,7 @@ async def test_a_server_that_starts_with_a_full_disk_and_no_revision_catches_up_
         await late.keep_up([])
     await late.keep_up([])
     assert late.archive.newest() is not None
-    await late.catch_up(late.here()[0].members[:1])
+    await late.catch_up(late.read_from_disk()[0].members[:1])
     assert late.newest().number == 1
 
 
@@ -872,11 +872,11 @@ async def test_a_removal_that_a_full_disk_holds_up_is_known_as_begun(
     first, full, removed = (cluster.keepers[f"node{number}"] for number in (0, 1, 3))
     apis = [api_of(keeper) for keeper in (first, full, removed)]
     fill_disk(monkeypatch, full)
-    files, why = apis[0]._wanted(ChangeBody(remove="node3"), first.newest())
+    files, why = apis[0]._requested_files(ChangeBody(remove="node3"), first.newest())
     with raises_kind(TOO_FEW_HAVE_REVISION, reached=2, voters=4, cause=f"on node1 {FULL}"):
         await cluster.change("node0", files, "ops", why)
     for keeper in (full, removed):
-        await keeper._fetch(first.here()[0].me)
+        await keeper._fetch_revision(first.read_from_disk()[0].me)
 
     request: Any = None
     said = [await api._current(request) for api in apis]
@@ -916,20 +916,20 @@ def test_members_that_would_take_the_majority_away_are_refused_and_each_refusal_
     apply(3, alone=True)
 
     api = api_of(cluster.keepers["node0"])
-    api._former = api._find_former()
+    api._former = api._find_former_members()
     (problem,) = asyncio.run(api.show()).problems
     assert problem["text"].endswith("has node3, node4 and node5, which may still know the cluster's keys")
 
     keeper = cluster.keepers["node0"]
     keeper.reloaded = {keeper.newest().rank: replace(keeper.newest().files, farm_toml=FARM_TOML + members(5))}
-    assert api._find_former() == ["node5"]
+    assert api._find_former_members() == ["node5"]
 
 
 async def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Cluster) -> None:
-    config, files = cluster.keepers["node0"].here()
+    config, files = cluster.keepers["node0"].read_from_disk()
     shown = []
     for step in KeyStep:
-        files = after(step, files, Mock())
+        files = apply_key_step(step, files, Mock())
         nodes = ClusterNodes(config, KeyRing.parse(files.keys["farm.key"], config.key_file))
         shown.append([problem["text"] for problem in (await nodes.show()).problems])
     warning = "a change of the cluster's keys is unfinished: the old keys still work"
@@ -939,10 +939,10 @@ async def test_status_warns_until_the_last_step_of_a_change_of_keys(cluster: Clu
 async def test_apply_blames_no_change_for_an_edit_that_a_starting_farmd_put_aside(cluster: Cluster) -> None:
     await cluster.add_vip("node0", "192.0.2.103", "a VIP")
     keeper = cluster.keepers["node1"]
-    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.archive.set_used(folder.snapshot(keeper.read_from_disk()[0]))
     keeper.farm_toml.write_text(f"an error\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
-    assert api_of(keeper)._nothing_new(keeper.newest()) == (
+    assert api_of(keeper)._no_change_text(keeper.newest()) == (
         "revision 1 has the same files already; farmd did NOT apply an edit that is kept in "
         f"{keeper.farm_toml}.edited: `farmctl events` says when and why"
     )
@@ -953,7 +953,7 @@ async def test_a_second_server_joins_though_the_first_is_no_majority_of_two(
 ) -> None:
     new = Newcomer(Cluster(tmp_path, 1), tmp_path, monkeypatch)
     await new.join()
-    assert len(new.keeper.here()[0].voters) == 2
+    assert len(new.keeper.read_from_disk()[0].voters) == 2
 
 
 async def test_apply_and_the_status_of_every_server_name_a_full_disk_until_it_has_room(
@@ -990,7 +990,7 @@ async def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
 ) -> None:
     keeper, request = cluster.keepers["node0"], Mock(**{"state.caller": Caller("ops", AccessRole.ADMIN)})
     view = farms.view(frozenset(farms.NODES if serves else farms.NODES[:2]))
-    api = ConfigurationRoutes(keeper, keeper.here()[0], is_in_force=True, view=AsyncMock(return_value=view))
+    api = ConfigurationRoutes(keeper, keeper.read_from_disk()[0], is_in_force=True, view=AsyncMock(return_value=view))
     text = keeper.farm_toml.read_text().replace("192.0.2.100", "192.0.2.102")
     cluster.away.add("node2")
     said = (await api._change(request, ChangeBody(farm_toml=text)))["text"]
@@ -998,16 +998,16 @@ async def test_a_change_says_where_to_start_farmd_if_a_node_serves_without_one(
 
 
 def test_a_lost_key_file_is_named(cluster: Cluster) -> None:
-    config = cluster.keepers["node0"].here()[0]
+    config = cluster.keepers["node0"].read_from_disk()[0]
     config.key_file.unlink()
     with pytest.raises(FarmError, match=r"farm\.key: it cannot be read: .* Copy it from another node"):
         folder.read(config)
 
 
 async def test_a_change_brings_a_lost_key_file_back_and_takes_its_loss_for_no_edit(cluster: Cluster) -> None:
-    config = cluster.keepers["node1"].here()[0]
+    config = cluster.keepers["node1"].read_from_disk()[0]
     config.path.write_text(f'{config.path.read_text()}state_dir = "state"\n')
-    folder.note_used(cluster.keepers["node1"].here()[0])
+    folder.note_used(cluster.keepers["node1"].read_from_disk()[0])
     config.key_file.unlink()
     _, later = await cluster.add_vip("node0", "192.0.2.102")
     assert (later, config.key_file.read_text()) == ([], KEY)

@@ -13,7 +13,7 @@ import pytest
 
 from farmd.config.farm import reader
 from farmd.config.farm.values import FarmConfig
-from farmd.daemon.changes.former_ports import note_ports, two_databases
+from farmd.daemon.changes.former_ports import record_mirror_ports, two_databases
 from farmd.daemon.changes.reload import Reloader
 from farmd.findings.catalogue.traffic import DRAINED_NODE_SERVES, NO_LISTENER, NODE_RECOVERING, TWO_DATABASES
 from tests.raising import raises_kind
@@ -32,7 +32,7 @@ def cluster(tmp_path: Path) -> Cluster:
     """In revision 2, module db has taken the place of the rule of revision 1."""
     made, _ = before_a_database(tmp_path, 5432)
     order(made)
-    note_ports(config_in(tmp_path))
+    record_mirror_ports(config_in(tmp_path))
     return made
 
 

@@ -15,8 +15,8 @@ import pytest
 from farmd.cli.module.authoring import undo
 from farmd.cluster.engine.config_store import ConfigStore, KeyedConfig
 from farmd.config.farm.values import Timing
-from farmd.daemon.changes.edits import back_to
-from farmd.daemon.changes.former_ports import note_ports
+from farmd.daemon.changes.edits import rolled_back_files
+from farmd.daemon.changes.former_ports import record_mirror_ports
 from farmd.daemon.changes.requests import ChangeBody
 from farmd.daemon.changes.revision_check import check_undo
 from farmd.daemon.changes.warnings import paragraphs, undo_warnings, warnings, weights_warnings
@@ -73,7 +73,9 @@ def target(cluster: Cluster) -> int:
 def confirm(cluster: Cluster) -> None:
     keeper = cluster.keepers["node0"]
     asyncio.run(
-        keeper.change(lambda old: api_of(keeper)._wanted(ChangeBody(confirm=True), old), "ops", is_verdict=True)
+        keeper.change(
+            lambda old: api_of(keeper)._requested_files(ChangeBody(confirm=True), old), "ops", is_verdict=True
+        )
     )
 
 
@@ -135,7 +137,7 @@ def test_undo_and_rollback_keep_a_new_name_where_it_means_the_member(tmp_path: P
         return replace(first, farm_toml=text.replace(*edit), modules={"db/module.toml": StoredFile(module.encode())})
 
     assert files("web1", 9).undone_to(files("node1", 5, ("", ""))) == files("web1", 5)
-    assert back_to(1, files("node1", 5, ("", "")), files("web1", 9))[0] == files("web1", 5)
+    assert rolled_back_files(1, files("node1", 5, ("", "")), files("web1", 9))[0] == files("web1", 5)
 
 
 def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Path) -> None:
@@ -151,7 +153,7 @@ def test_a_new_name_is_refused_if_the_undo_cannot_tell_whose_it_is(tmp_path: Pat
 def test_diff_names_a_server_that_has_loaded_other_files(tmp_path: Path) -> None:
     keeper = Cluster(tmp_path).keepers["node0"]
     keeper.heard = AsyncMock(return_value={0: 7, 1: 8, 2: None})
-    assert asyncio.run(api_of(keeper)._differing()) == ["node1"]
+    assert asyncio.run(api_of(keeper)._nodes_with_other_config()) == ["node1"]
 
 
 def test_a_change_warns_only_of_the_ordered_weights_that_it_replaces() -> None:
@@ -230,7 +232,7 @@ def test_a_rollback_takes_back_a_port_and_new_engines_that_may_have_darkened_a_f
     if case.startswith("no "):
         cluster.keepers["node0"].heard = AsyncMock(return_value={0: None} if "majority" in case else {})
     order(cluster, revision=0)
-    assert [one.here()[0].port for one in cluster.keepers.values()] == [4804] * 3
+    assert [one.read_from_disk()[0].port for one in cluster.keepers.values()] == [4804] * 3
 
 
 def test_the_timed_undo_takes_back_a_port_and_new_engines(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -238,7 +240,7 @@ def test_the_timed_undo_takes_back_a_port_and_new_engines(tmp_path: Path, monkey
     put_in_force(cluster)
     monkeypatch.setattr("farmd.daemon.changes.coordinator.time.time", lambda: 4e9)
     asyncio.run(cluster.catch_up())
-    assert [one.here()[0].port for one in cluster.keepers.values()] == [4804] * 3
+    assert [one.read_from_disk()[0].port for one in cluster.keepers.values()] == [4804] * 3
 
 
 def test_another_unconfirmed_change_lets_no_rollback_give_new_engines_an_untested_port(tmp_path: Path) -> None:
@@ -289,7 +291,7 @@ def test_files_that_a_reload_has_put_in_force_are_not_put_aside_as_an_edit(tmp_p
 def test_apply_fails_while_the_edit_lies_aside(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     keeper = cluster.keepers["node0"]
-    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.archive.set_used(folder.snapshot(keeper.read_from_disk()[0]))
     keeper.farm_toml.write_text(f"an error\n{keeper.farm_toml.read_text()}")
     folder.go_back(keeper.farm_toml, keeper.archive)
     with raises_kind(EDIT_NOT_APPLIED):
@@ -329,7 +331,7 @@ def test_neither_apply_nor_its_undo_leaves_a_rule_for_two_databases(tmp_path: Pa
     with raises_variant(UNDO_ENDS_MIRROR, module="db"):
         order(cluster, confirm_s=60)
     order(cluster)
-    note_ports(replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0/state"))
+    record_mirror_ports(replace(cluster.keepers["node0"].read_from_disk()[0], state_dir=tmp_path / "node0/state"))
     with_rule = cluster.files("node0").farm_toml
     assert (order(cluster, module="db"), module.exists()) == (3, False)
     with raises_kind(TWO_DATABASES, former="db"):

@@ -40,7 +40,7 @@ from tests.support.daemon.rules import (
 
 def proposed(cluster: Cluster, **body: str) -> ClusterFiles:
     keeper = cluster.keepers["node0"]
-    files, _ = api_of(keeper)._proposed(ChangeBody(**body), keeper.basis())
+    files, _ = api_of(keeper)._reviewed_files(ChangeBody(**body), keeper.basis())
     check_revision(Via.DIFF, keeper.basis(), files, keeper)
     return files
 
@@ -63,7 +63,7 @@ def test_a_key_that_the_servers_do_not_know_is_refused_and_rekey_is_not(tmp_path
 def test_a_key_that_reloads_have_brought_is_applied(tmp_path: Path) -> None:
     cluster = started(tmp_path)
     key, keeper = write_strange_key(tmp_path), cluster.keepers["node0"]
-    keeper.archive.set_used(folder.snapshot(keeper.here()[0]))
+    keeper.archive.set_used(folder.snapshot(keeper.read_from_disk()[0]))
     assert proposed(cluster).keys["farm.key"] == key
 
 
@@ -157,9 +157,9 @@ def test_diff_and_apply_warn_of_too_few_voters_once(tmp_path: Path, count: int, 
     old, voters = proposed(cluster), [f"node{number}" for number in range(count)]
     text = (tmp_path / "node0" / "farm.toml").read_text().replace("[farm]\n", f"[farm]\nvoters = {voters}\n")
     new, api = proposed(cluster, farm_toml=text), api_of(cluster.keepers["node0"])
-    warnings = [line for line in api._changes(old, new).splitlines() if "all nodes stop serving" in line]
+    warnings = [line for line in api._describe_changes(old, new).splitlines() if "all nodes stop serving" in line]
     assert [line.split(": ")[1] for line in warnings] == [said] * bool(said)
-    assert api._changes(new, new) == ""
+    assert api._describe_changes(new, new) == ""
 
 
 def test_a_new_voter_whose_farmd_restarts_is_not_called_away(tmp_path: Path) -> None:
@@ -218,4 +218,7 @@ def test_apply_says_how_much_time_is_left(monkeypatch: pytest.MonkeyPatch, numbe
 
 def test_apply_of_the_same_files_asks_for_no_confirmation() -> None:
     now = {"revision": {"number": 1, "confirm_s": 0}, "confirm_left_s": None}
-    assert operation._fate(now, 1) == "nothing that the nodes share has changed, so there is nothing to confirm"
+    assert (
+        operation._describe_outcome(now, 1)
+        == "nothing that the nodes share has changed, so there is nothing to confirm"
+    )

@@ -31,7 +31,7 @@ def start_with(home: Path, ring: KeyRing, *, as_ordered: bool = False) -> tuple[
     if as_ordered:
         files = folder.snapshot(KeyedConfig.load(home / "farm.toml").config)
         assert files is not None
-        folder.archive_of(home / "farm.toml").note_checked(files)
+        folder.archive_of(home / "farm.toml").store_checked(files)
     newest, _, told = load_at_start(home / "farm.toml", as_ordered=as_ordered)
     return newest.ring, told
 
@@ -85,7 +85,7 @@ def test_the_key_of_the_newest_revision_is_taken_also_beside_a_harmless_edit(tmp
 
 
 def test_a_server_that_has_left_takes_any_key(tmp_path: Path) -> None:
-    folder.archive_of(came_up(tmp_path).config.path).note_left()
+    folder.archive_of(came_up(tmp_path).config.path).record_left()
     assert start_with(tmp_path, NEW) == (NEW, "")
 
 
@@ -97,7 +97,7 @@ def test_an_edit_while_the_files_are_loaded_is_never_taken_for_them(
     config = came_up(tmp_path).config
     good, load = folder.snapshot(config), KeyedConfig.load
     assert good is not None
-    folder.archive_of(config.path).note_checked(good)
+    folder.archive_of(config.path).store_checked(good)
 
     def load_and_edit(path: Path) -> KeyedConfig:
         monkeypatch.undo()

@@ -11,8 +11,8 @@ from farmd.daemon.membership.boot_consent import BootConsent
 def test_what_a_boot_leaves_of_the_consent(tmp_path, monkeypatch, last: str, may: bool) -> None:
     consent = BootConsent(tmp_path)
     assert not consent.is_given
-    consent.note(meets_peer=True, has_lease=True)
-    consent.note(meets_peer=False, has_lease=last != "together")
+    consent.observe(meets_peer=True, has_lease=True)
+    consent.observe(meets_peer=False, has_lease=last != "together")
     assert BootConsent(tmp_path).is_given, "a restart of farmd changes nothing"
     if last == "removed":
         consent.revoke()

@@ -42,7 +42,7 @@ async def test_only_the_drain_of_its_owner_says_that_a_modules_connections_end(
     view = farms.view()
     view = replace(view, weights=(view.weights[0], weights_table({TWO: 100})))
     backend, _ = backend_of(farms.report(view), AsyncMock())
-    monkeypatch.setattr(backend, "_command", AsyncMock(side_effect=lambda text, _: {"text": text}))
+    monkeypatch.setattr(backend, "_submit_command", AsyncMock(side_effect=lambda text, _: {"text": text}))
     text = (await backend.drain(node, force=True, reason=None))["text"]
     assert ("module heavy over, the move ends the module's connections" in text) == (node == "node2")
 
@@ -102,7 +102,7 @@ def test_an_order_must_leave_a_node_that_serves_after_the_undo(
     standby = replace(files, farm_toml=files.farm_toml.replace("number = 2\n", "number = 2\nweight = 0\n"))
     asyncio.run(cluster.change("node0", standby, "ops", "node2 stands by"))
     asyncio.run(cluster.change("node0", files, "ops", "node2 serves", confirm_s=60))
-    config = replace(cluster.keepers["node0"].here()[0], state_dir=tmp_path / "node0" / "state")
+    config = replace(cluster.keepers["node0"].read_from_disk()[0], state_dir=tmp_path / "node0" / "state")
 
     def give(report: EngineReport) -> None:
         backend, _ = backend_of(report, AsyncMock(), config)

@@ -285,10 +285,10 @@ def test_a_leave_writes_its_mark_when_the_disk_takes_it_again(tmp_path: Path) ->
     config, engine = farms.config(tmp_path), ObedientEngine()
     departure = Departure(engine, config, lambda *_: None)
     config.state_dir.touch()  # Nothing can be written below a file.
-    asyncio.run(departure._is_free(engine.said))
+    asyncio.run(departure._poll_drain(engine.said))
     config.state_dir.unlink()
     config.state_dir.mkdir()
-    asyncio.run(departure._is_free(engine.said))
+    asyncio.run(departure._poll_drain(engine.said))
     assert mark_of(config).exists()
 
 

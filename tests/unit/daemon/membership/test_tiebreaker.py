@@ -95,7 +95,7 @@ def test_farmd_ends_without_waiting_for_a_store_that_hangs(tmp_path: Path, monke
     keeper = keeper_of(config(tmp_path))
     before = set(threading.enumerate())
     with raises_variant(STORE_SILENT):
-        asyncio.run(keeper._answer(store, ReadVote()))
+        asyncio.run(keeper._ask_with_timeout(store, ReadVote()))
     assert [thread.daemon for thread in set(threading.enumerate()) - before] == [True]
     keeper._marks = Marks("now", frozenset({"now"}))
     store.back.set()
@@ -128,15 +128,15 @@ def test_who_has_only_former_keys_gets_no_vote() -> None:
         return keeper
 
     removed, member = server(old), server(new)
-    free = removed._ask(store, ReadVote())
+    free = removed._ask_store(store, ReadVote())
     assert isinstance(free, VoteRecord)
-    assert removed._ask(store, WriteVote(free, VoteRecord(NodeId(1), 1)))
-    assert member._ask(store, ReadVote()) == VoteRecord(NodeId(1), 2), "it may have been granted just now"
+    assert removed._ask_store(store, WriteVote(free, VoteRecord(NodeId(1), 1)))
+    assert member._ask_store(store, ReadVote()) == VoteRecord(NodeId(1), 2), "it may have been granted just now"
     with raises_kind(NO_VOTE_FOR_OLD_KEYS):
-        removed._ask(store, ReadVote())
-    record = member._ask(store, ReadVote())
+        removed._ask_store(store, ReadVote())
+    record = member._ask_store(store, ReadVote())
     assert isinstance(record, VoteRecord)
-    assert member._ask(store, WriteVote(record, replace(record, holder=NodeId(0), count=9)))
+    assert member._ask_store(store, WriteVote(record, replace(record, holder=NodeId(0), count=9)))
 
 
 def test_marks_are_those_of_the_keys_that_this_server_has_had(tmp_path: Path) -> None:
@@ -169,7 +169,7 @@ def test_a_store_that_only_reads_is_a_problem_and_keeps_a_server_from_leaving() 
     store.swap.side_effect = [no_answer("etcd://store", "database space exceeded"), StoredValue()]
 
     async def look() -> str:
-        await keeper._asks(is_wanted=False)
+        await keeper._should_ask(is_wanted=False)
         await keeper._carry_out(store, voice := MagicMock(), ReadVote())
         voice.failed.assert_not_called()  # That would ask five times a second.
         return keeper.unreachable()
@@ -209,7 +209,7 @@ async def test_a_server_does_not_give_way_to_a_peer_that_has_left(state: MemberS
 
     engine = FakeEngine(MagicMock(peers=[MagicMock(state=state)]), ask)
     keeper = TiebreakerController(config(), engine, AsyncMock(), AsyncMock(), lambda: True)
-    await keeper._serve(Cupboard())
+    await keeper._serve_engine(Cupboard())
     assert (grants[0] > 0, grants[-1] > 0) == (True, keeps_vote)
 
 
@@ -244,7 +244,7 @@ def test_a_read_does_not_hide_that_the_vote_could_not_be_written() -> None:
     for command in (ReadVote(), WriteVote(VoteRecord(), VoteRecord(NodeId(0), 1)), ReadVote()):
         asyncio.run(keeper._carry_out(store, MagicMock(), command))
     assert keeper.unreachable()
-    asyncio.run(keeper._asks(is_wanted=True))
+    asyncio.run(keeper._should_ask(is_wanted=True))
     assert "serves only while it writes to the store" in str(asyncio.run(keeper.show()).problems)
 
 

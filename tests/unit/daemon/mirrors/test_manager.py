@@ -33,7 +33,7 @@ from farmd.mirror.protocol import refusals
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorSettings
-from farmd.mirror.protocol.status import _whom_to_promote, _why
+from farmd.mirror.protocol.status import _explain_state, _whom_to_promote
 from farmd.model.agent_status import PromotionAdvice
 from farmd.model.nodes import NodeId, Role
 from tests.raising import raises_kind
@@ -118,7 +118,7 @@ async def test_a_modules_mirror_calls_its_nodes_by_their_names(tmp_path: Path) -
     assert (problem["severity"], problem["text"]) == ("error", "mirror m: its disk has no room left")
 
     done = {"type": "mirror.resync_done", "text": "node 1 is up to date", "data": {"cause": "node 1"}}
-    mirrors._hear("m", done | {"at": utc_text()})
+    mirrors._on_agent_event("m", done | {"at": utc_text()})
     assert told.call_args.args[1] == "m: node3 is up to date"
     assert told.call_args.args[2]["cause"] == "node3"
 
@@ -177,7 +177,7 @@ def test_a_signal_is_told_only_when_farmd_has_started_the_agent_again(tmp_path: 
 
 def test_an_end_that_no_farmd_saw_is_a_loss_whose_time_is_unknown(tmp_path: Path) -> None:
     told = MagicMock()
-    Mirrors(tmp_path, MagicMock(), told)._hear_process("m", ProcessEvent(MISSED, "it ended", "starting another"))
+    Mirrors(tmp_path, MagicMock(), told)._on_process_event("m", ProcessEvent(MISSED, "it ended", "starting another"))
     told.assert_called_once_with(
         "mirror.process.lost", "it ended; starting another", {"mirror": "m", "cause": "it ended", "unwatched": True}
     )
@@ -185,7 +185,9 @@ def test_an_end_that_no_farmd_saw_is_a_loss_whose_time_is_unknown(tmp_path: Path
 
 def test_an_event_that_farmd_hears_late_says_when_it_happened(tmp_path: Path) -> None:
     told, at = MagicMock(), utc_of_s(time.time() - 35)
-    Mirrors(tmp_path, MagicMock(), told)._hear("m", {"type": "mirror.secondary", "text": "done", "data": {}, "at": at})
+    Mirrors(tmp_path, MagicMock(), told)._on_agent_event(
+        "m", {"type": "mirror.secondary", "text": "done", "data": {}, "at": at}
+    )
     assert told.call_args.args[1] == f"m: earlier, at {at}: done"
 
 
@@ -196,13 +198,13 @@ def test_a_mirror_without_a_module_names_servers_and_no_numbers(
     members = (Member(NodeId(n), f"node{n}", Role.NODE, (ip_address(f"192.0.2.{n}"),), 1) for n in (1, 2, 3))
     mirrors.servers = ServerNames("node3", tuple(members))
     save(tmp_path / "m", MirrorConfig("m", "0" * 32, 2, (Directory("/srv"),), "192.0.2.3:7800", f"{peer}:7800"))
-    assert mirrors._named("m", "Start node 1, or node 2; inode 12") == f"Start {called}, or node3; inode 12"
+    assert mirrors._with_node_names("m", "Start node 1, or node 2; inode 12") == f"Start {called}, or node3; inode 12"
 
 
 @pytest.mark.parametrize("has_left", [True, False])
 def test_farmd_takes_no_mirror_over_when_it_has_only_left_the_farm(tmp_path: Path, has_left: bool) -> None:
     arguments = main._parse(["--config", str(tmp_path / "farm.toml"), *[main._LEFT] * has_left])
-    daemon = main._daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
+    daemon = main._make_daemon(arguments, ServerConfig("node1", tmp_path / "api.sock", tmp_path))
     next(part for part in daemon.controllers if isinstance(part, Mirrors))._process("m")._emit(
         ProcessEvent("found", "it runs already")
     )
@@ -216,7 +218,7 @@ def test_status_and_refusals_of_a_modules_mirror_point_to_the_modules_advice(has
     alone, connected = (
         MagicMock(settings=settings, peer_name="node 2", peer_hello=one, record=register) for one in (None, MagicMock())
     )
-    said = [_why(connected, Promote()).text, _whom_to_promote(connected, connected.peer_hello).text]
+    said = [_explain_state(connected, Promote()).text, _whom_to_promote(connected, connected.peer_hello).text]
     for state in (alone, connected):
         for refusal in (refusals.split(state, "promote"), refusals.denied(state, register), refusals.restored(state)):
             said.append(refusal.next_step)
@@ -261,7 +263,7 @@ async def test_a_start_by_hand_waits_a_moment_for_the_peer(mirrors, has_module: 
     alone = {"data": {"role": "waiting", "consistent": True, "peer": {"primary": None}, "why": "alone"}}
     said = [*[alone] * looks, {"data": {"role": "secondary", "why": "in sync"}}]
     mirrors._processes["m"] = AsyncMock(ask=AsyncMock(side_effect=said))
-    assert (await mirrors._ready("m"))["why"] == why
+    assert (await mirrors._wait_for_role("m"))["why"] == why
 
 
 @pytest.mark.parametrize(
@@ -277,7 +279,7 @@ def test_a_promotion_waits_only_for_an_agent_that_will_start(mirrors, module, ro
     if module is not None:
         mirrors.subscribe("m", module)
     mirrors.status = AsyncMock(side_effect=[{"role": "stopped"}, {"role": "starting"}, {"role": "waiting"}])
-    assert asyncio.run(mirrors.started("m"))["role"] == role
+    assert asyncio.run(mirrors.wait_until_started("m"))["role"] == role
 
 
 async def test_a_stop_waits_for_the_agent_that_is_being_started(

@@ -93,10 +93,10 @@ async def test_a_standby_shows_an_unfit_peer_without_taking_itself_for_unfit() -
     async with in_background(node.keeper.run()):
         await asyncio.sleep(10)
         assert [one.values["standby"] for one in node.keeper.findings if "standby" in one.values] == ["node3"]
-        assert not node.keeper.unfit()
+        assert not node.keeper.why_unfit()
         node.statuses["monitor"] = 4
         await asyncio.sleep(60)
-        assert "insufficient privilege" in node.keeper.unfit()
+        assert "insufficient privilege" in node.keeper.why_unfit()
 
 
 @pytest.mark.parametrize("is_wanted", [True, False], ids=["standby", "stopped"])
@@ -128,7 +128,7 @@ async def test_a_standby_is_untried_until_it_has_fetched_the_route_once(tmp_path
                 node.move_to(owner)
                 await asyncio.sleep(20)
             assert node.codes() == expected
-            assert not node.keeper.unfit()
+            assert not node.keeper.why_unfit()
     node.keeper._proofs._disk.finish(10)
 
     restarted = Node(tmp_path, monitor=7)

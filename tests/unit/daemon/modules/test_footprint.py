@@ -15,7 +15,13 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from farmd.config.module.values import ModuleConfig, ModuleMode, ModuleRule, PairConfig
-from farmd.daemon.modules.footprint import FootprintMonitor, WrittenFiles, compared, foreign_groups, unmirrored
+from farmd.daemon.modules.footprint import (
+    FootprintMonitor,
+    WrittenFiles,
+    foreign_groups,
+    installation_differences,
+    unmirrored_finding,
+)
 from farmd.host import cgroups, systemd, writes
 from farmd.host.cgroups import ControlGroup
 from farmd.model.rules import Protocol
@@ -25,7 +31,7 @@ from tests.support.host.cgroups import remove_group
 def test_the_remedy_mirrors_the_outermost_folders_and_never_a_shared_one() -> None:
     files = ["/srv/a b/wal/2", "/srv/a b/1", "/etc/shop.conf", "/var/lib/shop/state"]
 
-    found = unmirrored(files, ["/var/lib/shop/data"], module="shop", standby="node2")
+    found = unmirrored_finding(files, ["/var/lib/shop/data"], module="shop", standby="node2")
 
     assert found.values["options"] == "--add-directory '/srv/a b'"
     assert found.values["local"] == ['"/etc/shop.conf"', '"/srv/a b"', '"/var/lib/shop/state"']
@@ -34,7 +40,7 @@ def test_the_remedy_mirrors_the_outermost_folders_and_never_a_shared_one() -> No
 def test_the_remedy_names_a_tablespace_whole() -> None:
     files = ["/srv/ts/PG_15/5/16388", "/srv/ts/PG_15/7/16400"]
 
-    found = unmirrored(files, ["/var/lib/postgresql/15/main"], ["/srv/ts"], module="db", standby="node2")
+    found = unmirrored_finding(files, ["/var/lib/postgresql/15/main"], ["/srv/ts"], module="db", standby="node2")
 
     assert found.values["options"] == "--add-directory /srv/ts"
 
@@ -55,11 +61,11 @@ def test_other_settings_are_an_error_and_another_version_is_a_warning() -> None:
     ours = {"settings": {"/etc/a": "1", "/etc/b": "2"}, "packages": {"db": "1", "db-next": "2"}}
     theirs = {"settings": {"/etc/a": "1", "/etc/c": "3"}, "packages": {"db": "2"}}
 
-    settings, version = compared(ours, theirs, "db", "node1", "node2")
+    settings, version = installation_differences(ours, theirs, "db", "node1", "node2")
 
     assert (settings.kind.severity, settings.values["files"]) == ("error", ["/etc/b", "/etc/c"])
     assert (version.kind.severity, version.values["packages"]) == ("warning", ["db"])
-    assert compared(ours, ours, "db", "node1", "node2") == []
+    assert installation_differences(ours, ours, "db", "node1", "node2") == []
 
 
 @pytest.mark.root
@@ -89,5 +95,5 @@ def test_a_real_socket_of_another_control_group_at_the_modules_port_is_an_error(
 
 
 def test_a_stray_file_is_a_warning_and_one_in_a_tablespace_is_an_error():
-    found = [unmirrored([file], ["/srv/db"], ["/srv/ts"]) for file in ("/srv/export/t.csv", "/srv/ts/5/16415")]
+    found = [unmirrored_finding([file], ["/srv/db"], ["/srv/ts"]) for file in ("/srv/export/t.csv", "/srv/ts/5/16415")]
     assert [one.kind.severity for one in found] == ["warning", "error"]

@@ -15,8 +15,8 @@ from farmd.base.errors import BadRequest, KernelError, Refused
 from farmd.config.mirror.reader import FILE, NEXT, NEXT_REFUSED, Directory, MirrorConfig, load, save
 from farmd.config.module.values import PairConfig
 from farmd.daemon.modules import boot, layout
-from farmd.daemon.modules.change_plan import changed
-from farmd.daemon.modules.owners import compared
+from farmd.daemon.modules.change_plan import apply_mirror_options
+from farmd.daemon.modules.owners import differing_ids
 from farmd.host import systemd
 from farmd.mirror.connection.agent_calls import VerbOptions
 from farmd.model.module_options import MirrorOptions
@@ -139,20 +139,20 @@ PAIR = PairConfig(("node1", "node2"), ("/srv/db", "/srv/old"), ("*.pid",), defau
 
 def test_a_change_keeps_the_place_of_the_node_that_stays_and_may_be_repeated():
     wanted = MirrorOptions(add=("/srv/ts/", "/srv/db"), exclude=("*.tmp",), other="node3")
-    new = changed(PAIR, replace(wanted, drop=("/srv/old/",), include=("*.pid",)), "node1")
+    new = apply_mirror_options(PAIR, replace(wanted, drop=("/srv/old/",), include=("*.pid",)), "node1")
     assert new == PairConfig(("node3", "node2"), ("/srv/db", "/srv/ts"), ("*.tmp",), default_primary="node3")
-    assert changed(new, wanted, "node3") == new
+    assert apply_mirror_options(new, wanted, "node3") == new
 
 
 @pytest.mark.parametrize("wanted", [{"add": ("ts",)}, {"drop": ("/srv/olt",)}, {"include": ("*.x",)}, {"image": "big"}])
 def test_a_mistyped_change_is_refused(wanted):
     with pytest.raises(BadRequest):
-        changed(PAIR, MirrorOptions(**wanted), "node2")
+        apply_mirror_options(PAIR, MirrorOptions(**wanted), "node2")
 
 
 def test_only_numbers_that_differ_and_have_one_name_are_listed():
     here = {"same": 100, "db": 105, "a": 110, "b": 111, "absent": 120}, {"db": 105}
-    found = compared(here, ({"same": 100, "db": 108, "a": 111, "b": 110}, {"db": 101}), "node2")
+    found = differing_ids(here, ({"same": 100, "db": 108, "a": 111, "b": 110}, {"db": 101}), "node2")
     assert (found.users, found.groups, len(found.notes)) == ({"db": (105, 108)}, {"db": (101, 105)}, 3)
 
 

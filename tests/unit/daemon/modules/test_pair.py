@@ -25,7 +25,7 @@ from farmd.daemon.modules.manager import ModuleManager
 from farmd.daemon.modules.mirror_starter import MirrorStarter
 from farmd.daemon.modules.pair import PrimaryStandby
 from farmd.daemon.modules.pair_clients import PairClients, clients_here
-from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, seen_of
+from farmd.daemon.modules.replica import beside_serving_peer, refusal_seen, replica_seen_from
 from farmd.daemon.modules.shares import owner_weights
 from farmd.daemon.network import firewall
 from farmd.daemon.runtime.eligibility import Eligibility
@@ -99,7 +99,7 @@ IN_SYNC = STATUS | {"role": "primary", "in_sync": True, "why": ""}
 
 
 def test_a_whole_replica_has_no_obstacle_and_knows_who_was_primary_last() -> None:
-    seen = seen_of(STATUS, "nobody is primary")
+    seen = replica_seen_from(STATUS, "nobody is primary")
 
     assert (seen.role, seen.wait_reason, seen.connected, seen.peer_serves) == (ReplicaRole.IDLE, None, True, False)
     assert seen.served_last
@@ -121,7 +121,7 @@ def test_a_whole_replica_has_no_obstacle_and_knows_who_was_primary_last() -> Non
     ],
 )
 def test_a_replica_that_cannot_serve_says_what_helps(changes: dict[str, Any], remedy: str) -> None:
-    wait_reason = seen_of(STATUS | changes, "why").wait_reason
+    wait_reason = replica_seen_from(STATUS | changes, "why").wait_reason
     assert wait_reason is not None
     assert remedy in wait_reason.remedy
     assert remedy or not wait_reason.remedy
@@ -130,7 +130,7 @@ def test_a_replica_that_cannot_serve_says_what_helps(changes: dict[str, Any], re
 
 
 def test_a_mirror_that_answers_late_is_not_taken_for_one_that_has_ended() -> None:
-    assert seen_of(STATUS | {"role": "silent"}, "it did not answer within 1 s").role is ReplicaRole.SILENT
+    assert replica_seen_from(STATUS | {"role": "silent"}, "it did not answer within 1 s").role is ReplicaRole.SILENT
 
 
 def module_with(
@@ -213,7 +213,7 @@ async def test_the_application_goes_on_if_the_other_replica_could_not_be_promote
         await module.swap()
     assert not module._shall_leave
     for fault in ("lacks_arbiter", "unwritable"):
-        assert seen_of(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
+        assert replica_seen_from(STATUS | {"peer": STATUS["peer"] | {fault: True}}, "").peer_cannot_serve
 
 
 def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(tmp_path: Path) -> None:
@@ -224,21 +224,21 @@ def test_a_new_mirror_begins_with_the_files_of_the_server_that_was_named_for_it(
     module = module_with(mirrors, keeper, engine, AsyncMock(call=AsyncMock(return_value=MagicMock(data={}))))
     keeper.first_mark, keeper.machine.runs = tmp_path / "first", False
 
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     mirrors.command.assert_not_called()  # Nobody was named: a person says it.
 
     keeper.first_mark.touch()
     mirrors.command.side_effect = PeerError("mirror db", "no majority of the registers answers", "")
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     assert "no majority of the registers answers" in module._machine.why
     mirrors.command.side_effect = None
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     assert [call.args[1] for call in mirrors.command.call_args_list] == ["promote"] * 2
     assert not keeper.first_mark.exists()
 
     keeper.first_mark.touch()
     mirrors.status.return_value = STATUS | {"why": ""}
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     assert not keeper.first_mark.exists(), "it would make a replica that somebody gives up later the only one"
 
 
@@ -273,12 +273,12 @@ def test_an_application_whose_mirror_has_died_ends_before_the_mirror_is_started_
     module = module_with(mirrors, keeper, engine)
 
     keeper.machine.runs = True
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     keeper.allow.assert_called_once_with(False, at_once=True)
     mirrors.keep_running.assert_not_called()
 
     keeper.machine.runs = False
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     mirrors.keep_running.assert_called_once()
 
 
@@ -400,7 +400,7 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
     keeper.machine.runs = keeper.machine.wanted = True
 
     async def allowed(module: PrimaryStandby) -> list[bool]:
-        await module._step()
+        await module._run_machine()
         return [call.args[0] for call in keeper.allow.call_args_list]
 
     fit = AsyncMock(return_value=MagicMock(data={"missing": ""}))
@@ -419,7 +419,7 @@ async def test_clients_are_served_until_the_database_has_written_its_memory(
 
 @pytest.mark.parametrize("changes", [{"barred": True}, {"peer": {"connected": True, "primary": True}}])
 def test_nobody_is_told_to_start_a_server_that_may_run(changes: dict[str, Any]) -> None:
-    wait_reason = seen_of(STATUS | {"half_synced": True} | changes, "a resync was cut").wait_reason
+    wait_reason = replica_seen_from(STATUS | {"half_synced": True} | changes, "a resync was cut").wait_reason
     assert wait_reason is not None
     assert "Start the other node" not in wait_reason.remedy
 
@@ -448,15 +448,15 @@ def test_both_nodes_say_how_the_first_replica_gets_into_its_image(tmp_path: Path
 
     for first_on in ("", "node2"):
         nodes.call.return_value.data = {"first_on": first_on}
-        asyncio.run(module._step())
+        asyncio.run(module._run_machine())
         assert ("--accept first" in module._machine.wait_reason.remedy) is (not first_on)
         assert module.first_on == first_on
 
     keeper.first_mark.touch()
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     assert (module._machine.why, module.first_on) == ("its files are copied into the image", "node1")
     mirrors.command.side_effect = NO_ROOM_TO_COPY.error(needed="2 GB", free="1 GB")
-    asyncio.run(module._step())
+    asyncio.run(module._run_machine())
     assert module._machine.wait_reason.remedy.endswith("larger. To give up, run `farmctl module remove heavy`")
 
 
@@ -538,13 +538,13 @@ async def test_an_adopted_application_is_shown_as_prim_only_if_its_replica_is_pr
     """The other node may have taken over while no farmd ran here."""
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = STATUS | {"role": role, "in_sync": True, "why": ""}
-    keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
+    keeper.displayed_state, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = MagicMock(_pairs={"heavy": module}, _early=(), _trials={})
 
-    assert ModuleManager._data(host, keeper)["state"] == "WAIT"
-    await module._step()
-    assert ModuleManager._data(host, keeper)["state"] == shown
+    assert ModuleManager._module_status(host, keeper)["state"] == "WAIT"
+    await module._run_machine()
+    assert ModuleManager._module_status(host, keeper)["state"] == shown
 
 
 def test_a_farmd_that_has_not_asked_the_mirror_yet_does_not_say_that_the_mirror_starts() -> None:
@@ -565,7 +565,7 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
         clock.monotonic.return_value = now_s
         peer = {"connected": True, "primary": was_led and not now_s}
         mirrors.status.return_value = STATUS | {"why": "", "peer": peer, "history": []}
-        asyncio.run(module._step())
+        asyncio.run(module._run_machine())
     tell.assert_called_once_with(
         "module.takes_over", ANY, ANY, {"former_owners": ["node2"]} | ({"unserved_ms": 7000} if was_led else {})
     )
@@ -574,14 +574,14 @@ def test_a_takeover_says_when_its_node_last_saw_a_primary(monkeypatch: pytest.Mo
 async def test_a_farmd_that_has_just_started_answers_when_it_knows_that_its_primary_serves() -> None:
     mirrors, keeper, engine = FakeAgent(), MagicMock(), FakeEngine()
     mirrors.status.return_value = IN_SYNC
-    keeper.standing, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
+    keeper.displayed_state, keeper.machine.failure = (ModuleState.PRIM, Readiness.READY), ""
     module = module_with(mirrors, keeper, engine)
     host = ModuleManager(
         farms.config(), engine, MagicMock(), MagicMock(), MagicMock(), AsyncMock(), None, Path(), MagicMock()
     )
     host.supervisors, host._pairs, host._decisions = {"heavy": keeper}, {"heavy": module}, MagicMock()
 
-    listed, _ = await asyncio.gather(host.modules(), module._step())
+    listed, _ = await asyncio.gather(host.modules(), module._run_machine())
     assert listed["modules"][0]["state"] == "PRIM"
 
 
@@ -615,7 +615,7 @@ def test_a_swap_is_refused_only_while_the_standby_could_not_serve(monkeypatch: p
         knock = TimeoutError() if "firewall" in fault else ConnectionRefusedError()
         wrong = STANDBY_PORT_TAKEN(port=3306) if "program" in fault else None
         monkeypatch.setattr(firewall, "refusal", AsyncMock(return_value=knock))
-        monkeypatch.setattr(standby.readiness, "_unfit", AsyncMock(return_value=wrong))
+        monkeypatch.setattr(standby.readiness, "_find_start_obstacle", AsyncMock(return_value=wrong))
 
     module = module_with(mirrors, keeper, AsyncMock(), AsyncMock(call=call))
     module._seen = replace(module._seen, in_view=True, peer_in_view=True)
@@ -692,7 +692,10 @@ def test_prim_is_refused_beside_a_silent_peer_that_has_the_clients() -> None:
 def test_a_replica_without_a_connection_to_the_serving_peer_names_the_port() -> None:
     mirror = MagicMock(arbiter="voters:", peer="10.0.0.2:4810")
     apart = STATUS | {"peer": {"connected": False, "primary": None}}
-    whole, new = seen_of(apart, "why"), seen_of(apart | {"generation": "0", "consistent": False}, "why")
+    whole, new = (
+        replica_seen_from(apart, "why"),
+        replica_seen_from(apart | {"generation": "0", "consistent": False}, "why"),
+    )
     stale = Refused("promote", "this replica is stale", "Start node 2", "stale")
 
     assert beside_serving_peer(whole, "node2", mirror).wait_reason is None, "it must be able to take over"

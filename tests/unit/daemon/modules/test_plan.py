@@ -75,7 +75,7 @@ def look_at(other: Other, home: Path) -> plan.OtherData:
 def test_an_order_on_the_wrong_server_is_noticed(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, there: int | None, here: int, note: str, loses: str
 ) -> None:
-    monkeypatch.setattr(plan, "weigh", AsyncMock(return_value={"bytes": here}))
+    monkeypatch.setattr(plan, "measure_directories", AsyncMock(return_value={"bytes": here}))
     found = look_at(Other(there), tmp_path)
     assert note in found.note
     assert found.loses.startswith(loses)

@@ -32,7 +32,7 @@ def planned(tmp_path, monkeypatch):
     state = systemd.UnitState("loaded", "active", "exited", 0, "success", 0, 0)
     monkeypatch.setattr(systemd, "show", AsyncMock(return_value=state))
     monkeypatch.setattr(systemd, "active_relatives", AsyncMock(return_value=[]))
-    monkeypatch.setattr(sharing, "proposed", lambda *_: [])
+    monkeypatch.setattr(sharing, "proposed_shared_paths", lambda *_: [])
     monkeypatch.setattr(balance, "_RETRY_S", 0)
     (tmp_path / AUTHORITY).touch()
 

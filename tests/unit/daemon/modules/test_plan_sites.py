@@ -73,7 +73,7 @@ def planned(tmp_path, monkeypatch):
         monkeypatch.setattr(systemd, "properties", AsyncMock(return_value="no"))
         monkeypatch.setattr(web_server, "survey", survey)
         monkeypatch.setattr(sharing, "WEB_ROOT", "/opt")
-        monkeypatch.setattr(FarmConfig, "reached", lambda *_: "127.0.0.1")
+        monkeypatch.setattr(FarmConfig, "local_address_for", lambda *_: "127.0.0.1")
         yield run
         nginx.terminate()
 

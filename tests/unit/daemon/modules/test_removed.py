@@ -142,7 +142,7 @@ async def test_an_application_is_not_started_while_its_files_are_in_an_image(
     monkeypatch.setattr(removed, "systemd", units := AsyncMock())
     mirrors = AsyncMock(drop=AsyncMock(return_value=has_files), folder=lambda _: tmp_path)
     former = removed.RemovedMirrors(mirrors, tmp_path, (), tmp_path / "farm.toml", tmp_path, MagicMock())
-    await former._drop("db", ["redis"])
+    await former._remove_mirror("db", ["redis"])
     assert units.start.called == has_files
 
 

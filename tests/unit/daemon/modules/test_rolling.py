@@ -12,7 +12,7 @@ from farmd.checks.watch import CheckWatch, PollPace
 from farmd.cluster.protocol.memory.fitness import Fitness
 from farmd.daemon.modules import rolling
 from farmd.daemon.modules.requests import RollBody, StageBody
-from farmd.daemon.policy.rolling import canary_percent, group_standing
+from farmd.daemon.policy.rolling import canary_percent, group_state
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.routes import NoBody
@@ -82,7 +82,7 @@ def test_drained_nodes_are_no_relief_and_do_not_count_for_a_canarys_share():
     def drained(*nodes):
         return Snapshot(farms.config(), farms.report(farms.view(drained=frozenset(nodes))))
 
-    assert [group_standing(now, 0)["has_relief"] for now in (drained(1), drained(1, 2))] == [True, False]
+    assert [group_state(now, 0)["has_relief"] for now in (drained(1), drained(1, 2))] == [True, False]
     assert [canary_percent(now, 0, 100, 20) for now in (drained(), drained(1))] == [50, 25]
 
 

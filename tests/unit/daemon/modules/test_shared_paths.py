@@ -59,7 +59,7 @@ def test_the_console_gets_a_certificate_only_with_its_key(tmp_path):
     shown = []
     for text in (other, key):
         (lineage / "privkey.pem").write_text(text)
-        findings = shared_paths._show_in_console([link], tmp_path / "farm.toml")
+        findings = shared_paths._install_console_certificate([link], tmp_path / "farm.toml")
         shown.append(([one.kind.code for one in findings], (tmp_path / "console.key").exists()))
 
     assert shown == [(["sync-console-certificate"], False), ([], True)]

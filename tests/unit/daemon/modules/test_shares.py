@@ -78,7 +78,7 @@ class Weights(EngineClient):
     async def poll(self) -> int:
         """This node's weight after two looks."""
         for _ in range(2):
-            await self.shares._bring(GROUP, self.shares._intents["heavy"], self.said)
+            await self.shares._apply_intent(GROUP, self.shares._intents["heavy"], self.said)
             await self.weights.poll()
         assert self.said.view is not None
         return self.said.view.weights[GROUP][ME]
@@ -94,17 +94,17 @@ def _quick_disk(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -> None:
     engine = Weights(tmp_path)
     (tmp_path / "state").mkdir()
-    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, True, "", is_commanded=False)
     engine.set(50)
     assert await engine.poll() == 50, "a person's weight looks like a step"
     engine.set(100)
-    engine.shares.want(SLOW, False, "", is_commanded=False)
-    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, False, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, True, "", is_commanded=False)
     assert await engine.poll() < 100
-    engine.farmd().want(SLOW, True, "", is_commanded=False)
+    engine.farmd().set_serving(SLOW, True, "", is_commanded=False)
     assert await engine.poll() == 100, "another farmd ends what the last one began"
     engine.set(40)
-    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, True, "", is_commanded=False)
     assert await engine.poll() < 40
     await asyncio.sleep(2 * SLOW.slow_start_s)
     assert await engine.poll() == 40
@@ -113,7 +113,7 @@ async def test_a_slow_start_ends_at_the_weight_that_people_set(tmp_path: Path) -
 @in_hurried_loop
 async def test_the_lowest_limit_counts_below_a_weight_that_a_person_sets_meanwhile(tmp_path):
     engine = Weights(tmp_path)
-    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, True, "", is_commanded=False)
     engine.weights.limit(GROUP, "check", WeightLimit(50, "it says so"))
     engine.weights.limit(GROUP, "traffic", WeightLimit(2, "it is slow"))
     assert await engine.poll() == 2
@@ -132,19 +132,19 @@ async def test_the_lowest_limit_counts_below_a_weight_that_a_person_sets_meanwhi
 
 async def test_where_clients_are_refused_a_weight_of_nought_that_a_person_set_stays(tmp_path: Path) -> None:
     engine = Weights(tmp_path)
-    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    engine.shares.set_serving(REFUSES, True, "", is_commanded=False)
     engine.set(0)
     assert await engine.poll() == 0
     engine.set(70)
-    engine.shares.want(REFUSES, False, "", is_commanded=False)
+    engine.shares.set_serving(REFUSES, False, "", is_commanded=False)
     assert await engine.poll() == 0
-    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    engine.shares.set_serving(REFUSES, True, "", is_commanded=False)
     assert await engine.poll() == 70
 
 
 async def test_a_module_learns_when_no_other_node_serves_its_clients(tmp_path: Path) -> None:
     engine = Weights(tmp_path)
-    engine.shares.want(SLOW, True, "", is_commanded=False)
+    engine.shares.set_serving(SLOW, True, "", is_commanded=False)
     await engine.poll()
     assert engine.others_serve
     ill = (Unavailability.NONE, Unavailability.NOT_WELL)
@@ -161,9 +161,9 @@ async def test_a_farmd_that_begins_does_not_say_that_clients_moved(tmp_path: Pat
         told.append(text)
 
     shares = ModuleShares(farms.config(tmp_path), engine, Mock(), Mock(), {}, tell, lambda *_: None)
-    shares.want(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
+    shares.set_serving(SLOW, False, "the module is STOP (Transient)", is_commanded=False)
     assert told == []
-    shares.want(SLOW, True, "", is_commanded=False)
+    shares.set_serving(SLOW, True, "", is_commanded=False)
     assert told == ["takes its share of the clients"]
 
 
@@ -174,12 +174,12 @@ async def test_a_module_that_begins_while_the_engine_is_asked_for_another_gets_i
         async def ask(self, what: str, **arguments: Any) -> None:
             await super().ask(what, **arguments)
             if not asked:
-                self.shares.want(ModuleConfig("default", Path()), False, "", is_commanded=False)
+                self.shares.set_serving(ModuleConfig("default", Path()), False, "", is_commanded=False)
             asked.append(arguments["group"])
             await asyncio.sleep(0)
 
     engine = Busy(tmp_path)
-    engine.shares.want(ModuleConfig("heavy", Path()), False, "", is_commanded=False)
+    engine.shares.set_serving(ModuleConfig("heavy", Path()), False, "", is_commanded=False)
     running = asyncio.create_task(engine.shares.run())
     await asyncio.wait([running], timeout=0.05)
     running.cancel()
@@ -202,8 +202,8 @@ async def test_a_primary_takes_the_clients_only_if_the_other_node_has_not_taken_
         readiness=Mock(is_replaced=AsyncMock(side_effect=[register])), has_rival=AsyncMock(return_value=has_rival)
     )
     shares = ModuleShares(farms.config(tmp_path), engine, Mock(), Mock(), {"heavy": pair}, Mock(), Mock())
-    shares.want(DATABASE, True, "", is_commanded=False)
-    await shares._bring(GROUP, shares._intents["heavy"], report)
+    shares.set_serving(DATABASE, True, "", is_commanded=False)
+    await shares._apply_intent(GROUP, shares._intents["heavy"], report)
     await shares._tasks.wait()
     takers = [call.kwargs["member"] for call in asked.call_args_list if call.kwargs["weight"]]
     assert takers == [ME] * (takes and not (has_rival and other_has_them))
@@ -216,7 +216,7 @@ def test_a_module_without_clients_tells_when_it_is_well_again(tmp_path: Path) ->
         farms.config(tmp_path), AsyncMock(), Mock(), Mock(), {}, lambda *said, **_: told.append(said), lambda *_: None
     )
     for serves in (True, False, True):  # At first farmd finds it running.
-        shares.want(replace(DATABASE, name="guest"), serves, "", is_commanded=False)
+        shares.set_serving(replace(DATABASE, name="guest"), serves, "", is_commanded=False)
     assert told == [("guest", "module.share", "is healthy")]
 
 
@@ -227,10 +227,12 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
     )
 
     async def yields(weight_there: int, *, has_rival: bool) -> bool:
-        shares.want(DATABASE, True, "", is_commanded=False)
+        shares.set_serving(DATABASE, True, "", is_commanded=False)
         shares._pairs["heavy"] = Mock(has_rival=AsyncMock(return_value=has_rival))
         table = weights_table({farms.NODES[1]: weight_there})
-        return await shares._yields(GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table))))
+        return await shares._yields_to_rival(
+            GROUP, "heavy", farms.report(replace(view, weights=(view.weights[0], table)))
+        )
 
     steps = [(0, True), (100, True), (100, False), (0, True), (0, False)]
     assert [asyncio.run(yields(weight, has_rival=rival)) for weight, rival in steps] == [False, *[True] * 3, False]
@@ -238,7 +240,7 @@ def test_a_second_primary_does_not_take_the_clients_while_the_first_restarts(tmp
 
 async def test_old_files_count_as_a_failure_where_clients_are_refused(tmp_path: Path) -> None:
     engine = Weights(tmp_path)
-    engine.shares.want(REFUSES, True, "", is_commanded=False)
+    engine.shares.set_serving(REFUSES, True, "", is_commanded=False)
     engine.eligibility.report(GROUP, "files", unknown("farmd has just started"))
     assert await engine.poll() == 100, "a farmd that does not know yet moves no client"
     await engine.ask("hinder", there=True)

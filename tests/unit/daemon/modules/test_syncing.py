@@ -58,7 +58,7 @@ class RedisUnit:
 
     def drill(self, query):
         environment = os.environ | {"TRIAL_HOST": "127.0.0.1", "TRIAL_PORT": str(self.port), "TRIAL_QUERY": query}
-        script = catalogue.trial_script(["redis-server"])
+        script = catalogue.drill_script(["redis-server"])
         done = subprocess.run(["sh", "-c", script], env=environment, capture_output=True, text=True)
         return done.returncode, done.stdout.splitlines()[-1]
 

@@ -31,7 +31,7 @@ async def test_a_bucket_is_not_given_up_because_one_count_has_skipped_its_socket
     census = SocketCensus(farms.config(), bytes(16), engine, Mock())
     counts = [Census(1, 1, (empty, 0), is_complete=True) for empty in (0b11, 0b01, 0b01)]
     with patch.object(census, "take", AsyncMock(side_effect=counts)):
-        await census._count(Mock(at_ns=0, view_since_ns=0, bitmaps=(), view=None))
+        await census._count_and_report(Mock(at_ns=0, view_since_ns=0, bitmaps=(), view=None))
     assert [call.kwargs["planes"] for call in engine.ask.call_args_list if call.args == ("forget-held",)] == [
         ["1", "0"]
     ]
@@ -88,7 +88,7 @@ def test_sockets_are_listed_only_until_a_drain_has_left_none_to_end(kernel: Mock
     kernel.count.return_value = SocketCount(0, 0, 3, (1, 0))
     with (
         patch("farmd.host.net.sockets.connections", return_value=[]) as listing,
-        patch("farmd.daemon.network.connections.OldConnections._end", side_effect=[2, 0]),
+        patch("farmd.daemon.network.connections.OldConnections._reset", side_effect=[2, 0]),
     ):
         emit = run_for_20_s(Bitmaps(), is_drained=True)
     assert [call.args[2] for call in emit.call_args_list] == [{"count": 2}]
@@ -102,7 +102,7 @@ async def test_udp_sessions_get_30_s_to_be_heard_which_later_views_do_not_prolon
     for at_s, held in ((100, 0b11), (120, 0b11), (131, 0b11), (132, 0b111)):
         report = replace(farms.report(farms.view()), at_ns=at_s * 10**9, view_since_ns=at_s * 10**9)
         report = replace(report, bitmaps=(Bitmaps(held=held), Bitmaps()))
-        await census._follow(report)
+        await census._handle_report(report)
         forgettable.append((await census.take(report)).forgettable[0])
     assert forgettable == [0, 0, 0b10, 0]
 

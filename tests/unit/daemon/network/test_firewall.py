@@ -18,7 +18,7 @@ import pytest
 from farmd.base.net.tcp_probe import refusal
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.network import firewall
-from farmd.daemon.network.firewall import FirewallMonitor, others_in_turn, served_ports
+from farmd.daemon.network.firewall import FirewallMonitor, others_in_ring_order, served_ports
 from farmd.diagnosis import ClusterDiagnosis
 from farmd.doctor import ask_farm, examine
 from farmd.doctor.finding import Diagnosis, Level
@@ -91,8 +91,8 @@ def test_each_node_looks_at_the_next_one_that_serves() -> None:
     config, report = farms.config(), farms.report(farms.view(drained=frozenset({farms.NODES[1]})))
     last = replace(config, me=config.members[2])
 
-    assert [one.name for one in others_in_turn(config, report)] == ["node2", "node3"]
-    assert [one.name for one in others_in_turn(last, report)] == ["node1", "node2"]
+    assert [one.name for one in others_in_ring_order(config, report)] == ["node2", "node3"]
+    assert [one.name for one in others_in_ring_order(last, report)] == ["node1", "node2"]
     assert served_ports(config, report, config.members[0]) == [80, 8080]
     assert served_ports(config, report, config.members[1]) == []
 

@@ -8,7 +8,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from farmd.daemon.network import forwarding
-from farmd.filter.tables import marker
+from farmd.filter.tables import forwarding_mac_prefix
 from farmd.host.frames.reach import Seals
 from tests.unit import farms
 
@@ -24,14 +24,18 @@ class Rig:
         config, self.now_s, self.wire = farms.config(), 0.0, MagicMock()
         self.routes = MagicMock(mac_at=lambda _, node: mac_of(node), reads_ttl=lambda *_: False)
         monkeypatch.setattr(forwarding, "KernelRoutes", lambda _: self.routes)
-        monkeypatch.setattr(forwarding, "hear", lambda *_: self.wire)
+        monkeypatch.setattr(forwarding, "open_capture", lambda *_: self.wire)
         monkeypatch.setattr(forwarding, "monotonic", lambda: self.now_s)
         link = MagicMock(mac=mac_of(config.me.id))
         link.name = config.interfaces[0]
         self.probes = forwarding.ForwardingProbes(config, b"key")
         self.probes.listen([link])
         self.peer = next(node.id for node in config.nodes if node != config.me)
-        seals, plain, marked = Seals(b"key"), mac_of(self.peer), marker(config.farm) + bytes((self.peer, 1))
+        seals, plain, marked = (
+            Seals(b"key"),
+            mac_of(self.peer),
+            forwarding_mac_prefix(config.farm) + bytes((self.peer, 1)),
+        )
         old = seals.frame(link.mac, plain)
         self._frames = {
             "p": lambda: seals.frame(link.mac, plain),
@@ -79,7 +83,9 @@ def test_only_an_older_peer_is_sent_a_marked_probe_and_must_send_one(rig: Rig, r
     assert rig.blames(["p"] * 20) is not reads_ttl
     sources = {call.args[0][6:12] for call in rig.wire.send.call_args_list}
     me = farms.config().me.id
-    assert sources == {mac_of(me)} | (set() if reads_ttl else {marker(farms.config().farm) + bytes((me, 1))})
+    assert sources == {mac_of(me)} | (
+        set() if reads_ttl else {forwarding_mac_prefix(farms.config().farm) + bytes((me, 1))}
+    )
 
 
 def test_changes_of_the_host_do_not_hasten_the_rounds(rig: Rig) -> None:

@@ -131,13 +131,13 @@ def test_who_says_that_vips_are_at_the_farms_other_virtual_mac_is_named_unless_t
     found = AddressConflicts(config, (), engine, lambda *_: None)
     foreign, doubtful = (farms.VIP4, b"foreign"), (farms.VIP4, config.spare_mac)
 
-    assert found._believe({foreign, doubtful}) == {foreign}
+    assert found._foreign_claims({foreign, doubtful}) == {foreign}
     now_s += 6
-    assert found._believe(set()) == {doubtful}
-    assert found._believe({doubtful}) == set()
+    assert found._foreign_claims(set()) == {doubtful}
+    assert found._foreign_claims({doubtful}) == set()
     found.config = replace(config, virtual_mac=config.spare_mac)
     now_s += 6
-    assert found._believe(set()) == set()
+    assert found._foreign_claims(set()) == set()
 
 
 def test_the_farms_own_virtual_mac_is_not_called_another_host() -> None:
@@ -238,16 +238,16 @@ def test_a_farm_that_has_moved_back_blames_nobody(monkeypatch: pytest.MonkeyPatc
     keeper._reach = wire = MagicMock(is_quiet=False, is_lost=False)
     claim = {(farms.VIP4, config.spare_mac)}
     keeper._impostors.see("10.0.0.9")
-    keeper._conflicts._believe({*claim})  # A peer moves first.
+    keeper._conflicts._foreign_claims({*claim})  # A peer moves first.
     for mac, problems in ((config.spare_mac, 1), (config.virtual_mac, 0)):
         wire.poll.return_value = mac
         asyncio.run(keeper._stay_reachable())
         assert len(asyncio.run(keeper.show()).problems) == problems
-    keeper._conflicts._believe({*claim})  # A peer moves back last.
+    keeper._conflicts._foreign_claims({*claim})  # A peer moves back last.
     now_s += 6
-    assert keeper._conflicts._believe({*claim}) == set()
+    assert keeper._conflicts._foreign_claims({*claim}) == set()
     now_s += 6
-    assert keeper._conflicts._believe(set()) == claim, "a claim long after the move counts"
+    assert keeper._conflicts._foreign_claims(set()) == claim, "a claim long after the move counts"
 
 
 def test_nodes_with_the_same_mac_are_named(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:

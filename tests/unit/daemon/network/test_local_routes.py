@@ -42,9 +42,9 @@ async def test_only_a_module_that_is_known_to_run_elsewhere_is_led_out(monkeypat
     usual, spare = engine.vips_at, b"\2\0\0\0\0\0"
     async with in_background(modules.run()):
         assert await told() == ([], ["db"], usual)
-        modules.place("db", False)
+        modules.set_is_here("db", False)
         assert await told() == (["db"], [], usual)
-        modules.place("db", True)
+        modules.set_is_here("db", True)
         assert await told() == ([], [], usual)
         engine.vips_at = spare
         modules.wake()

@@ -27,11 +27,11 @@ def test_they_end_if_there_was_a_view_without_this_node(
     """A node that clients cannot reach adopts the view without it first, and loses its lease in that view."""
     monkeypatch.setattr("farmd.host.net.sockets.connections", lambda _: [])
     monkeypatch.setattr("farmd.host.net.conntrack.passed_on", lambda _: [])
-    monkeypatch.setattr(OldConnections, "_end", end := Mock())
+    monkeypatch.setattr(OldConnections, "_reset", end := Mock())
     config, view = farms.config(tmp_path), farms.view()
     view = view if is_member else replace(view, members=view.members - {config.me.id})
     old = OldConnections(config)
-    old.begin(view.epoch - views_later)
+    old.on_lease_lost(view.epoch - views_later)
     old.poll(farms.report(view, deadline_ns=0))
     assert end.called == ends
 
@@ -43,12 +43,12 @@ def test_views_that_come_after_the_lease_is_back_end_none(
     """Two orders may follow an outage at once, and the number of a view is skipped when two voters propose."""
     monkeypatch.setattr("farmd.host.net.sockets.connections", lambda _: [])
     monkeypatch.setattr("farmd.host.net.conntrack.passed_on", lambda _: [])
-    monkeypatch.setattr(OldConnections, "_end", end := Mock())
+    monkeypatch.setattr(OldConnections, "_reset", end := Mock())
     view = farms.view()
     old = OldConnections(farms.config(tmp_path))
-    old.begin(view.epoch - 2)
+    old.on_lease_lost(view.epoch - 2)
     old.poll(farms.report(replace(view, ballot=view.ballot._replace(counter=view.epoch - 2)), deadline_ns=0))
-    old.regained(view.epoch - 2 + regained_later)
+    old.on_lease_regained(view.epoch - 2 + regained_later)
     old.poll(farms.report(view))
     assert end.called == ends
 
@@ -62,7 +62,7 @@ def test_those_that_no_rule_names_end_if_the_filter_accepts_them(monkeypatch: py
     monkeypatch.setattr("farmd.host.net.link_state.is_behind", lambda _: lambda _: True)
     monkeypatch.setattr("farmd.host.net.sockets.end", ended.extend)
     monkeypatch.setattr("farmd.host.net.conntrack.forget", ended.append)
-    OldConnections(replace(farms.config(), drop_without_rule=drops))._end([socket], [tracked])
+    OldConnections(replace(farms.config(), drop_without_rule=drops))._reset([socket], [tracked])
     assert ended == ([] if drops else [socket, tracked])
 
 
@@ -71,7 +71,7 @@ def test_what_a_drain_has_left_ends_though_this_farmd_never_saw_it_held(
     monkeypatch: pytest.MonkeyPatch, change: str
 ) -> None:
     ended = []
-    monkeypatch.setattr(OldConnections, "_end", lambda _, found, __: ended.extend(found))
+    monkeypatch.setattr(OldConnections, "_reset", lambda _, found, __: ended.extend(found))
     me = frozenset(farms.NODES[:1])
     drained = farms.report(farms.view(drained=me))
     reports = {

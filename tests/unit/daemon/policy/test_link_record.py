@@ -15,7 +15,7 @@ def rounds(record, count, answers, others=HOSTS):
     """Return whether the link was dead after each round."""
     dead = []
     for _ in range(count):
-        record.note({host for host in record.to_ask(PEER, others) if answers(host)})
+        record.record_answers({host for host in record.to_ask(PEER, others) if answers(host)})
         dead.append(record.is_dead)
     return dead
 

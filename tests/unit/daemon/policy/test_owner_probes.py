@@ -97,9 +97,9 @@ def test_what_is_cut_off_is_known_after_a_change_has_renumbered_it():
 def test_a_network_that_is_repaired_for_all_moves_nothing():
     verdicts, network = ProbeVerdicts(), network_subject(0)
     for _ in range(5):
-        verdicts.note(network, Outcome.SILENT)
+        verdicts.record_outcome(network, Outcome.SILENT)
     verdicts.given_away(0, {network})
-    verdicts.note(network, Outcome.SILENT)  # This question went out before the repair.
+    verdicts.record_outcome(network, Outcome.SILENT)  # This question went out before the repair.
     assert verdicts.given_away(0.5, {network}) == set()
-    verdicts.note(network, Outcome.SILENT)
+    verdicts.record_outcome(network, Outcome.SILENT)
     assert verdicts.given_away(1, {network}) == {network}

@@ -8,7 +8,7 @@ from farmd.host.frames.client_probe import Outcome
 def after(*outcomes: Outcome) -> ProbeVerdicts:
     verdicts = ProbeVerdicts()
     for outcome in outcomes:
-        verdicts.note(1, outcome)
+        verdicts.record_outcome(1, outcome)
     return verdicts
 
 
@@ -16,18 +16,18 @@ def test_lost_probes_move_nobody_unless_three_come_in_a_row() -> None:
     verdicts = after(Outcome.SILENT, Outcome.SILENT, Outcome.ANSWERED, Outcome.SILENT, Outcome.SILENT)
     assert (verdicts.suspect, verdicts.given_away(0, {1})) == ({1}, set())
 
-    verdicts.note(1, Outcome.REFUSED)
+    verdicts.record_outcome(1, Outcome.REFUSED)
     assert (verdicts.failed, verdicts.given_away(0, {1})) == ({1: Outcome.REFUSED}, {1})
 
-    verdicts.note(1, Outcome.ANSWERED)
+    verdicts.record_outcome(1, Outcome.ANSWERED)
     assert (verdicts.passed, verdicts.given_away(1, {1})) == ({1}, set())
 
 
 def test_a_node_keeps_what_no_other_node_is_known_to_pass() -> None:
     verdicts = after(Outcome.SILENT)
     verdicts.given_away(0, {1})  # The other node has not probed again yet.
-    verdicts.note(1, Outcome.SILENT)
-    verdicts.note(1, Outcome.SILENT)
+    verdicts.record_outcome(1, Outcome.SILENT)
+    verdicts.record_outcome(1, Outcome.SILENT)
 
     assert verdicts.given_away(4, {2}) == set()
 
@@ -35,6 +35,6 @@ def test_a_node_keeps_what_no_other_node_is_known_to_pass() -> None:
 def test_a_restart_of_the_other_farmd_brings_no_client_back() -> None:
     verdicts = after(*[Outcome.SILENT] * 3)
     assert verdicts.given_away(0, {1}) == set(), "both may just have been repaired"
-    verdicts.note(1, Outcome.SILENT)
+    verdicts.record_outcome(1, Outcome.SILENT)
 
     assert [verdicts.given_away(*when) for when in ((0, {1}), (10, set()), (30, set()))] == [{1}, {1}, set()]

@@ -10,7 +10,7 @@ from farmd.base.clock import boot_ns, utc_of_boot_ns
 from farmd.base.net.codec import from_json, to_json
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
-from farmd.daemon.policy.explain import _why
+from farmd.daemon.policy.explain import _explain_owner
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.policy.traffic import refusal
 from farmd.model.answers import FarmStatus
@@ -139,8 +139,8 @@ def test_where_no_node_can_serve_the_whole_group() -> None:
 
 def test_explain_says_why_a_node_has_no_share() -> None:
     told = report({N1: GONE}, {1: boot_ns()})
-    assert _why(farms.config(), told, 0, N2).endswith("weights: node1 0 (no-listener), node2 100, node3 100")
-    assert _why(farms.config(), told, 1, N2).endswith("weights: node1 100, node2 100, node3 100")
+    assert _explain_owner(farms.config(), told, 0, N2).endswith("weights: node1 0 (no-listener), node2 100, node3 100")
+    assert _explain_owner(farms.config(), told, 1, N2).endswith("weights: node1 100, node2 100, node3 100")
 
 
 def test_a_server_without_the_database_says_that_nobody_serves_it() -> None:

@@ -12,7 +12,7 @@ import pytest
 
 from farmd.base.net.codec import from_json, to_json
 from farmd.cli.cluster import configuration
-from farmd.cli.report.status_text import facts
+from farmd.cli.report.status_text import node_facts
 from farmd.cli.session import Session
 from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.commands import VoterSetStatus
@@ -48,7 +48,9 @@ def test_status_shows_the_voters_in_force_at_once_and_the_late_server_after_some
     early, late = (shown(report({0}, late=(2,), for_s=for_s)) for for_s in (1, 6))
 
     assert [member["voter"] for member in early["members"]] == [True, False, False]
-    assert dict(facts(early, "2026-12-24T12:00:00.000Z"))["voters"] == "node1 (a change of the voters has not ended)"
+    assert (
+        dict(node_facts(early, "2026-12-24T12:00:00.000Z"))["voters"] == "node1 (a change of the voters has not ended)"
+    )
     assert unhealthy(early) == []
     assert unhealthy(late) == [
         "the voters of farm.toml are not in force: the cluster still needs a majority of node1, "

@@ -17,7 +17,7 @@ from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.guard_mounts import BYPASSED, backing
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.node.calls import AgentCalls
-from farmd.mirror.node.local.absence import note_stop, note_writes_since_stop
+from farmd.mirror.node.local.absence import flag_writes_since_stop, record_stop_time
 
 CONFIG = MirrorConfig("m", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800")
 HOUR_NS = 3600 * 10**9
@@ -36,9 +36,9 @@ def test_only_a_write_after_an_orderly_stop_raises_the_alarm(tmp_path: Path, cas
     table.with_name("dated ahead").touch()
     os.utime(table.with_name("dated ahead"), ns=(0, time.time_ns() + HOUR_NS))
     FlagFile(tmp_path / MUST_COMPARE_ALL).set()
-    note_stop(tmp_path, time.time_ns() - boot_ns() + HOUR_NS * (case == "clock set back"))
+    record_stop_time(tmp_path, time.time_ns() - boot_ns() + HOUR_NS * (case == "clock set back"))
     if case == "power cut":  # An agent starts, writes, and never stops.
-        note_writes_since_stop(CONFIG, tmp_path)
+        flag_writes_since_stop(CONFIG, tmp_path)
     stopped_ns = time.time_ns()
     while table.stat().st_ctime_ns <= stopped_ns:  # File times are coarse.
         if case == "chmod":
@@ -46,17 +46,17 @@ def test_only_a_write_after_an_orderly_stop_raises_the_alarm(tmp_path: Path, cas
         else:
             table.write_text("commit")
 
-    note_writes_since_stop(CONFIG, tmp_path)
+    flag_writes_since_stop(CONFIG, tmp_path)
 
     assert FlagFile(tmp_path / BYPASSED).detail == (b"/srv/db" if case == "write" else b"")
 
 
 def test_the_first_stop_needs_no_room_on_the_disk(tmp_path: Path) -> None:
-    note_writes_since_stop(CONFIG, tmp_path)
+    flag_writes_since_stop(CONFIG, tmp_path)
     (file,) = tmp_path.iterdir()
     reserved = file.stat()
 
-    note_stop(tmp_path, 0)
+    record_stop_time(tmp_path, 0)
 
     assert FlagFile(file).is_set
     assert (file.stat().st_ino, file.stat().st_size) == (reserved.st_ino, reserved.st_size)

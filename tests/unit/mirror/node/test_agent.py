@@ -52,7 +52,7 @@ from farmd.mirror.node.local.files import AgentFiles
 from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.node.replication.primary import PrimarySide
 from farmd.mirror.node.replication.resync import Resync, RunningWork, TooManyFindings
-from farmd.mirror.node.status import _findings, _last_failure, _why
+from farmd.mirror.node.status import _explain_state, _findings, _last_failure
 from farmd.mirror.node.worker import ChildLoop
 from farmd.mirror.protocol.commands import (
     ClaimRegister,
@@ -131,7 +131,7 @@ class _Connection(Control):
         self.said: list[Message] = []
         self._first = heard
 
-    def say(self, message: Message) -> None:
+    def send_message(self, message: Message) -> None:
         self.said.append(message)
 
     async def listen(self, on_message: Callable[[Message], None]) -> str:
@@ -326,7 +326,7 @@ async def test_a_resync_from_the_log_goes_by_the_administrators_limit(tmp_path: 
     async def no() -> bool:
         return False
 
-    peer = cast(MirrorPeer, SimpleNamespace(call=call, say=lambda message: None, handlers={}))
+    peer = cast(MirrorPeer, SimpleNamespace(call=call, send_message=lambda message: None, handlers={}))
     resync = Resync(replace(CONFIG, slowdown=0.0), None, tmp_path, 0, peer, pace)
     tree = cast(
         PrimarySide,
@@ -563,7 +563,7 @@ async def test_a_target_whose_file_system_is_read_only_tells_of_no_progress(
 
     agent = _agent(tmp_path)
     target = replace(agent.core.status(), phase=MirrorPhase.TARGET, connected=True)
-    assert "until its file system is repaired" in _why(agent, target).text
+    assert "until its file system is repaired" in _explain_state(agent, target).text
 
 
 _COUNTERS = {"errors": 0, "files_changing": 0, "bytes_differing": 0, "files_differing": 0}
@@ -579,7 +579,7 @@ async def test_both_nodes_show_what_verify_found_until_the_replicas_are_equal(
     monkeypatch.setattr("farmd.mirror.node.status.why_unwritable", lambda *_: "")
 
     primary, secondary = _agent(tmp_path), _agent(tmp_path)
-    monkeypatch.setattr(primary.peer, "say", lambda said: secondary.peer.handlers[said[MESSAGE_NAME]](said))
+    monkeypatch.setattr(primary.peer, "send_message", lambda said: secondary.peer.handlers[said[MESSAGE_NAME]](said))
 
     async def verify(outcome: object, *, repair: bool = False) -> None:
         monkeypatch.setattr(primary.comparisons, "_find_differences", AsyncMock(return_value=outcome))
@@ -829,7 +829,7 @@ async def test_only_an_automatic_order_begins_after_its_callers_time(
     monkeypatch.setattr("farmd.mirror.node.calls.REQUEST_S", 0)
     monkeypatch.setattr(PrimarySide, "is_mounted", True)
     monkeypatch.setattr(PrimarySide, "refuse_if_moved", AsyncMock())
-    monkeypatch.setattr(AgentCalls, "_prepared", AsyncMock(return_value=Promote()))
+    monkeypatch.setattr(AgentCalls, "_prepare_promotion", AsyncMock(return_value=Promote()))
     monkeypatch.setattr(Agent, "submit", submit := AsyncMock())
 
     calls = AgentCalls(_agent(tmp_path))

@@ -17,7 +17,7 @@ async def test_a_persons_promotion_waits_until_the_arbiter_has_answered_farmds_o
     order, agent, phases = Promote(Accept.STALE), MagicMock(), []
     agent.core.phase = MirrorPhase.CLAIMING
     agent.submit = AsyncMock(side_effect=lambda *_: phases.append(agent.core.phase))
-    calls = MagicMock(_agent=agent, _request_for=lambda *_: order, _prepared=AsyncMock(return_value=order))
+    calls = MagicMock(_agent=agent, _request_for=lambda *_: order, _prepare_promotion=AsyncMock(return_value=order))
 
     asyncio.get_running_loop().call_soon(setattr, agent.core, "phase", MirrorPhase.WAITING)
     await AgentCalls._give_to_core(calls, "promote", NO_OPTIONS, math.inf)

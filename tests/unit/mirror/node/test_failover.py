@@ -33,7 +33,7 @@ def _pair() -> tuple[MagicMock, MagicMock]:
         agent.core.record = MagicMock(generation=NOW, consistent=True, history=[MagicMock(node=1)])
         agent.arbiter.read = AsyncMock(return_value=Register(NOW))
         agent.peer.handlers = {}
-        agent.peer.say = lambda message, other=other: other.peer.handlers["register"](message)
+        agent.peer.send_message = lambda message, other=other: other.peer.handlers["register"](message)
         agent.failover = FailoverCheck(agent)
     for agent in (one, two):
         agent.failover.notify_peer()
@@ -80,7 +80,7 @@ async def test_an_arbiter_that_hangs_is_trouble_and_is_not_asked_twice(monkeypat
 
 async def test_a_peer_of_an_earlier_release_is_no_trouble_and_is_not_waited_for() -> None:
     one, _ = _pair()
-    one.peer.say = MagicMock()
+    one.peer.send_message = MagicMock()
     one.peer.handlers["register"]({"place": CONFIG.arbiter})
 
     await one.failover.refuse_swap()
@@ -111,13 +111,13 @@ def test_the_end_of_the_primary_is_reported_once_after_a_claim_was_denied() -> N
     agent = MagicMock()
     watch = PrimaryMonitor(agent)
     agent.core.phase = MirrorPhase.SECONDARY
-    watch.note(PeerSaid(1, MagicMock(Hello, primary=True)))
+    watch.observe(PeerSaid(1, MagicMock(Hello, primary=True)))
     agent.core.phase = MirrorPhase.CLAIMING
-    watch.note(PeerSaid(1, MagicMock(Resigned)))
+    watch.observe(PeerSaid(1, MagicMock(Resigned)))
     assert agent.publish_event.call_count == 0
     agent.core.phase = MirrorPhase.WAITING
-    watch.note(None)
-    watch.note(None)
+    watch.observe(None)
+    watch.observe(None)
     assert agent.publish_event.call_count == 1
 
 

@@ -25,12 +25,12 @@ import pytest
 
 from farmd.base.errors import BadRequest, FarmError, NotFound, PeerError
 from farmd.base.files.handles import scoped
-from farmd.base.net.rpc_format import opened
+from farmd.base.net.rpc_format import answer_or_error
 from farmd.base.net.tls import unchecked
 from farmd.channel.keys import WITNESS, Keys, make, make_from_farm, node_name
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.mirror.reader import FILE, Directory, MirrorConfig, check, load, save
-from farmd.daemon.mirrors.registers import keys_of
+from farmd.daemon.mirrors.registers import prepare_mirror_keys
 from farmd.findings.catalogue.agent import (
     KEYS_OF_ANOTHER_NODE,
     MIRROR_CERTIFICATE_UNSIGNED,
@@ -64,7 +64,7 @@ from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, VotersStore, _VoterConnection
 from farmd.revisions.files import ClusterFiles
-from farmd.revisions.rekeying import KeyStep, after
+from farmd.revisions.rekeying import KeyStep, apply_key_step
 from farmd.trees.checksum import Options, PassMode
 from tests.raising import raises_variant
 from tests.unit.waiting import in_background, until
@@ -375,11 +375,11 @@ def test_a_removed_server_loses_the_mirrors_too_and_nobody_else_does(tmp_path: P
     """The cluster's key changes in three steps, and at any moment a server may be one step behind."""
     files = [ClusterFiles("", {"farm.key": KeyRing.new().render()})]
     for step in KeyStep:
-        files.append(after(step, files[-1], lambda *_: ("", "")))
+        files.append(apply_key_step(step, files[-1], lambda *_: ("", "")))
     folders = []
     for number, each in enumerate(files):
         config: Any = SimpleNamespace(state_dir=tmp_path / str(number), farm="web", modules=[SimpleNamespace(pair=1)])
-        folders.append(keys_of(config, KeyRing.parse(each.keys["farm.key"], Path("farm.key"))))
+        folders.append(prepare_mirror_keys(config, KeyRing.parse(each.keys["farm.key"], Path("farm.key"))))
 
     for one, other in pairwise(folders):
         assert _greet(Keys(one / "node-1"), Keys(other / "witness"))
@@ -518,7 +518,7 @@ async def test_registers_refuse_garbage_as_every_process_does_and_hang_up_on_a_l
         writer.write(line)
         said = await asyncio.wait_for(reader.readline(), 30)
         writer.close()
-    assert isinstance(opened(json.loads(said)), FarmError) if line.endswith(b"\n") else not said
+    assert isinstance(answer_or_error(json.loads(said)), FarmError) if line.endswith(b"\n") else not said
 
 
 @pytest.mark.parametrize("differs", ["keys", "mirror"])
@@ -563,7 +563,7 @@ def test_a_peer_that_dies_while_it_calls_is_not_said_to_have_wrong_keys(tmp_path
                 caller.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
                 called = server.accept()[0]
                 called.setblocking(False)
-                greeting = asyncio.create_task(peer._greeted(called))
+                greeting = asyncio.create_task(peer._handle_incoming(called))
                 await asyncio.sleep(0)  # The task reads the greeting, and then waits for TLS.
             await greeting
         return peer.failure
@@ -585,7 +585,7 @@ async def test_a_stranger_leaves_no_trouble(said: bytes, *, is_connected: bool) 
             caller.sendall(said)
         called = server.accept()[0]
     called.setblocking(False)
-    await peer._greeted(called)
+    await peer._handle_incoming(called)
     assert (peer.failure, called.fileno()) == ("", -1)
 
 
