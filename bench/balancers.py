@@ -43,7 +43,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import POOL_PORT, POOL_TLS_PORT, PORT_BY_CONNECTION, VIP, LabPlan
 from farmd.lab.pool import CERTIFICATE, PoolFault
 from farmd.lab.pool_site import PoolSite, group_of
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 RATE = 300
 REQUESTS = 6000

@@ -33,7 +33,7 @@ from farmd.config import edit
 from farmd.lab import netns, visits
 from farmd.lab.plan import VIP
 from farmd.lab.site import ReferenceSite
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.support.reference_site import edit_module, site_servers
 
 LIMITS = (3, 10)

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from farmd.lab import netns
 from farmd.lab.farm import Farm
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _HOST = "client2"
 

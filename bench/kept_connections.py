@@ -23,7 +23,7 @@ from farmd.lab.crowd import PageView
 from farmd.lab.plan import VIP
 from farmd.lab.pool import PoolFault, new_certificate
 from farmd.lab.site import HTTPS_PORT, SITE_CONFIG, ReferenceSite
-from farmd.model.rules import Address, Affinity
+from farmd.model.network.rules import Address, Affinity
 from tests.support.reference_site import MODULE_FILE, edit_module, site_servers
 
 RATE = 150

@@ -14,7 +14,7 @@ from collections import Counter
 
 from farmd.lab.crowd import PlannedCrowd
 from farmd.lab.site import ReferenceSite
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.support.reference_site import failed, reference_site, share_changes
 
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-// Writes the filter's lists of networks (ebpf/blocks.h). `networks` are packed as in farmd/model/networks.py.
+// Writes the filter's lists of networks (ebpf/blocks.h). `networks` are packed as in farmd/model/network/networks.py.
 #ifndef FARM_LISTS_H
 #define FARM_LISTS_H
 

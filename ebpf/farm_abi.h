@@ -332,7 +332,7 @@ struct farm_alarm {
 	__u64 rule;
 };
 
-// See meter.h. Deadlines and steps are those of farmd/model/traffic.py.
+// See meter.h. Deadlines and steps are those of farmd/model/measured/traffic.py.
 enum farm_meter_limit {
 	FARM_WAITS = 32768,
 	FARM_STRIPES = 512, // parts of the waits, of which a sample reads only those that are due
@@ -400,7 +400,7 @@ struct farm_meter {
 	__u32 is_off;
 };
 
-// See RuleTraffic in farmd/model/traffic.py.
+// See RuleTraffic in farmd/model/measured/traffic.py.
 struct farm_traffic {
 	__u64 connections;
 	__u64 bytes_in;

@@ -35,8 +35,8 @@ from farmd.findings.catalogue.client import (
     REMEDY_IN_LAB,
     SOCKET_FORBIDDEN,
 )
+from farmd.model.cluster.nodes import LEAVE_WITHIN_S
 from farmd.model.envelope import API_VERSION
-from farmd.model.nodes import LEAVE_WITHIN_S
 from farmd.model.rolling import PROBE_S, CanaryData, CheckOutcomes, RollData
 
 if TYPE_CHECKING:

@@ -36,7 +36,8 @@ from farmd.findings.catalogue import kinds_by_code
 from farmd.findings.finding import Severity
 from farmd.findings.template import outline
 from farmd.metrics.catalogue import CATALOGUE
-from farmd.model import buckets, nodes, rules
+from farmd.model.cluster import buckets, nodes
+from farmd.model.network import rules
 from farmd.modules.catalogue import entries
 
 ROOT = Path(__file__).parents[1]

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from enum import Enum
 from pathlib import Path
 
-from farmd.model.transitions import ANY, BEGIN
+from farmd.model.runtime.transitions import ANY, BEGIN
 from farmd.modules.machine import ModuleState, Transition
 
 PAGES = sorted((Path(__file__).parents[1] / "docs").rglob("*.md"))

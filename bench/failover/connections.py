@@ -25,7 +25,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.observer import Observer
 from farmd.lab.plan import LabPlan
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.buckets import BUCKETS
 
 _PERIOD_S = 1.0
 _WATCH_S = 3.0

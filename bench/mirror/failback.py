@@ -38,7 +38,7 @@ from farmd.base.files.handles import scoped
 from farmd.lab.netns import in_namespace
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 from farmd.stories.moments import utc_ms
 from farmd.trees.beneath import sync_file_system
 from tests.mirror.support.logpair import LogPair

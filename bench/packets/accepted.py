@@ -37,7 +37,7 @@ from farmd.filter.kernel import FilterLink, Loaded, Map, Program, load
 from farmd.filter.lists import KernelBlocks
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.reasons import VERDICTS, Verdict
-from farmd.model.networks import PackedNetwork, host_network, network_text
+from farmd.model.network.networks import PackedNetwork, host_network, network_text
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 

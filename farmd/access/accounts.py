@@ -15,7 +15,7 @@ from farmd.findings.catalogue.accounts import (
     NOT_A_USER_NAME,
     USERS_UNREADABLE,
 )
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 TOKEN = "sha256:"
 """How the secret of a program begins."""

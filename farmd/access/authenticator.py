@@ -18,7 +18,7 @@ from farmd.findings.catalogue.accounts import (
     SESSION_WITHOUT_CLUSTER,
     TICKET_UNCHECKABLE,
 )
-from farmd.model.callers import ANONYMOUS, AccessRole, Caller
+from farmd.model.runtime.callers import ANONYMOUS, AccessRole, Caller
 
 _SCHEME = "Bearer "
 _SESSION, _TOKEN = "session.", "token."

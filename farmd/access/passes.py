@@ -33,7 +33,7 @@ from farmd.findings.catalogue.accounts import (
     SESSION_INVALID,
     TICKET_EXPIRED,
 )
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 
 VALID_S = 3600
 """How long a pass between nodes is valid. It is valid as long before its issue, because clocks may differ."""

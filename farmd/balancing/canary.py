@@ -12,9 +12,9 @@ from math import exp, lgamma
 
 from farmd.balancing.outliers import FEW_CLIENTS, PROOF, RELAPSE, Evidence, find_evidence
 from farmd.balancing.tallies import ERRORS, Symptom, Votes, pooled, timeless
+from farmd.model.measured.statuses import StatusCounts
+from farmd.model.measured.traffic import Outcomes
 from farmd.model.rolling import CanaryData
-from farmd.model.statuses import StatusCounts
-from farmd.model.traffic import Outcomes
 
 _CHANCE = 1e-4
 """For one look. A trial looks twice a second, and all its looks together fail about one good release in a thousand."""

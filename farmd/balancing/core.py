@@ -31,7 +31,7 @@ from farmd.balancing.outliers import (
 from farmd.balancing.reports import NodeReport
 from farmd.balancing.streaks import COUNTED, LEAST_FAILURES, FailureStreak
 from farmd.balancing.tallies import ERRORS, RecentClients, Symptom, Tallies, Votes, Window
-from farmd.model.traffic import Outcomes
+from farmd.model.measured.traffic import Outcomes
 
 STEPS = (0, 2, 8, 16, 32, 64, 100)
 """The percentages of its weight that a node can take."""

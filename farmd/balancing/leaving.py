@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.balancing.tallies import HANGS, Symptom
-from farmd.model.traffic import ClientWait, SocketActivity
+from farmd.model.measured.traffic import ClientWait, SocketActivity
 
 _HANG_MS = 1000
 _PATIENCE_MS = 10_000

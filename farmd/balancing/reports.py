@@ -10,7 +10,7 @@ from math import inf
 
 from farmd.balancing.streaks import COUNTED
 from farmd.balancing.tallies import Symptom, Tallies, Votes, Window
-from farmd.model.view import ConfigId
+from farmd.model.cluster.view import ConfigId
 
 _FORMAT = 2
 _MOST_FAILURES = 0xFFFF

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.traffic import GroupSample, Outcomes
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.measured.traffic import GroupSample, Outcomes
 
 
 class Symptom(IntEnum):

@@ -7,9 +7,9 @@ import json
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from farmd.model.callers import account_of
-from farmd.model.networks import PackedNetwork, split_networks
+from farmd.model.network.networks import PackedNetwork, split_networks
 from farmd.model.refusals import SourceKind
+from farmd.model.runtime.callers import account_of
 
 FOR_GOOD = 2**63 - 1
 

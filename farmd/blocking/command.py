@@ -16,7 +16,7 @@ from farmd.config.durations import MAX_S
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue import blocking as catalogue
 from farmd.findings.catalogue.api import OUT_OF_RANGE
-from farmd.model.networks import PackedNetwork, contains, is_network, network_text, pack_network, pack_networks
+from farmd.model.network.networks import PackedNetwork, contains, is_network, network_text, pack_network, pack_networks
 from farmd.model.refusals import MAX_BLOCKED, BlockResult, LeftOutData, SourceKind, SparedKind, source_text
 
 _MOST_NAME_CHARACTERS = 100

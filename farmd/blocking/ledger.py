@@ -13,7 +13,7 @@ from collections.abc import Set
 from dataclasses import dataclass, field
 
 from farmd.blocking.changes import ALLOWED, EVERY_SOURCE, FOR_GOOD, BlockChange, BlockSource
-from farmd.model.networks import PackedNetwork, networks_around
+from farmd.model.network.networks import PackedNetwork, networks_around
 from farmd.model.refusals import MAX_BLOCKED
 
 REMEMBERED_NS = 90 * 86400 * 10**9

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.blocking.changes import ALLOWED, EVERY_SOURCE, FOR_GOOD, BlockChange, BlockSource
 from farmd.blocking.ledger import BlockLedger
 from farmd.findings.catalogue.blocking import LIST_LACKS_LINE_END, LIST_SHRINKS, TOO_MANY_ALLOWED, TOO_MANY_BLOCKS
-from farmd.model.networks import PackedNetwork
+from farmd.model.network.networks import PackedNetwork
 from farmd.model.refusals import MAX_BLOCKED, MAX_EXEMPT, SourceKind
 
 _HARMLESS_LOSS = 10

@@ -19,7 +19,7 @@ from farmd.blocking.orders import BlockOrder
 from farmd.blocking.store import BlockPeer
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.lists import KernelBlocks
-from farmd.model.networks import PackedNetwork, host_network, network_text, split_networks
+from farmd.model.network.networks import PackedNetwork, host_network, network_text, split_networks
 from farmd.model.refusals import BlockData, SourceKind
 
 _PAGE_CHANGES = 5000

@@ -7,7 +7,15 @@ from bisect import bisect_right
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass
 
-from farmd.model.networks import PackedNetwork, contains, halves, is_ipv4, last_address, networks_around, pack_network
+from farmd.model.network.networks import (
+    PackedNetwork,
+    contains,
+    halves,
+    is_ipv4,
+    last_address,
+    networks_around,
+    pack_network,
+)
 from farmd.model.refusals import SparedKind
 
 _PRIVATE = (

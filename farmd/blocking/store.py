@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from farmd.blocking.changes import BlockChange, decode_change, encode_change
-from farmd.model.networks import PackedNetwork, split_networks
+from farmd.model.network.networks import PackedNetwork, split_networks
 
 _SCHEMA = """
 PRAGMA synchronous = EXTRA;

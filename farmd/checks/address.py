@@ -8,7 +8,7 @@ import socket
 from farmd.base.net import sysctl
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host.net.addresses import interface_of
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 
 class AddressCheck(ModuleProbe):

@@ -15,7 +15,7 @@ from farmd.base.errors import reason
 from farmd.checks.watch import WasHeld
 from farmd.host import processes, systemd
 from farmd.host.cgroups import ControlGroup
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 
 _AGAIN_S = 5.0
 """The wait before a checker that has ended is started again."""

@@ -11,7 +11,7 @@ import struct
 from farmd.base.errors import reason
 from farmd.base.net.checksum import internet_checksum
 from farmd.checks.probe import CheckFailed, ModuleProbe
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _ECHO = {4: (8, 0), 6: (128, 129)}
 """ICMP types of request and reply, by IP version."""

@@ -15,7 +15,7 @@ from farmd.base.net import tls
 from farmd.base.net.tcp_probe import refusal
 from farmd.checks.probe import CheckFailed, ModuleProbe
 from farmd.host.net.listeners import listeners
-from farmd.model.rules import Protocol
+from farmd.model.network.rules import Protocol
 
 
 class TcpCheck(ModuleProbe):

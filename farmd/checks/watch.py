@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from farmd.base.lack import is_lack
 from farmd.base.waiting import to_next
 from farmd.checks.probe import CheckFailed, CheckNotRun, CheckSymptom, ComingBack, ModuleProbe
-from farmd.model.resources import ResourceState
-from farmd.model.transitions import BEGIN, Transitions
+from farmd.model.runtime.resources import ResourceState
+from farmd.model.runtime.transitions import BEGIN, Transitions
 
 _QUICKER = 5
 """Polls come this many times as often while the last poll and the state disagree."""

@@ -14,7 +14,7 @@ from farmd.cli.output import local_clock
 from farmd.cli.session import Session, verb, with_json_data
 from farmd.config.network_list import NetworkList, read_networks
 from farmd.findings.catalogue import blocking as catalogue
-from farmd.model.networks import contains, network_text, networks_around, pack_network
+from farmd.model.network.networks import contains, network_text, networks_around, pack_network
 from farmd.model.refusals import MAX_BLOCKED, BlockData, LeftOutData, SourceKind, SparedKind, source_text
 
 _MOMENT = "%Y-%m-%d %H:%M:%S"

@@ -18,7 +18,7 @@ from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, Profile
 from farmd.findings.catalogue.usage import BAD_TIMING, LAB_PACKAGE_MISSING
 from farmd.lab.lab import Lab, LabStatus
 from farmd.lab.plan import DEFAULT_DEBIAN, LabPlan, NetworkManager, Routing
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 
 NameOption = Annotated[str, typer.Option("--name", help="Which lab: 1 to 8 lower-case letters and digits")]
 HostArgument = Annotated[str, typer.Argument(metavar="HOST", help="node1 or n1, client1 or c1, witness")]

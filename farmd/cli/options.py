@@ -17,7 +17,7 @@ from farmd.cli.output import print_note
 from farmd.cli.session import ALL, VERBS, Session, run_on_all_nodes
 from farmd.cli.waiting import Waiting, normalize_durations
 from farmd.findings.catalogue.usage import BAD_AFFINITY, COMMAND_IS_FOR_ONE_NODE, COMMAND_IS_LOCAL, CONSENT_NEEDED
-from farmd.model.rules import Affinity
+from farmd.model.network.rules import Affinity
 
 # readable=False: Typer would report an unreadable socket as a usage error. The client raises NotPermitted instead.
 SocketOption = Annotated[

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from farmd.base.errors import ConfigError, Problem
 from farmd.config.text_file import decode_anyhow, naming_characters, read_bytes
-from farmd.model.networks import is_network, pack_network
+from farmd.model.network.networks import is_network, pack_network
 
 _MOST_BYTES = 32 << 20
 _MOST_PROBLEMS = 10

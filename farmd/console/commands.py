@@ -15,7 +15,7 @@ from farmd.console.texts import count, say
 from farmd.console.views.board import Slab, services, slabs
 from farmd.console.views.overview import node_href
 from farmd.console.views.replicas import ReplicaPair, replica_pair, replica_pairs
-from farmd.diagnosis.fates import takes_over
+from farmd.diagnosis.outcomes import takes_over
 from farmd.findings.catalogue.console import (
     COMPARISON_NOT_IN_SYNC,
     NO_COMMAND_OF_BARE_MIRROR,
@@ -27,7 +27,7 @@ from farmd.findings.catalogue.console import (
 from farmd.findings.catalogue.operations import CONSOLE_CANNOT_REMOVE_ITSELF, MODULE_STILL_RUNS
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData, PredictionData
-from farmd.model.nodes import MAX_WEIGHT, SILENT, MemberChange, Role
+from farmd.model.cluster.nodes import MAX_WEIGHT, SILENT, MemberChange, Role
 
 _ON_ONE = ("start", "stop", "restart", "swap", "prim", "first", "pause", "resume", "boot-off", "boot-auto")
 """Commands about a module on one server."""

@@ -35,7 +35,7 @@ from farmd.findings.catalogue.console import (
     NO_SUCH_TEMPLATE,
 )
 from farmd.model.answers import PlanData
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
 from farmd.traffic.history import ALL_SERVICES
 

@@ -20,7 +20,7 @@ from farmd.model.answers import (
     RuleData,
     ThirdVoteData,
 )
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.model.storydata import WHOLE_CLUSTER, StoryData
 
 LOST = (MemberState.FAILED, MemberState.UNSEEN)

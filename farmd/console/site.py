@@ -55,8 +55,8 @@ from farmd.findings.catalogue.console import CROSS_SITE_REQUEST, NO_SUCH_PAGE, P
 from farmd.findings.finding import reworded
 from farmd.joining.caller import PORT
 from farmd.model.answers import PlanData
-from farmd.model.callers import AccessRole
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
+from farmd.model.runtime.callers import AccessRole
 
 _STATIC = Path(__file__).with_name("static")
 _KINDS = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}

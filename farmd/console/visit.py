@@ -25,7 +25,7 @@ from farmd.console.seen import Seen, unify_since_times
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.console import FORM_WITHOUT_FILE, UPLOAD_EMPTY, UPLOAD_INCOMPLETE, UPLOAD_TOO_LARGE
 from farmd.model.answers import EventData
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 from farmd.traffic.history import STEPS_S, ClusterHistory
 
 COOKIE = "__Host-farmd"

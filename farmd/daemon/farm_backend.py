@@ -59,10 +59,10 @@ from farmd.model.answers import (
     PredictionData,
     TrafficData,
 )
+from farmd.model.cluster.nodes import MemberChange, MemberState, Role
 from farmd.model.explanation import Explanation
-from farmd.model.networks import host_network
-from farmd.model.nodes import MemberChange, MemberState, Role
-from farmd.model.question import Question
+from farmd.model.network.networks import host_network
+from farmd.model.network.question import Question
 from farmd.model.refusals import LimitData
 from farmd.traffic.ledger import TrafficLedger
 

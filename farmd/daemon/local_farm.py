@@ -47,7 +47,7 @@ from farmd.daemon.network.fence import BalancerFence
 from farmd.daemon.network.firewall import FirewallMonitor
 from farmd.daemon.network.following import InterfaceFollower
 from farmd.daemon.network.host import HostController
-from farmd.daemon.network.kept import KeptConnections
+from farmd.daemon.network.keepalive import KeptConnections
 from farmd.daemon.network.limit_refusals import LimitRefusals
 from farmd.daemon.network.link_load import LinkLoad
 from farmd.daemon.network.orphans import OrphanedClients
@@ -73,10 +73,10 @@ from farmd.findings.finding import Finding
 from farmd.host.frames import reach
 from farmd.host.net import listeners
 from farmd.host.vips.early_bind import end_early_bind
-from farmd.model.events import EventType
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import SILENT, NodeId, Role
-from farmd.model.view import ConfigId, View
+from farmd.model.cluster.nodes import SILENT, NodeId, Role
+from farmd.model.cluster.view import ConfigId, View
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.runtime.events import EventType
 
 _LEFT_S = 1.0
 """farmd answers for this long after its node has left, so that `farmctl node leave` learns it."""

@@ -54,8 +54,8 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.server import Daemon
 from farmd.filter.control import Filter
 from farmd.host.launch import PlainProcesses, SystemdUnits
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.interfaces import InterfaceFacts
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 

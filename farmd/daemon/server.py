@@ -33,8 +33,8 @@ from farmd.daemon.runtime.events import EventLog
 from farmd.findings.catalogue.changes import FARM_REMOVED_FROM_FILE, RUN_DIRECTORY_READ_ONLY
 from farmd.findings.finding import event_of
 from farmd.host.launch import Launcher, SystemdUnits
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId, View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId, View
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.folder import edits_aside, snapshot
 

@@ -5,7 +5,7 @@ Start in `result`, whose `diagnose` is the one entry. `docs/design/diagnosis.md`
 """
 
 from farmd.diagnosis.cluster import nodes_to_ask
-from farmd.diagnosis.fates import ServiceFate
+from farmd.diagnosis.outcomes import ServiceFate
 from farmd.diagnosis.result import ClusterDiagnosis, diagnose
 from farmd.diagnosis.table import NodeRow, NodeStanding, ServiceRow
 from farmd.diagnosis.verdict import ServiceState, ServiceVerdict

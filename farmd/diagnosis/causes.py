@@ -13,7 +13,7 @@ from farmd.findings.catalogue.health import SERVICE_DOWN
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Finding, Impact, Subject
-from farmd.model.nodes import SILENT, MemberState
+from farmd.model.cluster.nodes import SILENT, MemberState
 
 
 @dataclass(frozen=True, slots=True)

@@ -25,8 +25,8 @@ from farmd.findings.catalogue.balancing import (
     SHARE_RETURNING,
 )
 from farmd.findings.finding import Finding
-from farmd.model.buckets import BUCKETS
-from farmd.model.traffic import WAITS_MS, WITH_SESSIONS
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.measured.traffic import WAITS_MS, WITH_SESSIONS
 from farmd.traffic.rates import rates_of, time_text
 
 if TYPE_CHECKING:

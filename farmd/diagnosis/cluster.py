@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 from farmd.compat.subjects import subject_of
 from farmd.diagnosis.serving import Serving, is_about_rule, serving
 from farmd.findings.finding import Finding, FindingKind, Severity, Subject
-from farmd.model.nodes import SILENT
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.cluster.unavailability import Unavailability
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ProblemData

@@ -16,7 +16,7 @@ from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.members import FARM_NOT_STARTED, NO_LEASE
 from farmd.findings.catalogue.mirrors import SPLIT_BRAIN, VOTER_IS_NEW
 from farmd.findings.finding import FindingKind, Subject
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus

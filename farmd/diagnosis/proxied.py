@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from farmd.findings.catalogue import proxy as proxy_findings
 from farmd.findings.finding import Finding
-from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, RequestCounts
+from farmd.model.measured.proxy import NO_REQUESTS, ProxiedNodeData, ProxiedState, RequestCounts
 from farmd.traffic.rates import TrafficRates
 
 if TYPE_CHECKING:

@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, cast
 
 from farmd.findings.catalogue.agent import ARBITER_FAILED
 from farmd.findings.catalogue.roles import ARBITER_IS_NEW, REPLICA_STALE
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 
 if TYPE_CHECKING:
-    from farmd.model.agent_status import AgentStatus
     from farmd.model.answers import FarmStatus, ModuleData
+    from farmd.model.mirror.agent_status import AgentStatus
 
 
 class ReplicaContent(StrEnum):

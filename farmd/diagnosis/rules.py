@@ -12,8 +12,8 @@ from farmd.findings.catalogue import health
 from farmd.findings.catalogue.mirrors import NOT_IN_SYNC, SPLIT_BRAIN
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, ROLL_ELSEWHERE
 from farmd.findings.finding import Finding
-from farmd.model.nodes import MemberState, Role
-from farmd.model.unavailability import MEANINGS, Unavailability
+from farmd.model.cluster.nodes import MemberState, Role
+from farmd.model.cluster.unavailability import MEANINGS, Unavailability
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, MemberData

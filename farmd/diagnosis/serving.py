@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from farmd.diagnosis.clients import ServiceClients
 from farmd.findings.catalogue.network import VIP_CLAIMED
 from farmd.findings.finding import Finding
-from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.unavailability import Unavailability
 
 if TYPE_CHECKING:
     from farmd.diagnosis.proxied import ProxiedRequests

@@ -15,7 +15,7 @@ from farmd.diagnosis.wording import ProblemCause
 from farmd.findings.catalogue.balancing import FEW_CLIENTS_GET_ERRORS, NODE_SLOW, SHARE_RETURNING
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Impact
-from farmd.model.nodes import MemberState, Role
+from farmd.model.cluster.nodes import MemberState, Role
 from farmd.traffic.rates import TrafficRates, rates_of
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 
 from farmd.diagnosis.cluster import AskedCluster, ObservedFinding
-from farmd.diagnosis.fates import ServiceFate, fates, needed_voters
+from farmd.diagnosis.outcomes import ServiceFate, fates, needed_voters
 from farmd.diagnosis.rules import single_replicas
 from farmd.diagnosis.serving import Serving
 from farmd.findings.catalogue.health import NO_TAKEOVER, NODE_UNAVAILABLE, SERVICE_DOWN, SERVICE_STOPPED

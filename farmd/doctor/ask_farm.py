@@ -30,7 +30,7 @@ from farmd.host.net import interfaces, link_state
 from farmd.host.net.addresses import places
 from farmd.host.vips import setup
 from farmd.model.answers import MirrorData
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 _API_TIMEOUT_S = 2.0
 _PEER_TIMEOUT_S = 0.6

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from farmd.base.net.blocking_http import HttpEndpoint
 from farmd.config.farm.values import Listen
 from farmd.doctor.facts import HealthFacts
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
 
 _TIMEOUT_S = 4.0
 _LONGEST = 200

@@ -12,7 +12,7 @@ from farmd.filter.kernel import Program, program_name, xdp_presence
 from farmd.host.net import ethtool, link_state
 from farmd.host.net.addresses import ipv6_of
 from farmd.host.vips.setup import QUIET, setting_of
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 
 def ask(interface: InterfaceFacts, pin_dir: Path) -> LinkFacts:

@@ -37,8 +37,8 @@ from farmd.host.firewall import control, needs
 from farmd.host.net import conntrack, interfaces
 from farmd.host.net.addresses import places
 from farmd.host.vips import unfiltered
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.interfaces import InterfaceFacts
 
 PINS = Path("/sys/fs/bpf/farmd")
 """The folder in which farmd pins its filter unless farm.toml says otherwise."""

@@ -39,10 +39,10 @@ from farmd.findings.catalogue.doctor import (
 from farmd.findings.catalogue.mirrors import MIRROR_STOPPED
 from farmd.host.firewall.control import FirewallData
 from farmd.host.net.addresses import VIP_HOMES
-from farmd.model.agent_status import AgentStatus
 from farmd.model.answers import MirrorData
-from farmd.model.nodes import ENGINE
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import ENGINE
+from farmd.model.mirror.agent_status import AgentStatus
+from farmd.model.network.rules import Address
 
 HEARD = ("up", "draining", "drained")
 _ON_ITS_WAY = ("joining", "left")

@@ -11,7 +11,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.doctor.flood import FloodTally, FrameTarget, decode, encode
 from farmd.findings.catalogue.tools import FLOOD_TEST_FAILED
 from farmd.host.frames.neighbour import ETH_P_FARM
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 _EVERY_S = 0.2
 

@@ -31,7 +31,7 @@ from farmd.findings.catalogue.doctor import (
 )
 from farmd.findings.catalogue.interfaces import NATIVE_MODE_UNFIT
 from farmd.host.vips.setup import QUIET, RP_STRICT
-from farmd.model.interfaces import ONE_BUFFER_MTU, InterfaceFacts
+from farmd.model.network.interfaces import ONE_BUFFER_MTU, InterfaceFacts
 
 # fmt: off
 NATIVE_DRIVERS = frozenset((

@@ -9,9 +9,9 @@ from typing import Any
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import BITMAP_BYTES, BUCKETS, bitmap_bytes
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import BITMAP_BYTES, BUCKETS, bitmap_bytes
+from farmd.model.cluster.nodes import NodeId
 
 CLOCK_MONOTONIC_COARSE = 6
 """Linux's clock that advances once a tick, so its resolution is a tick's length; Python's `time` does not name it."""
@@ -82,7 +82,7 @@ def _write_bitmaps(at: Any, bitmaps: Bitmaps, directed: bool) -> None:
 def bitmap_of(owners: bytes, node: NodeId) -> int:
     """Return the bitmap of the buckets that `node` owns in the owner map `owners`.
 
-    A faster C version of `farmd.model.buckets.bitmap_of`, because a takeover waits for it.
+    A faster C version of `farmd.model.cluster.buckets.bitmap_of`, because a takeover waits for it.
     """
     if len(owners) != BUCKETS:
         raise ValueError(f"an owner map has {BUCKETS} bytes, not {len(owners)}")

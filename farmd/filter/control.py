@@ -24,10 +24,10 @@ from farmd.filter.links import Attachment
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict
 from farmd.findings.catalogue.interfaces import TOO_MANY_INTERFACES
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, ClientConnection, RuleBook
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address, ClientConnection, RuleBook
 
 OBJECT = Path(__file__).with_name("farm.bpf.o")
 """The XDP filter, the fence and their helper programs, for every supported kernel."""

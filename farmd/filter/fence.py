@@ -22,7 +22,7 @@ from pathlib import Path
 from farmd.base import programs
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import FilterLink, Map, Program, end_link, kernel_error, linked_program, open_pin
-from farmd.model.rules import ClientConnection, Protocol, RuleBook, unmapped
+from farmd.model.network.rules import ClientConnection, Protocol, RuleBook, unmapped
 
 _SLOT = struct.Struct("!8x16s16sHH4x")
 """The addresses and ports of a struct farm_connection."""

@@ -11,7 +11,7 @@ from typing import Self
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, open_pin
 from farmd.findings.catalogue.interfaces import FILTER_LACKS_TABLES
-from farmd.model.view import NO_CONFIG, ConfigId
+from farmd.model.cluster.view import NO_CONFIG, ConfigId
 
 _BYTES = int(ffi.sizeof("struct farm_table"))
 _PLACES_AT, _PLACES_END = (int(ffi.offsetof("struct farm_table", name)) for name in ("interfaces", "ipv4_vips"))

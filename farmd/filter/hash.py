@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Computes a client's bucket with the filter's own C code: a faster version of `farmd.model.siphash`."""
+"""Computes a client's bucket with the filter's own C code: a faster version of `farmd.model.network.siphash`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from functools import lru_cache
 from typing import Any
 
 from farmd.filter._libbpf import ffi, lib
-from farmd.model.rules import Address, Affinity
-from farmd.model.siphash import network_of
+from farmd.model.network.rules import Address, Affinity
+from farmd.model.network.siphash import network_of
 
 
 def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> int:

@@ -14,7 +14,7 @@ from typing import Any
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map
 from farmd.filter.lists import change_list, replace_list
-from farmd.model.networks import client_network, network_text, pack_network
+from farmd.model.network.networks import client_network, network_text, pack_network
 from farmd.model.refusals import LimitData, LimitedClientData, LimitedRules
 
 _SHOWN_CLIENTS = 10

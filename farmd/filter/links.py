@@ -28,7 +28,7 @@ from farmd.filter.kernel import (
 )
 from farmd.findings.catalogue.interfaces import NATIVE_MODE_ON_BOND, NATIVE_MODE_REFUSED, XDP_TAKEN
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 _VETH = "with native XDP on veth, frames to the virtual MAC would be lost"
 _VETH_DIRECTED = "veth loses packets that native XDP forwards, unless its other end has XDP or GRO on"

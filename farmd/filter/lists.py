@@ -9,7 +9,7 @@ from pathlib import Path
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
 from farmd.filter.waiting import newest_pin_dir
-from farmd.model.networks import NETWORK_BYTES, PackedNetwork, split_networks
+from farmd.model.network.networks import NETWORK_BYTES, PackedNetwork, split_networks
 from farmd.model.refusals import MAX_BLOCKED
 
 

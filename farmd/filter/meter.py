@@ -12,9 +12,9 @@ from farmd.filter._libbpf import ffi, lib
 from farmd.filter.hash import hash_key_struct
 from farmd.filter.kernel import Map, open_pin
 from farmd.filter.waiting import newest_pin_dir
-from farmd.model.buckets import BITMAP_BYTES
-from farmd.model.rules import ClientConnection, mapped
-from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, ClientWait, GroupSample, Outcomes, RuleTraffic
+from farmd.model.cluster.buckets import BITMAP_BYTES
+from farmd.model.measured.traffic import DEADLINES_MS, NO_TRAFFIC, ClientWait, GroupSample, Outcomes, RuleTraffic
+from farmd.model.network.rules import ClientConnection, mapped
 
 
 class TrafficMeter:

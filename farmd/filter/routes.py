@@ -11,8 +11,8 @@ from farmd.base.errors import KernelError
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.filter._libbpf import lib
 from farmd.filter.kernel import Map, open_pin
-from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import MAX_NODES, NodeId
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import MAX_NODES, NodeId
 
 _INTERFACES = int(lib.FARM_INTERFACES)
 _GROUP_BYTES = 2 * BUCKETS
@@ -31,7 +31,7 @@ class KernelRoutes:
     def write(self, group: int, owners: bytes, following: bytes) -> None:
         """Write the forwarding targets of `group`: each bucket's owner, and its next holder after this node.
 
-        Both are owner maps as in `farmd.model.buckets`.
+        Both are owner maps as in `farmd.model.cluster.buckets`.
         """
         if not 0 <= group < int(lib.FARM_GROUPS) or len(owners) != BUCKETS or len(following) != BUCKETS:
             raise ValueError(f"no routes of a group: number {group}, {len(owners)} and {len(following)} buckets")

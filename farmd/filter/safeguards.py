@@ -20,7 +20,7 @@ from farmd.filter.proof import Proofs
 from farmd.filter.routes import peer_macs
 from farmd.findings.catalogue.interfaces import FENCE_BLOCKED, FILTER_BYPASSED
 from farmd.findings.finding import Finding
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 _DOUBTS = 2
 """Rounds with only unstamped frames before a filter is attached anew. One may have come just before the filter did."""

@@ -15,8 +15,8 @@ from pathlib import Path
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, kernel_error, open_pin
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import PROTOCOL_NUMBER, ClientConnection, Protocol, mapped
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import PROTOCOL_NUMBER, ClientConnection, Protocol, mapped
 
 _MOST = int(lib.FARM_SESSIONS)
 _LASTS_NS = int(lib.FARM_SESSION_S) * 10**9

@@ -9,8 +9,8 @@ from pathlib import Path
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.kernel import Map, Program, open_pin
 from farmd.filter.sessions import mark_half_open_elsewhere
-from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
-from farmd.model.rules import ClientConnection
+from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes
+from farmd.model.network.rules import ClientConnection
 
 _ROOM = int(lib.FARM_GROUPS) * BITMAP_BYTES
 

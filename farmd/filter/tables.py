@@ -18,8 +18,8 @@ from typing import Any
 from farmd.config.farm.config_id import config_id
 from farmd.config.farm.values import Delivery, FarmConfig
 from farmd.filter._libbpf import ffi, lib
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address, Affinity, Protocol, Rule, RuleBook
 
 _MASK = (1 << 64) - 1
 _GOLDEN = 0x9E3779B97F4A7C15

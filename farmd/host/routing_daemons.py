@@ -20,7 +20,7 @@ from farmd.base import programs
 from farmd.base.errors import reason
 from farmd.findings.catalogue.bgp import ROUTING_DAEMON_FAILED, ROUTING_DAEMON_UNREACHABLE
 from farmd.host import systemd
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 SOCKETS = (Path("/run/frr/bgpd.vty"), Path("/run/bird/bird.ctl"))
 _ANSWER_S = 3.0

@@ -23,7 +23,7 @@ from farmd.client import Client
 from farmd.config.mirror import reader
 from farmd.host import command, dpkg, systemd
 from farmd.mirror.datapath import guard_mounts, package_update
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
 
 _STATE = Path("/var/lib/farmd")

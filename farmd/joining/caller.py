@@ -25,7 +25,7 @@ from farmd.findings.catalogue.founding import (
     PEER_CERTIFICATE_REJECTED,
 )
 from farmd.joining.token import JoinToken, fingerprint
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 PORT = API_PORT
 """TCP port of `farm-web`."""

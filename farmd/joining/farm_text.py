@@ -12,7 +12,7 @@ from farmd.config.edit import Append, Remove, Set, edit, section_text, values_of
 from farmd.config.farm.values import HEALTH_PORT, Delivery
 from farmd.config.positions import Path
 from farmd.findings.catalogue.founding import NO_MEMBER_IN_FILE
-from farmd.model.rules import Address, Affinity, Protocol, ServicePorts, ports_text
+from farmd.model.network.rules import Address, Affinity, Protocol, ServicePorts, ports_text
 
 
 @dataclass(frozen=True, slots=True)

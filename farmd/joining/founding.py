@@ -34,7 +34,7 @@ from farmd.host.net import interfaces
 from farmd.host.net.addresses import with_networks
 from farmd.host.net.netlink import refusals, talk
 from farmd.joining import certificates
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, FARM_KEY, FARM_TOML, KEYS, ClusterFiles
 from farmd.revisions.folder import put
 

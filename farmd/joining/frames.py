@@ -21,8 +21,8 @@ from farmd.host.frames import neighbour
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.net import interfaces
 from farmd.joining.echo import repeating
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _FRAME = struct.Struct("!6s6sH4s6s6x16s")
 """Destination, source, EtherType; question or answer; destination of the answer; unused; a nonce."""

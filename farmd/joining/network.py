@@ -24,7 +24,7 @@ from farmd.host.net import interfaces
 from farmd.host.net.addresses import places
 from farmd.host.net.routes import FAR, KernelWay, way
 from farmd.joining import founding
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 
 @dataclass(frozen=True, slots=True)

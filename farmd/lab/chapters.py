@@ -27,8 +27,8 @@ from farmd.lab.plan import CRAWLER_ADDRESS, POOL_GROUP, POOL_PORT
 from farmd.lab.pool import SLOWDOWN, PoolFault
 from farmd.lab.pool_site import PoolSite
 from farmd.lab.probe import Prober
-from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.runtime.events import EventType
 
 CONNECTIONS = 200
 PROBES_PER_SECOND = 800

@@ -21,7 +21,7 @@ from typing import Any, TypeVar
 from farmd.findings.catalogue.lab import CONNECTIONS_UNANSWERED
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import SERVICE_PORTS, VIP, Host, LabPlan
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 T = TypeVar("T")
 

@@ -30,7 +30,7 @@ from farmd.lab.plan import (
 )
 from farmd.lab.pool import PAGE, Opcode, frame, read_frame, read_head
 from farmd.lab.visits import PlannedVisit, RequestKind, SiteRequest
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _GOOD_STATUS = {
     RequestKind.REDIRECT: HTTPStatus.MOVED_PERMANENTLY,

@@ -23,7 +23,7 @@ from ipaddress import ip_network
 from farmd.base.files.handles import scoped
 from farmd.lab import netns, render
 from farmd.lab.plan import LabPlan
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _NETWORKS = {4: ip_network("10.79.0.0/16"), 6: ip_network("fd79::/64")}
 _DEVICE = "wan"

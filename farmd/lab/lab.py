@@ -39,8 +39,8 @@ from farmd.lab.mirrors import forget_mirrors
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import PIN_DIR, POOL_PORT, POOL_TLS_PORT, VIP, Host, HostKind, LabPlan, NetworkManager, Routing
 from farmd.lab.servers import Server, forget, kill_server, wait_free
-from farmd.model.nodes import Power
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import Power
+from farmd.model.network.rules import Address
 
 FARMD_PARTS = (ProcessRole.DAEMON, ProcessRole.ENGINE)
 _STREAM_LINES = 1 << 15

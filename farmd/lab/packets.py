@@ -9,7 +9,7 @@ from functools import lru_cache
 from ipaddress import IPv4Address, ip_address
 
 from farmd.base.net.checksum import DONT_FRAGMENT, ip_packet
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
 _ETHERTYPE = {4: 0x0800, 6: 0x86DD}

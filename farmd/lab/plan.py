@@ -24,7 +24,7 @@ from farmd.findings.catalogue.lab import (
     LAB_UNKNOWN_DEBIAN,
     NO_SUCH_LAB_HOST,
 )
-from farmd.model.rules import Address, Affinity
+from farmd.model.network.rules import Address, Affinity
 
 VIP = IPv4Address("10.77.0.100")
 VIP6 = IPv6Address("fd77::100")

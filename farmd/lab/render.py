@@ -25,7 +25,7 @@ from farmd.lab.plan import (
     LabPlan,
 )
 from farmd.lab.pool import ACCESS_LOG
-from farmd.model.rules import Affinity
+from farmd.model.network.rules import Affinity
 
 GATEWAY_NAME = "gateway"
 """How cuts and splits name the gateway, which lives on the switch."""

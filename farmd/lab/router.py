@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from ipaddress import IPv6Address
 
 from farmd.lab.plan import VIP, VIP6, Host, LabPlan
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _TABLE = "inet farmlab"
 GUARD_TABLE = "bridge farmlab_router"

@@ -26,7 +26,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
 from farmd.lab.visits import PlannedVisit
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 INIT = f"farmctl init --vip {VIP} --port 80"
 INVITE = "farmctl invite"

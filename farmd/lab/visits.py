@@ -16,7 +16,7 @@ from enum import StrEnum
 
 from farmd.lab import pool
 from farmd.lab.plan import CROWD_ADDRESSES, PROXY_ADDRESSES
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 KEEP_S = 60.0
 """How long browsers and proxies keep an idle connection. nginx would keep it for 75 s."""

@@ -21,7 +21,7 @@ from farmd.config.farm.values import METRICS_PORT
 from farmd.metrics.exporter import registry_of
 from farmd.metrics.families import ExporterFacts
 from farmd.metrics.server import MetricsServer
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 
 
 def main() -> None:

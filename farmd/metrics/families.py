@@ -25,12 +25,12 @@ from farmd.findings.catalogue.balancing import GREEDY_CLIENT
 from farmd.metrics.catalogue import CATALOGUE, COMMON_LABELS, MetricType
 from farmd.metrics.totals import BOUNDS_MS, MOVED_HERE, Durations, Totals
 from farmd.model.answers import Counters, FarmStatus, MemberData, ServiceTrafficData
-from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType, MirrorEventType, ModuleEventType
-from farmd.model.nodes import MemberState, Role
-from farmd.model.resources import ResourceState
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import MemberState, Role
+from farmd.model.measured.traffic import WAITS_MS
+from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.runtime.resources import ResourceState
 from farmd.model.sync import FIT_STATES
-from farmd.model.traffic import WAITS_MS
 
 PHASES = ("serving", "waiting", "joining", "leaving", "closed")
 ATTACH_MODES = ("native", "tc", "generic")

@@ -17,7 +17,7 @@ from typing import Any
 
 from farmd.base.files.durable import replace_file
 from farmd.model.answers import EventData
-from farmd.model.events import EventType, ModuleEventType
+from farmd.model.runtime.events import EventType, ModuleEventType
 
 PHASES = ("detect", "agree", "program")
 """The event of a failover has the length of each in nanoseconds: `detect_ns` and so on."""

@@ -11,7 +11,7 @@ from typing import Any, NotRequired, TypedDict
 
 from farmd.model.envelope import API_VERSION, Envelope  # noqa: F401 - programs import these from here
 from farmd.model.explanation import Explanation, PlanesData, ProofData  # noqa: F401
-from farmd.model.proxy import ProxyData
+from farmd.model.measured.proxy import ProxyData
 from farmd.model.refusals import LimitData
 from farmd.model.storydata import StoryData
 from farmd.model.sync import SyncData

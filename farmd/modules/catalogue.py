@@ -50,7 +50,7 @@ from farmd.host import datafolders, package_files, processes, settings_files, sy
 from farmd.host.cgroups import group_of, paths_by_id
 from farmd.host.net.listeners import listeners
 from farmd.model.module_options import ReadyOptions
-from farmd.model.rules import Address, Protocol, at_port
+from farmd.model.network.rules import Address, Protocol, at_port
 from farmd.modules import discovery
 
 _FOLDER = Path(__file__).parent / "ready"

@@ -17,7 +17,7 @@ from farmd.checks.watch import CheckWatch, PollPace, WasHeld, never_held
 from farmd.config.module.review import build_fault
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
 from farmd.host.cgroups import ControlGroup
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import ANSWERS
 from farmd.modules.machine import ModuleMachine, ModuleState
 from farmd.modules.ocf.calls import OcfCalls

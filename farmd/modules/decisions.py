@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.failover_rules import Comparison, Expression, FailoverRule, matches, parse_rules, resources_of
 from farmd.config.module.values import CheckKind, ModuleAction, ModuleCheck, ModuleConfig
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 
 Resources = Mapping[str, ResourceState]
 """`class.id` -> state."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.config.module.values import ModuleAction, ModuleMode
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.loops import LoopCounter
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from farmd.config.module.values import MAX_PRIORITY, ModuleConfig
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.single_owner import OwnerSeen
 
 STEP_DOWN = MAX_PRIORITY + 1

@@ -19,7 +19,7 @@ from farmd.base.phrases import listed, some_of
 from farmd.checks.probe import CheckFailed
 from farmd.checks.tcp import connect
 from farmd.config.webserver.outline import SiteListener, VirtualHost
-from farmd.model.rules import Address, at_port
+from farmd.model.network.rules import Address, at_port
 
 _MOST_CHECKS = 10
 """Each check has the server make a page every few seconds."""

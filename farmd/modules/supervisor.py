@@ -24,8 +24,8 @@ from farmd.compat.sentences import has_failed_too_often
 from farmd.config.module.values import BootPolicy, CheckKind, ModuleAction, ModuleConfig, ModuleMode
 from farmd.findings.catalogue.operations import CHECKS_DO_NOT_ACT, STOPPED_MODULE_NOT_RESTARTED
 from farmd.host.cgroups import ControlGroup
-from farmd.model.events import ModuleEventType
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.events import ModuleEventType
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.application import ApplicationRunner
 from farmd.modules.checking import ModuleChecks

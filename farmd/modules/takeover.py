@@ -16,8 +16,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.model.events import ModuleEventType
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.runtime.events import ModuleEventType
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 
 BOOT_PATIENCE_S = 3.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 _STAGGER_S = 0.5
 """Nodes claim this long after one another, so that claims seldom collide."""

@@ -17,7 +17,7 @@ from farmd.config.module.sharing import CERTBOT_FOLDER, SCRIPTS, WEB_ROOT
 from farmd.config.module.values import ModuleConfig
 from farmd.config.webserver.outline import VirtualHost
 from farmd.host import systemd, web_server
-from farmd.model.rules import Address, Protocol, at_port
+from farmd.model.network.rules import Address, Protocol, at_port
 from farmd.modules.discovery import outermost
 from farmd.modules.site_logs import LogProof
 from farmd.modules.site_visits import SiteVisitor, check_name_of, title_of

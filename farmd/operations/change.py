@@ -25,7 +25,7 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.findings.catalogue.revisions import EDIT_BLOCKS_ROLLBACK, LAST_CHANGE_UNDONE, REVISION_TAKEN_BACK
 from farmd.model.answers import ProblemData
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, slow_call, wait, warnings_of
 

@@ -27,8 +27,8 @@ from farmd.findings.catalogue.operations import (
     LEAVE_UNCONFIRMED,
     NOT_AGREED,
 )
-from farmd.model.events import EventType
-from farmd.model.nodes import CONNECTIONS_CUT, SILENT, MemberState
+from farmd.model.cluster.nodes import CONNECTIONS_CUT, SILENT, MemberState
+from farmd.model.runtime.events import EventType
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, answered, done, wait, warnings_of
 

@@ -23,7 +23,7 @@ from farmd.findings.catalogue.operations import (
 )
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.operations.change import commit, not_in_force, patient_client, wait_for_voters, wait_in_force
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, wait_until

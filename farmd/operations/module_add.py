@@ -30,10 +30,10 @@ from farmd.findings.catalogue.module_commands import MIRROR_PORT_CLOSED
 from farmd.findings.catalogue.operations import MODULE_EXISTS, MODULE_HAS_OTHER_VIPS, PLAN_LOSES_FILES
 from farmd.findings.catalogue.usage import AFFINITY_NEEDS_FARM, OPTIONS_NEED_READY_MODULE, VIP_AMBIGUOUS, VIP_MISSING
 from farmd.findings.finding import Finding
-from farmd.model import forecast
 from farmd.model.answers import ModuleData, PlanData
+from farmd.model.mirror import forecast
 from farmd.model.module_options import ReadyOptions
-from farmd.model.rules import Affinity, ServicePorts, may_be_site
+from farmd.model.network.rules import Affinity, ServicePorts, may_be_site
 from farmd.operations.change import patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_change import (

@@ -14,7 +14,7 @@ from farmd.findings.catalogue.operations import MODULE_DID_NOT_START
 from farmd.findings.catalogue.revisions import CHANGE_NOT_TAKEN, OTHER_EDITS
 from farmd.findings.finding import parts_of, reworded
 from farmd.model.answers import MemberData, ModuleData
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from farmd.operations.change import commit
 from farmd.operations.clients import Clients
 from farmd.operations.module_condition import condition, start_failure

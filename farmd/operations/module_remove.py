@@ -13,7 +13,7 @@ from farmd.config.module import store
 from farmd.config.module.store import previous_version
 from farmd.findings.catalogue.operations import MODULE_FOLDER_MISSING, MODULE_NOT_STOPPED, REMOVAL_LACKS_QUORUM
 from farmd.model.answers import MemberData
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 from farmd.operations.change import commit, patient_client
 from farmd.operations.clients import Clients
 from farmd.operations.module_advice import advice_after_removal, server_with_data

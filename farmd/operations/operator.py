@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from farmd.model.rules import Affinity
+from farmd.model.network.rules import Affinity
 
 if TYPE_CHECKING:
     from farmd.config.module.values import ModuleConfig

@@ -25,7 +25,7 @@ from farmd.findings.catalogue import patching
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_PEER_TOO_OLD
 from farmd.findings.finding import reworded
 from farmd.model.answers import MemberData
-from farmd.model.nodes import MemberState, Role
+from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.patching import PatchJobData, PatchRecord
 from farmd.model.rolling import START_S
 from farmd.operations.clients import Clients

@@ -14,7 +14,7 @@ from farmd.client import Answer, Client
 from farmd.diagnosis import nodes_to_ask
 from farmd.findings.catalogue.rolling import ROLL_LAPSED
 from farmd.model.answers import FarmStatus
-from farmd.model.nodes import MemberState, Role
+from farmd.model.cluster.nodes import MemberState, Role
 from farmd.model.rolling import ROLL_RENEW_S, RollData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import in_thread, is_restarting, retry

@@ -10,7 +10,7 @@ from farmd.base.phrases import duration
 from farmd.client import Answer, Client
 from farmd.findings.catalogue.operations import LEAVES_ANYWAY, NOT_AGREED, UNDRAIN_TIMED_OUT
 from farmd.model.answers import FarmStatus, Operation
-from farmd.model.nodes import SILENT, MemberState
+from farmd.model.cluster.nodes import SILENT, MemberState
 from farmd.operations.clients import Clients
 from farmd.operations.drain import AWAY
 from farmd.operations.progress import Progress, Steps, answered, wait, wait_until

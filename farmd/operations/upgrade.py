@@ -31,7 +31,7 @@ from farmd.findings.catalogue.updates import MIRROR_OUTDATED
 from farmd.findings.catalogue.usage import PACKAGE_UNREADABLE, SEVERAL_PACKAGES
 from farmd.install import package
 from farmd.install.layout import Kind
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, done, retry, wait
 

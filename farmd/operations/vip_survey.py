@@ -16,8 +16,8 @@ from typing import cast
 
 from farmd.base.phrases import counted, some_of
 from farmd.config.module.values import ModuleConfig
-from farmd.model.rules import Protocol
-from farmd.model.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
+from farmd.model.network.rules import Protocol
+from farmd.model.network.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
 from farmd.operations.clients import Clients
 from farmd.operations.progress import Progress, Steps, in_thread, slow_call, wait
 

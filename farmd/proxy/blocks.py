@@ -7,7 +7,7 @@ import asyncio
 import re
 from collections.abc import Iterable, Iterator, Set
 
-from farmd.model.networks import PackedNetwork, network_text
+from farmd.model.network.networks import PackedNetwork, network_text
 from farmd.proxy import runtime
 from farmd.proxy.template import LISTED, ProxySite
 

@@ -21,8 +21,8 @@ from farmd.checks.http import HttpCheck
 from farmd.checks.probe import CheckFailed
 from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig
 from farmd.host.net import sockets
-from farmd.model.nodes import NodeId
-from farmd.model.rules import at_port
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.rules import at_port
 from farmd.proxy import runtime
 from farmd.proxy.runtime import ServerReading
 from farmd.proxy.template import ProxySite

@@ -22,9 +22,9 @@ from farmd.findings.catalogue.proxy import (
 from farmd.host.cgroups import paths_by_id
 from farmd.host.net.listeners import Listener, listeners
 from farmd.model.answers import PlanData
+from farmd.model.measured.traffic import WITH_SESSIONS
 from farmd.model.module_options import ReadyOptions
-from farmd.model.rules import Address, Affinity, Protocol
-from farmd.model.traffic import WITH_SESSIONS
+from farmd.model.network.rules import Address, Affinity, Protocol
 from farmd.proxy import files
 from farmd.proxy.routing import route
 from farmd.proxy.template import ProxySite

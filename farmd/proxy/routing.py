@@ -10,8 +10,8 @@ from math import inf
 
 from farmd.balancing.canary import is_no_chance
 from farmd.balancing.tallies import Votes
-from farmd.model.nodes import NodeId
-from farmd.model.proxy import NO_REQUESTS, RequestCounts
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.measured.proxy import NO_REQUESTS, RequestCounts
 
 DRAWS = 100
 """Each request draws a number below this, which may decide on its first choice."""

@@ -8,8 +8,8 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
-from farmd.model.nodes import NodeId
-from farmd.model.proxy import NO_REQUESTS, RequestCounts
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.measured.proxy import NO_REQUESTS, RequestCounts
 from farmd.proxy import template
 from farmd.proxy.routing import ProxyRouting
 from farmd.proxy.template import CHALLENGES, FIRST_CHOICES, NO_ADDRESS, REQUESTS, SOCKET, STREAMS, ProxySite

@@ -14,8 +14,8 @@ from pathlib import Path
 from farmd.config.farm.values import HTTPS_PORTS, FarmConfig
 from farmd.config.module.proxying import ALIVE_PATH
 from farmd.config.module.values import ModuleConfig, ProxySettings
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, Affinity
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.rules import Address, Affinity
 from farmd.proxy.redirects import redirect_rules
 from farmd.proxy.routing import DRAWS, ProxyRouting
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Ballot, VoterSet
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, VoterSet
 from farmd.registers.majority import NOBODY, Change, majority_remembers, voter_set_in_force
 from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 

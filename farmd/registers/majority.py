@@ -45,8 +45,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import replace
 
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, Voters, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot, Voters, VoterSet
 from farmd.registers.voter import VoterAnswer, VoterAsk, needs_same_quorum
 
 NOBODY: frozenset[NodeId] = frozenset()

@@ -30,7 +30,7 @@ from farmd.config.farm.values import MOST_SLACK
 from farmd.config.mirror.reader import parse_host_port
 from farmd.findings.catalogue.agent import KEYS_NOT_FOR_WITNESS, WITNESS_KEYS_UNUSABLE
 from farmd.findings.catalogue.registers import VOTE_FAILED, VOTER_DISK_FAILED
-from farmd.model.arbiter import decode_register
+from farmd.model.mirror.arbiter import decode_register
 from farmd.registers.voter import CAN_VOTE, VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
 from farmd.registers.voter_json import answer_data, read_ask

@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from farmd.model.view import NO_BALLOT, Ballot, Voters, VoterSet
+from farmd.model.cluster.view import NO_BALLOT, Ballot, Voters, VoterSet
 
 
 @dataclass(frozen=True, slots=True)

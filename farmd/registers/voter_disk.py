@@ -20,8 +20,8 @@ from farmd.base.errors import reason
 from farmd.base.files.durable import replace_file, sync_folder
 from farmd.base.files.slots import read_slots, write_slots
 from farmd.cluster.protocol.values.binary import mask_of, nodes_of, read_voter_set
-from farmd.model.nodes import NodeId
-from farmd.model.view import ABOVE_ALL, NO_BALLOT, Voters, VoterSet
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ABOVE_ALL, NO_BALLOT, Voters, VoterSet
 from farmd.registers.voter import Cell, Voter, VoterAnswer, VoterAsk
 from farmd.registers.voter_json import cell_data, read_cell
 

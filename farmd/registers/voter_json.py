@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 from farmd.cluster.protocol.values.binary import Reader, mask_of, nodes_of, pack_ballot, read_voter_set, voter_set_text
-from farmd.model.view import Ballot
+from farmd.model.cluster.view import Ballot
 from farmd.registers.voter import Cell, VoterAnswer, VoterAsk
 
 

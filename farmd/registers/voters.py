@@ -22,7 +22,7 @@ from farmd.findings.catalogue.registers import (
     WITNESS_HAS_OTHER_KEYS,
     WITNESS_SILENT,
 )
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.store import ANSWER_S, StoredValue, hashed

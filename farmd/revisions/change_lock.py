@@ -23,8 +23,8 @@ from farmd.findings.catalogue.revisions import (
     TOO_FEW_HAVE_REVISION,
     TOO_FEW_REACHED,
 )
-from farmd.model.nodes import NodeId
-from farmd.model.view import Voters
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import Voters
 from farmd.revisions.revision import Revision, RevisionRank
 
 LOCK_NS = 30 * 10**9

@@ -18,7 +18,7 @@ from farmd.checks.probe import CheckContext, CheckFailed
 from farmd.findings.catalogue.trials import SANDBOX_WITHOUT_SYSTEMD
 from farmd.host import cgroups, systemd
 from farmd.host.net.listeners import is_served
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
 from farmd.sandbox import files, units
 from farmd.sandbox.job import SandboxApplication
 

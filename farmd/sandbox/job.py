@@ -10,7 +10,7 @@ from typing import Annotated
 from farmd.base.net.codec import FLAT
 from farmd.config.module.values import ModuleCheck
 from farmd.mirror.connection.agent_calls import TrialRequest
-from farmd.model.rules import Protocol
+from farmd.model.network.rules import Protocol
 
 STOP_PIPE = "trial-stop"
 """A named pipe in the mirror's folder. A byte in it ends the drill."""

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from farmd.compat.stories import former_owners, sentences_in
-from farmd.model.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.stories.moments import Moment
 
 QUIET_MS = 4_000

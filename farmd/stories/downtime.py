@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Container, Sequence
 
-from farmd.model.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.stories.book import MIRROR_ENDS, UNWATCHED, Draft
 from farmd.stories.moments import Moment, span
 

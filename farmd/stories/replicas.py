@@ -14,7 +14,7 @@ from farmd.findings.catalogue.roles import (
     REPLICA_STALE,
     REPLICAS_DIVERGED,
 )
-from farmd.model.events import MirrorEventType, ModuleEventType
+from farmd.model.runtime.events import MirrorEventType, ModuleEventType
 from farmd.stories.book import Draft
 from farmd.stories.moments import Moment
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from farmd.base.phrases import listed, some_of
 from farmd.compat.stories import completed_story, former_owners, waits_for_module
-from farmd.model.events import EventType, ModuleEventType
+from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.model.storydata import StoryData, text_of, with_sentences
 from farmd.stories.book import FORMER_OWNERS, LEAVES, LONGEST_MS, MIRROR_ENDS, UNSERVED_MS, Draft
 from farmd.stories.downtime import (

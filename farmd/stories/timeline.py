@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from farmd.base.phrases import listed
-from farmd.model.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import StoryCell, StoryRow
 from farmd.stories.book import Draft, former_owners_of
 from farmd.stories.moments import Moment

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _IPV4, _ARP, _IPV6 = 0x0800, 0x0806, 0x86DD
 _TAGS = (0x8100, 0x88A8)

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from farmd.base.errors import FarmError
 from farmd.client import Client
 from farmd.config.farm.values import FarmConfig
-from farmd.model.rules import Affinity, Rule
+from farmd.model.network.rules import Affinity, Rule
 from farmd.trace.packets import Packet
 
 _BY_ADDRESS = ("arp", "nd", "icmp")

@@ -11,7 +11,7 @@ from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
 from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_HIDDEN
-from farmd.model.rules import MAX_VIPS, mapped
+from farmd.model.network.rules import MAX_VIPS, mapped
 from farmd.trace.btf import Types
 
 HEAD_BYTES = 160

@@ -7,7 +7,7 @@ import struct
 from dataclasses import dataclass
 from enum import IntEnum
 
-from farmd.model.rules import unmapped
+from farmd.model.network.rules import unmapped
 from farmd.trace.packets import Packet
 from farmd.trace.program import HEAD_BYTES, RecordKind
 

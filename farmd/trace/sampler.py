@@ -10,7 +10,7 @@ from typing import Any
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.reasons import Reason
 from farmd.filter.tap import Sample
-from farmd.model.rules import Address, Rule
+from farmd.model.network.rules import Address, Rule
 from farmd.trace.packets import Packet, read_frame, read_ip
 from farmd.trace.places import ClientPlaces
 from farmd.trace.program import RecordKind

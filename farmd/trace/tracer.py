@@ -26,7 +26,7 @@ from farmd.filter.tap import HEAD_BYTES, Tap, WantedPackets
 from farmd.findings.catalogue.api import NO_SUCH_VIP
 from farmd.findings.catalogue.tools import KERNEL_SYMBOLS_UNREADABLE, NO_FILTER_TO_TRACE, PROBES_NOT_ATTACHED
 from farmd.host.net import interfaces
-from farmd.model.rules import Address, mapped
+from farmd.model.network.rules import Address, mapped
 from farmd.trace import btf, loader, program
 from farmd.trace.pcap import PcapFile
 from farmd.trace.places import ClientPlaces

@@ -8,8 +8,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 
 from farmd.model.answers import ServiceTrafficData
-from farmd.model.statuses import StatusCounts
-from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
+from farmd.model.measured.statuses import StatusCounts
+from farmd.model.measured.traffic import NO_TRAFFIC, RuleTraffic
 from farmd.traffic.history import TrafficPoint, TrafficRecorder
 from farmd.traffic.log_watch import LogWatch
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from math import exp, inf
 
-from farmd.model.statuses import LOGGED_PART, StatusCounts
-from farmd.model.traffic import RuleTraffic
+from farmd.model.measured.statuses import LOGGED_PART, StatusCounts
+from farmd.model.measured.traffic import RuleTraffic
 
 _MEMORY_S = 60.0
 _LEAST_CONNECTIONS = 20

@@ -10,8 +10,8 @@ from math import inf
 from statistics import median_low
 
 from farmd.model.answers import BusyClientData, ServiceTrafficData, SlowdownData
-from farmd.model.networks import PackedNetwork, client_network, network_text, networks_around, pack_network
-from farmd.model.traffic import WAITS_MS
+from farmd.model.measured.traffic import WAITS_MS
+from farmd.model.network.networks import PackedNetwork, client_network, network_text, networks_around, pack_network
 from farmd.traffic.history import TrafficPoint
 
 _QUEUE = 8

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from farmd.model.statuses import StatusCounts
-from farmd.model.traffic import WAITS_MS
+from farmd.model.measured.statuses import StatusCounts
+from farmd.model.measured.traffic import WAITS_MS
 
 if TYPE_CHECKING:
     from farmd.model.answers import ServiceTrafficData

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from farmd.host.net import conntrack
-from farmd.model.rules import ClientConnection
+from farmd.model.network.rules import ClientConnection
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

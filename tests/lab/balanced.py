@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from farmd.config.farm.values import HEALTH_PORT
 from farmd.lab import netns
 from farmd.lab.farm import Farm
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _TIMEOUT_S = 4
 _PAUSE_S = 0.01

@@ -18,7 +18,7 @@ from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.observer import Observer
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.lab.conftest import MakeFarm, farms
 from tests.lab.traffic import PATIENCE_S, curl, traffic
 from tests.promises import assert_clean

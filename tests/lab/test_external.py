@@ -21,7 +21,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.lab.balanced import health, requests, used_by_balancer
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl

@@ -13,7 +13,7 @@ from farmd.base.errors import Refused
 from farmd.lab import netns, probe
 from farmd.lab.lab import Lab
 from farmd.lab.netns import ProcessRole
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, clients_there, traffic
 from tests.support.lab.faults import (

@@ -16,7 +16,7 @@ import pytest
 from farmd.host.net import ethtool
 from farmd.lab import netns
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP
-from farmd.model.events import EventType
+from farmd.model.runtime.events import EventType
 from tests.lab.conftest import MakeFarm
 
 pytestmark = [pytest.mark.lab, pytest.mark.long, pytest.mark.real_time]

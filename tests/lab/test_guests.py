@@ -12,7 +12,7 @@ from farmd.config.farm.values import Delivery
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP, VIP6
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S
 from tests.support.lab.faults import NODES

@@ -25,8 +25,8 @@ from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Address
 from tests.lab.builds import edit
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of

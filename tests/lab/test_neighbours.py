@@ -14,7 +14,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import reload, replaced, rewrite, wait_in_force
 from tests.lab.traffic import PATIENCE_S, curl

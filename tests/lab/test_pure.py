@@ -26,7 +26,7 @@ from farmd.lab.packets import Announcement, Flow, read_announcement, read_syn, s
 from farmd.lab.plan import FIRST_CLIENT_PORT, VIP, VIP6, VIRTUAL_MAC, LabPlan, NetworkManager
 from farmd.lab.probe import flows_of, owners, takeover
 from farmd.lab.serverdisk import sources_for
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from tests.raising import raises_kind
 
 MAC1, MAC2 = bytes.fromhex("02fa00010001"), bytes.fromhex("02fa00010002")

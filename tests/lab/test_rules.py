@@ -15,7 +15,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP, VIP6
 from farmd.model.explanation import Explanation
-from farmd.model.question import PacketKind
+from farmd.model.network.question import PacketKind
 from tests.lab.conftest import MakeFarm
 from tests.lab.traffic import PATIENCE_S, curl
 from tests.support.lab.rules import (

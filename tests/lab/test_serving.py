@@ -13,8 +13,8 @@ from farmd.base.errors import Refused
 from farmd.lab.farm import Farm
 from farmd.lab.observer import Observer
 from farmd.lab.plan import PORT_BY_ADDRESS, PORT_BY_CONNECTION, VIP, VIP6, VIRTUAL_MAC
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Address
 from tests.lab.traffic import curl, traffic
 from tests.promises import assert_clean
 

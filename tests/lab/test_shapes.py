@@ -12,7 +12,7 @@ from farmd.config.farm.values import Profile
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
 from tests.lab.filters import filters_of
 from tests.lab.reloads import replaced, rewrite

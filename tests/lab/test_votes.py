@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.buckets import BUCKETS
 from tests.lab.conftest import MakeFarm
 from tests.lab.reloads import replaced, rewrite, wait_in_force
 from tests.lab.traffic import curl, traffic

@@ -18,7 +18,7 @@ from farmd.lab.netns import ProcessRole
 from farmd.lab.plan import PORT_BY_ADDRESS, VIP, LabPlan
 from farmd.metrics.catalogue import CATALOGUE, MetricType
 from farmd.metrics.totals import PHASES
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.buckets import BUCKETS
 from tests.lab.application import LabModule
 from tests.metrics.running import FILES, Prometheus, exporter, prometheus, promtool, scrape, wait
 

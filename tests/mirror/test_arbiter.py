@@ -58,8 +58,8 @@ from farmd.base.net.tls import unchecked
 from farmd.config.mirror.reader import load
 from farmd.channel.keys import Keys
 from farmd.mirror.node.arbitration.arbiters import make
-from farmd.model.arbiter import Claim, ClaimReason
-from farmd.model.generation import BLANK, Generation
+from farmd.model.mirror.arbiter import Claim, ClaimReason
+from farmd.model.mirror.generation import BLANK, Generation
 from types import SimpleNamespace
 async def claim(folder, keys=None):
     arbiter = make(load(folder), folder, Keys(keys) if keys else SimpleNamespace(client=unchecked))

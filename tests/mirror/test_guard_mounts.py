@@ -25,8 +25,8 @@ from farmd.mirror.datapath.kernel_mounts import is_mirror_mount, layers
 from farmd.mirror.datapath.removal import remove
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.generation import Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import Generation
 from tests import forkserver
 from tests.mirror.support.nodes import MirrorNode, TwoNodes, begin, equal, mutated
 from tests.mirror.support.power import unmount

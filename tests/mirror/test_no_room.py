@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from farmd.mirror.node.arbitration.arbiters import OperatorArbiter
-from farmd.model.arbiter import Claim, ClaimReason
-from farmd.model.generation import BLANK, Generation
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT
+from farmd.model.mirror.arbiter import Claim, ClaimReason
+from farmd.model.mirror.generation import BLANK, Generation
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
 from tests.mirror.support.disks import write

@@ -25,7 +25,7 @@ from farmd.mirror.datapath.packing import pack, unpack
 from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 from farmd.mirror.node.local import snapshot
 from farmd.mirror.protocol.record import MirrorRecord
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.trees.undo.file import UndoFile
 from farmd.trees.undo.log import UndoLog
 from farmd.trees.undo.rollback import Rollback

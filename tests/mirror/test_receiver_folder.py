@@ -20,7 +20,7 @@ from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.local.snapshot import ReplicaSnapshot
 from farmd.mirror.protocol import record
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.trees.checksum import Options, Reads
 from tests.checksum.rig import disk, run
 

@@ -3,9 +3,9 @@
 
 from __future__ import annotations
 
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address, Affinity
-from farmd.model.siphash import client_message, siphash13
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Address, Affinity
+from farmd.model.network.siphash import client_message, siphash13
 
 
 def bucket_of(key: bytes, affinity: Affinity, client: Address, extra: int) -> int:

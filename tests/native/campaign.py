@@ -19,8 +19,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import MAX_GROUPS
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import MAX_GROUPS
 from tests.native.build import Kind, build
 from tests.native.classifier import Classifier
 from tests.native.oracle import BEREFT, FORMER, FRESH, HELD, OWN, SEND_ON, Arrival, Oracle, Told

@@ -15,7 +15,7 @@ from ipaddress import IPv4Address, IPv6Address
 from typing import NamedTuple, NoReturn
 
 from farmd.filter.reasons import Reason, Verdict, verdict_of
-from farmd.model.rules import PROTOCOL_NUMBER, Affinity, Rule
+from farmd.model.network.rules import PROTOCOL_NUMBER, Affinity, Rule
 from tests.native.buckets import bucket_of
 from tests.native.sockets import ACK, FIN, RST, SYN, Ends, Segment, Socket, claims
 from tests.native.worlds import IFINDEX, MARKER, NODE_MAC, NODES, READING_TTL, VIRTUAL_MAC, World

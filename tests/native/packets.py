@@ -8,7 +8,7 @@ import struct
 from collections.abc import Callable
 from ipaddress import ip_address
 
-from farmd.model.rules import PROTOCOL_NUMBER, Rule
+from farmd.model.network.rules import PROTOCOL_NUMBER, Rule
 from tests.native.oracle import AH, FRAGMENT, HOP_BY_HOP, ICMP, ICMP6, OPTIONS, ROUTING, TCP, UDP, Arrival
 from tests.native.sockets import ACK, FIN, RST, SYN, Socket, State
 from tests.native.worlds import IFINDEX, MARKER, NODE_MAC, NODES, VIRTUAL_MAC, World

@@ -14,8 +14,8 @@ from farmd.config.farm.values import Delivery
 from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.reasons import Verdict
 from farmd.filter.routes import KernelRoutes
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.nodes import NodeId
 from tests.native.campaign import DIRECTED_STATES, STATES, TAKERS, by_group
 from tests.native.oracle import FORMER, FRESH, HELD, OWN, Oracle
 from tests.native.packets import Generator

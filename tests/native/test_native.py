@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.model.rules import MAX_GROUPS
+from farmd.model.network.rules import MAX_GROUPS
 from tests.native.build import ROOT, Kind, build
 from tests.native.campaign import campaign, report
 from tests.native.classifier import Classifier

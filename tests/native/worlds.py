@@ -14,8 +14,8 @@ from pathlib import Path
 
 from farmd.config.farm.values import Delivery
 from farmd.filter import tables
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import MAX_GROUPS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol, Rule
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import MAX_GROUPS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol, Rule
 from tests.packet import rig
 from tests.unit import farms
 

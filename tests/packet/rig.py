@@ -18,10 +18,10 @@ from farmd.filter.bitmaps import KernelBitmaps
 from farmd.filter.control import TC_OBJECT, Filter, Probe, purge
 from farmd.filter.kernel import Program, load, xdp_presence
 from farmd.filter.reasons import REASONS, VERDICTS, Reason
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.unit import farms
 from tests.unit.namespaces import Namespace

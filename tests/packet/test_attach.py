@@ -33,10 +33,10 @@ from farmd.findings.catalogue.interfaces import (
     XDP_TAKEN,
 )
 from farmd.findings.catalogue.system import NO_SUCH_INTERFACE
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.interfaces import InterfaceFacts
 from tests.packet.rig import CLIENT4, CLIENT6, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig, mac_bytes
 from tests.raising import raises_kind
 from tests.support.packet.decision import packet

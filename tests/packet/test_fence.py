@@ -29,8 +29,8 @@ from farmd.host.frames import waking
 from farmd.host.frames.client_probe import ClientProbe, Outcome, ask
 from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack
-from farmd.model.rules import ClientConnection, Protocol, RuleBook
-from farmd.model.view import ConfigId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.rules import ClientConnection, Protocol, RuleBook
 from tests.packet.rig import CLIENT4, CLIENT_MAC, KEY, NODE4, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.host.cgroups import remove_group
 from tests.support.packet.fence import (

@@ -25,8 +25,8 @@ from farmd.filter.guard import KernelGuard
 from farmd.filter.routes import KernelRoutes
 from farmd.filter.syns import KernelSyns
 from farmd.host.frames import neighbour
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
+from farmd.model.cluster.nodes import NodeId
 from tests.packet.rig import (
     CLIENT4,
     CLIENT6,

@@ -22,8 +22,8 @@ from farmd.filter import meter as meter_module
 from farmd.filter.kernel import Program
 from farmd.filter.meter import TrafficMeter
 from farmd.filter.sessions import PROBE_PORTS, admitting
-from farmd.model.rules import ClientConnection, Protocol
-from farmd.model.traffic import DEADLINES_MS, WAITS_MS, ClientWait, Outcomes
+from farmd.model.measured.traffic import DEADLINES_MS, WAITS_MS, ClientWait, Outcomes
+from farmd.model.network.rules import ClientConnection, Protocol
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE_MAC, VIP4, VIP6, Rig, bucket_bit
 
 pytestmark = pytest.mark.root

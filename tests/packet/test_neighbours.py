@@ -16,7 +16,7 @@ from scapy.packet import Packet
 
 from farmd.filter.routes import KernelRoutes
 from farmd.host.frames import neighbour
-from farmd.model.buckets import BUCKETS, NO_OWNERS
+from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS
 from tests.packet.rig import (
     CLIENT4,
     CLIENT6,

@@ -17,9 +17,9 @@ from scapy.layers.l2 import Ether
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.control import OBJECT
 from farmd.filter.kernel import declared_maps
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Affinity, Protocol, Rule, RuleBook
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Affinity, Protocol, Rule, RuleBook
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT6, CLIENT_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.filter.tables import full_farm

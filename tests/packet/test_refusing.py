@@ -22,7 +22,7 @@ from farmd.filter._libbpf import lib
 from farmd.filter.kernel import Program
 from farmd.filter.lists import KernelBlocks
 from farmd.filter.reasons import VERDICTS
-from farmd.model.networks import pack_network
+from farmd.model.network.networks import pack_network
 from farmd.model.refusals import ConnectionLimits
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, NODE4, NODE_MAC, VIP4, VIP6, Rig, expect
 

@@ -21,8 +21,8 @@ from farmd.base.clock import boot_ns
 from farmd.filter.guard import KernelGuard
 from farmd.filter.kernel import Map
 from farmd.filter.syns import KernelSyns
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.rules import Affinity
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.network.rules import Affinity
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig
 from tests.support.packet.decision import to_vip

@@ -12,8 +12,8 @@ from scapy.layers.l2 import Dot1AD, Dot1Q, Ether
 from scapy.packet import Packet, Raw
 
 from farmd.filter.reasons import Verdict
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, VIP4, VIP6, VIRTUAL_MAC, Rig, expect
 from tests.unit import farms

@@ -14,8 +14,8 @@ from scapy.packet import Raw
 
 from farmd.base.clock import boot_ns
 from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.rules import Affinity, ClientConnection, Protocol, Rule
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.network.rules import Affinity, ClientConnection, Protocol, Rule
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, RULES, VIP4, VIP6, VIRTUAL_MAC, Rig, bucket_bit, expect
 from tests.support.packet.decision import to_vip
 from tests.support.packet.sessions import (

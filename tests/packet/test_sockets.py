@@ -20,7 +20,7 @@ from farmd.base.clock import boot_ns
 from farmd.filter.sessions import ANYBODY, record_nat_connections, sessions_since
 from farmd.filter.syns import KernelSyns
 from farmd.host.net import sockets
-from farmd.model.rules import ClientConnection
+from farmd.model.network.rules import ClientConnection
 from tests.packet.rig import CLIENT_MAC, NODE_MAC, VIRTUAL_MAC, Rig, expect
 from tests.support.packet.sockets import (
     CLIENT,

@@ -20,7 +20,7 @@ from farmd.filter import fence, ingress, links, waiting
 from farmd.filter.control import Filter
 from farmd.filter.kernel import Map, Program
 from farmd.filter.safeguards import SafeguardCheck
-from farmd.model.view import ConfigId
+from farmd.model.cluster.view import ConfigId
 from tests.packet.rig import CLIENT4, CLIENT6, CLIENT_MAC, KEY, NODE4, NODE_MAC, VIP4, VIP6, VIRTUAL_MAC, Rig
 
 pytestmark = pytest.mark.root

@@ -23,7 +23,7 @@ from farmd.daemon.mirrors.manager import Mirrors
 from farmd.daemon.runtime.events import EventLog
 from farmd.host.launch import PlainProcesses
 from farmd.mirror.datapath.replica_state import read_record
-from farmd.model.arbiter import decode_register
+from farmd.model.mirror.arbiter import decode_register
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import ALONE, VoterDisk
 from tests.released import recordings

@@ -23,7 +23,7 @@ from farmd.mirror.activitylog import journal_file
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, read_record
 from farmd.mirror.node.local.journal import NodeJournal
-from farmd.model.arbiter import decode_register
+from farmd.model.mirror.arbiter import decode_register
 from farmd.registers.voter import VoterAsk
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder as cluster_folder

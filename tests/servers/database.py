@@ -22,7 +22,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers import committing
 from tests.servers.bytecode import install_on_all
 

@@ -14,7 +14,7 @@ import pytest
 
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.promises import never
 from tests.servers import database
 from tests.servers.conftest import MakeServers

@@ -10,7 +10,7 @@ import pytest
 from farmd.findings.catalogue.modules import CHECK_NEVER_PASSED
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks
 from tests.servers.installing import NODES, must

@@ -17,7 +17,7 @@ from farmd.lab.connections import Connections
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers, newer
 from tests.support.servers.cluster import (

@@ -13,7 +13,7 @@ from playwright.sync_api import Browser
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.browser.conftest import Person, chromium_of
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers

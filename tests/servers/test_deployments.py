@@ -16,7 +16,7 @@ from farmd.lab import visits
 from farmd.lab.plan import SITE_NAME, VIP
 from farmd.lab.site import CODE, SITE_CERTIFICATE, release_files
 from farmd.lab.visits import RequestKind
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from farmd.model.rolling import ROLL_LEASE_S
 from tests.support.applications import (
     APPLICATIONS,

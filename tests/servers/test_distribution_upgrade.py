@@ -14,7 +14,7 @@ from farmd.lab.lab import Lab
 from farmd.lab.newcomers import Fate, Newcomers
 from farmd.lab.plan import PORT_BY_ADDRESS
 from farmd.lab.serverdisk import sources_for
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, form_farm, must
 from tests.support.servers.distribution_upgrade import (

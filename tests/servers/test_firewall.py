@@ -13,7 +13,7 @@ import pytest
 from farmd.lab.lab import Lab
 from farmd.lab.netns import in_namespace
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.support.servers.firewall import (

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.lab import Lab
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install, install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PACKAGES, PAIR, must

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers import database
 from tests.support.reference_site import site_with_database
 

@@ -8,7 +8,7 @@ import re
 import pytest
 
 from farmd.lab.farm import Farm
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.database import add_database, cloned_farm, get_power, lose_power, must, sql
 
 pytestmark = [pytest.mark.lab, pytest.mark.rotates(1, group="mirrors", by="file")]

@@ -14,7 +14,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.acceptance.visitors import AS_INSTALLED
 from tests.servers.applications import sh
 from tests.servers.bytecode import install

@@ -13,7 +13,7 @@ from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP, NetworkManager
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.database import NODES, form_farm, must
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.servers.database import PAIR, must

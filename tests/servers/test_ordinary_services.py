@@ -10,7 +10,7 @@ import pytest
 from farmd.lab import netns
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.database import PAIR, add_module, form_farm, wait_listed
 from tests.servers.installing import must
 from tests.servers.ordinary import PACKAGES, SERVICES

@@ -12,7 +12,7 @@ import pytest
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
 from farmd.lab.plan import GATEWAY, PORT_BY_ADDRESS, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.bytecode import install_on_all
 from tests.servers.conftest import MakeServers
 from tests.support.servers.cluster import ctl, wipe

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from farmd.lab import visits
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers import database
 from tests.support.reference_site import failed, site_with_database
 

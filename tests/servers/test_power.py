@@ -11,7 +11,7 @@ from farmd.base.errors import Refused
 from farmd.lab import netns
 from farmd.lab.lab import Lab
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.conftest import MakeServers
 
 pytestmark = pytest.mark.lab

@@ -19,7 +19,7 @@ from farmd.lab.plan import PROXY_ADDRESSES, SITE_NAME, VIP
 from farmd.lab.pool import PoolFault
 from farmd.lab.site import CODE, HTTPS_PORT, SITE_CONFIG, SITE_LOG, UNIT, release_files
 from farmd.lab.visits import RequestKind, SiteRequest
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.documents import recipe
 from tests.support.proxied_site import (
     ADD_PROXY,

@@ -11,7 +11,7 @@ from farmd.cli.errors import ExitCode
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
 from farmd.lab.servers import wait_free
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers import database
 from tests.servers.database import NODES, get_power, in_order, lose_power, must, sql, wait_state
 

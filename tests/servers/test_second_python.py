@@ -13,7 +13,7 @@ import pytest
 
 from farmd.lab.farm import Farm
 from farmd.lab.lab import Lab
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.servers.conftest import MakeServers
 from tests.servers.installing import NODES, assert_served_by, form, must
 from tests.support.servers.guard_mount import begin_mirror

@@ -18,7 +18,7 @@ from farmd.base.files.durable import exchange
 from farmd.lab import load
 from farmd.lab.farm import Farm
 from farmd.lab.plan import GATEWAY, VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.released import recordings
 from tests.servers.bytecode import install
 from tests.servers.documents import ROOT, blocks

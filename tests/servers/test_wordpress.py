@@ -18,7 +18,7 @@ import pytest
 from farmd.base.errors import FarmError
 from farmd.lab.farm import Farm
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.acceptance.visitors import AS_INSTALLED
 from tests.servers.bytecode import install_on_all
 from tests.servers.database import NODES, PAIR

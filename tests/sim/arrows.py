@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Holds a state machine to its table (`farmd.model.transitions`): notes the ways that it goes, and compares."""
+"""Holds a state machine to its table (`farmd.model.runtime.transitions`): notes the ways that it goes, and compares."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import Any
 
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 from tests.sim.patching import patched
 
 Arrows = set[tuple[Enum | str, Enum]]

@@ -4,9 +4,9 @@
 from __future__ import annotations
 
 from farmd.cluster.protocol.values.commands import NodeStatus
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import voter_set_of_one
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import voter_set_of_one
+from farmd.model.runtime.events import EventType
 from tests.sim.world import MS, SECOND, Farm, World
 
 

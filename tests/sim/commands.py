@@ -10,8 +10,8 @@ from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.commands import NodeStatus
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Ballot, View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, View
 from tests.sim.calm import formed, status, wait
 from tests.sim.world import MS, SECOND, Farm, World
 

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 from tests.sim.host import Service
 from tests.sim.world import MS, SECOND, Farm, World
 

@@ -9,9 +9,9 @@ from typing import NamedTuple
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.settings import Overrides, Settings
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_CONFIG, ConfigId, VoterSet
 
 MILLION = 1_000_000
 

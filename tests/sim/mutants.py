@@ -13,8 +13,8 @@ from farmd.cluster.protocol.memory.peers import Peer, boot_tag
 from farmd.cluster.protocol.values.commands import Command, Send
 from farmd.cluster.protocol.values.messages import Heard
 from farmd.cluster.protocol.values.settings import NEVER_NS, Settings
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot, VoterSet
 from tests.sim.host import Host
 from tests.sim.patching import Patch, patched
 from tests.sim.world import World

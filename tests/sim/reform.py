@@ -10,8 +10,8 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 from tests.sim import storm
 from tests.sim.host import Service
 from tests.sim.storm import CALM_NS, STORM_NS, Outcome, Storm

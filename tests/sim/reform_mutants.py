@@ -9,8 +9,8 @@ from enum import StrEnum
 from farmd.cluster.protocol import serving
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.view import NO_BALLOT, VoterSet
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.view import NO_BALLOT, VoterSet
 from tests.sim.patching import Patch, patched
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from enum import StrEnum
 
-from farmd.model.view import VoterSet
+from farmd.model.cluster.view import VoterSet
 from farmd.registers import copying, majority
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Answers, Change, voter_set_in_force

@@ -12,8 +12,8 @@ import random
 from collections import Counter
 from dataclasses import dataclass, field
 
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, Voters, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, Voters, VoterSet
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.voter import Cell, Voter, VoterAnswer, VoterAsk

@@ -11,7 +11,7 @@ import random
 from dataclasses import dataclass, replace
 
 from farmd.cluster.protocol.values.requests import Drain, Leave, Ready, SetWeight
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.world import MS, SECOND, SIM_FAST, SIM_TIMING, Farm, World
 
 CALM_NS = 1500 * MS

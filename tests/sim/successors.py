@@ -12,7 +12,7 @@ from farmd.cluster.protocol import core
 from farmd.cluster.protocol import handover as legacy_module
 from farmd.cluster.protocol.handover import Handover
 from farmd.cluster.protocol.memory.state import State
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim import reform, storm
 from tests.sim.patching import Patch, patched
 from tests.sim.reform import Reform

@@ -6,7 +6,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from farmd.config.farm.values import Timing
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.world import MS, SECOND, Farm, World
 
 

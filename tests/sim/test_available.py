@@ -9,10 +9,10 @@ import pytest
 
 from farmd.cluster.protocol.values.requests import Drain, SetWeight
 from farmd.config.farm.values import Profile
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.runtime.events import EventType
 from tests.sim.calm import formed, give_up_the_others, status, told, wait
 from tests.sim.world import MS, SECOND, Farm, World
 

@@ -13,8 +13,8 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Drain, Ready, RequestId, SetWeight, carried_out
-from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
 from tests.sim.calm import formed, status, wait
 from tests.sim.commands import Commands
 from tests.sim.patching import Patch, patched

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.runtime.events import EventType
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.world import MS, SECOND, Farm, World
 

@@ -10,9 +10,9 @@ import pytest
 
 from farmd.cluster.protocol import settling
 from farmd.cluster.protocol.values.requests import Depart, Drain, Ready, SetWeight
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.calm import formed, status, wait
 from tests.sim.world import MS, SECOND, Farm, World
 

@@ -11,11 +11,11 @@ import pytest
 from farmd.cluster.protocol.serving import bitmaps_under
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, SetWeight
 from farmd.cluster.protocol.values.settings import Overrides
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.runtime.events import EventType
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.host import Service
 from tests.sim.world import MS, SECOND, Farm

@@ -11,9 +11,9 @@ import pytest
 from farmd.cluster.protocol import beating, core
 from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
 from farmd.cluster.protocol.values.requests import Drain
-from farmd.model.events import EventType
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import Ballot
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import Ballot
+from farmd.model.runtime.events import EventType
 from tests.sim.batches import batches
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.patching import patched

@@ -12,10 +12,10 @@ import pytest
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.requests import Drain, Leave
 from farmd.config.farm.values import TIMINGS
-from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId, VoterSet, voter_set_of_one
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId, VoterSet, voter_set_of_one
+from farmd.model.runtime.events import EventType
 from tests.sim import reform
 from tests.sim.batches import batches
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait

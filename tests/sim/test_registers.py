@@ -7,8 +7,8 @@ from collections import Counter
 
 import pytest
 
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, VoterSet
 from farmd.registers.majority import Change
 from farmd.registers.voter import Voter
 from tests.sim.patching import patched

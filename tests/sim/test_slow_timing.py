@@ -4,7 +4,7 @@
 import pytest
 
 from farmd.config.farm.values import TIMINGS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.calm import status, wait
 from tests.sim.world import SECOND, Farm, World
 

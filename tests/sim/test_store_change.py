@@ -11,8 +11,8 @@ from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.tiebreaker import GRANT_NS, StoreAgreement
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, NO_CONFIG, ConfigId
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_BALLOT, NO_CONFIG, ConfigId
 from tests.sim.calm import status, wait
 from tests.sim.host import Host
 from tests.sim.world import MS, SECOND, Farm, Violation, World

@@ -10,7 +10,7 @@ import pytest
 from farmd.cluster.protocol.memory.leases import Lease
 from farmd.cluster.protocol.values.requests import Drain, Ready, SetWeight
 from farmd.config.farm.values import TIMINGS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.batches import batches
 from tests.sim.calm import formed, status, wait
 from tests.sim.world import MS, SECOND, Farm, World

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from farmd.config.farm.values import Timing
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.calm import formed, wait
 from tests.sim.takeover import Loss, takeover_ns
 from tests.sim.world import MS, SIM_FAST, SIM_TIMING, Farm

@@ -8,8 +8,8 @@ from dataclasses import replace
 import pytest
 
 from farmd.config.farm.values import TIMINGS, Timing
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 from tests.sim import reform, storm, successors
 from tests.sim.calm import formed, status, wait
 from tests.sim.takeover import Loss, takeover_ns

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 import pytest
 
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import voter_set_of_one
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import voter_set_of_one
+from farmd.model.runtime.events import EventType
 from tests.sim.batches import batches
 from tests.sim.calm import formed, wait
 from tests.sim.storm import CALM_NS, STORM_NS, Storm, draw_farm, ride

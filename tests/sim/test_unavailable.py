@@ -6,11 +6,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.cluster.protocol.values.requests import Drain
-from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import ConfigId
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import ConfigId
+from farmd.model.runtime.events import EventType
 from tests.sim.calm import darkest_gap_ns, formed, status, told, wait
 from tests.sim.host import Service
 from tests.sim.world import MS, SECOND, Farm, World

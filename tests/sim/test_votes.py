@@ -11,9 +11,9 @@ import pytest
 
 from farmd.cluster.protocol.tiebreaker import GrantVote, Tiebreaker, VoteCommand, VoteRecord
 from farmd.cluster.protocol.values.requests import Leave, SetWeight
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 from tests.sim.calm import give_up_the_others, status, wait
 from tests.sim.host import Service
 from tests.sim.world import MS, SECOND, Farm, Violation

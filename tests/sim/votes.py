@@ -21,7 +21,7 @@ from farmd.cluster.protocol.tiebreaker import (
 )
 from farmd.cluster.protocol.values.commands import Command, WantVote
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.host import Host
 from tests.sim.world import MS, SECOND, Farm, World
 

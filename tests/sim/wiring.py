@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason
 from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.config.farm.keyring import KeyRing
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.cluster.nodes import BootId, NodeId
 
 
 class Wiring:

@@ -33,13 +33,13 @@ from farmd.cluster.protocol.values.messages import ClusterMessage
 from farmd.cluster.protocol.values.requests import Request, SetWeight
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.config.farm.values import Profile, Timing
-from farmd.model.bitmaps import CLOSED
-from farmd.model.buckets import BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.placement import Placed
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_CONFIG, ConfigId, VoterSet, weights_table
+from farmd.model.cluster.bitmaps import CLOSED
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import BootId, NodeId, Role
+from farmd.model.cluster.placement import Placed
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_CONFIG, ConfigId, VoterSet, weights_table
+from farmd.model.runtime.events import EventType
 from tests.sim.host import Clock, Host, Service
 from tests.sim.wiring import Wiring
 

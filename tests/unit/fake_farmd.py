@@ -36,9 +36,9 @@ from farmd.model.answers import (
     RuleData,
     ViewData,
 )
+from farmd.model.cluster.nodes import SILENT, MemberChange
 from farmd.model.explanation import Explanation, PlanesData, ProofData
-from farmd.model.nodes import SILENT, MemberChange
-from farmd.model.question import PacketKind, Question
+from farmd.model.network.question import PacketKind, Question
 
 ROOT = Path(__file__).parents[2]
 

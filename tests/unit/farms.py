@@ -10,11 +10,11 @@ from pathlib import Path
 from farmd.cluster.engine.report import EngineReport, PeerReport
 from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Member, Profile
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import BootId, MemberState, NodeId, Role
-from farmd.model.rules import Affinity, Group, Protocol, Rule
-from farmd.model.view import Ballot, ConfigId, View, successor, weights_table
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import NO_OWNERS
+from farmd.model.cluster.nodes import BootId, MemberState, NodeId, Role
+from farmd.model.cluster.view import Ballot, ConfigId, View, successor, weights_table
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule
 
 KEY = bytes(range(16))
 VIP4, VIP6 = ip_address("10.77.0.100"), ip_address("fd77::100")

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from farmd.lab.plan import VIP
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 from tests.lab.conftest import lab_name
 from tests.servers.conftest import newest_package
 from tests.servers.database import ETCD, PAIR, etcd_runs

@@ -6,7 +6,7 @@ from __future__ import annotations
 import struct
 from socket import IPPROTO_ICMPV6, IPPROTO_TCP, IPPROTO_UDP
 
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _CHECKSUM_AT: dict[int, int] = {IPPROTO_TCP: 16, IPPROTO_UDP: 6, IPPROTO_ICMPV6: 2}
 DONT_FRAGMENT = 0x4000

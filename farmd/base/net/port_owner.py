@@ -12,7 +12,7 @@ from ipaddress import IPv6Address
 from pathlib import Path
 
 from farmd.base.files.handles import open_files
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _PROC = Path("/proc")
 _IP_FREEBIND = 15

@@ -14,7 +14,7 @@ from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.usage import BAD_ROUTER, ROUTER_IS_LINK_LOCAL, ROUTER_IS_RESERVED
 from farmd.host.net.addresses import BGP_SIGNAL
 from farmd.host.routing_daemons import RoutingDaemon
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _MAX_AS = 2**32 - 2
 

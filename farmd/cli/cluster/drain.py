@@ -11,7 +11,7 @@ import typer
 
 from farmd.cli.options import YesOption, require_consent
 from farmd.cli.session import Session, verb
-from farmd.model.nodes import LEAVE_WITHIN_S
+from farmd.model.cluster.nodes import LEAVE_WITHIN_S
 from farmd.operations import change
 from farmd.operations.drain import drain_node, leave_farm, leave_for_shutdown
 from farmd.operations.undrain import undrain_node, warn_of_old_replicas

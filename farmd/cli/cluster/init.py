@@ -48,7 +48,7 @@ from farmd.findings.catalogue.usage import (
     OPTION_NEEDS_VIP,
     PORTS_OVERLAP,
 )
-from farmd.model.rules import Affinity, RuleBook, ServicePorts, at_port, may_be_site
+from farmd.model.network.rules import Affinity, RuleBook, ServicePorts, at_port, may_be_site
 from farmd.operations.members import warn_of_missing_vote
 from farmd.operations.progress import wait_until
 from farmd.operations.undrain import SERVES_S, give_up_lost
@@ -59,7 +59,7 @@ if TYPE_CHECKING:
     from farmd.findings.finding import FindingKind
     from farmd.joining.farm_text import NewMember
     from farmd.joining.network import FirstNetwork
-    from farmd.model.rules import Address
+    from farmd.model.network.rules import Address
 
 _UNITS_S = 30
 _ORIGINAL_S = 3.0

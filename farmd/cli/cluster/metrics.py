@@ -14,8 +14,8 @@ import typer
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import METRICS_OFF, METRICS_ON_LOOPBACK, METRICS_PORT_TAKEN
-from farmd.model.nodes import SILENT
-from farmd.model.rules import at_port
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.network.rules import at_port
 from farmd.operations import change
 from farmd.operations.progress import wait_until
 

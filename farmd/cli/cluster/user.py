@@ -11,7 +11,7 @@ import typer
 
 from farmd.cli.output import print_note, say, say_json, table
 from farmd.cli.session import Session, verb
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 UserArgument = Annotated[str, typer.Argument(metavar="NAME", help="The name of a person or a program")]
 RoleOption = Annotated[

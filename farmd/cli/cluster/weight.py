@@ -14,7 +14,7 @@ from farmd.findings.catalogue.api import NO_SUCH_FARM_MEMBER
 from farmd.findings.catalogue.operations import NOT_AGREED
 from farmd.findings.catalogue.usage import GROUP_NOT_ON_NODE
 from farmd.model.answers import GroupShare
-from farmd.model.nodes import MAX_WEIGHT
+from farmd.model.cluster.nodes import MAX_WEIGHT
 
 
 @verb(any_node=True)

@@ -14,7 +14,7 @@ from farmd.cli.options import YesOption, require_consent
 from farmd.cli.output import print_note
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.operations import DRILL_ENDED_BADLY
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 
 _GOOD, _BAD = (
     (ModuleEventType.DRILLED, ModuleEventType.TRIAL_PASSED),

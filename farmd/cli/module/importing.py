@@ -30,8 +30,8 @@ from farmd.config.module.folder import load_any
 from farmd.findings.catalogue.api import NOT_A_PORT
 from farmd.findings.catalogue.keepalived import CANNOT_TAKE_OVER, FILE_OF_NO_NODE, NOT_A_REAL_SERVER
 from farmd.host.net.addresses import with_networks
-from farmd.model.rules import Address
-from farmd.model.survey import port_and_protocol
+from farmd.model.network.rules import Address
+from farmd.model.network.survey import port_and_protocol
 from farmd.operations import from_keepalived, rehearsal
 from farmd.operations.progress import Progress, Steps, done
 from farmd.operations.vip_survey import Ports

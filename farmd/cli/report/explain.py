@@ -15,11 +15,11 @@ from farmd.cli.output import Style
 from farmd.cli.session import Session, verb
 from farmd.findings.catalogue.tools import FILTER_DISAGREES
 from farmd.findings.catalogue.usage import BAD_ENDPOINT, BAD_PROTOCOL, PORT_OUT_OF_RANGE, SERVICE_PORT_MISSING
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.buckets import BUCKETS
 from farmd.model.explanation import Explanation, PlanesData
-from farmd.model.question import PacketKind
+from farmd.model.network.question import PacketKind
+from farmd.model.network.rules import Affinity, Protocol, at_port
 from farmd.model.refusals import SourceKind
-from farmd.model.rules import Affinity, Protocol, at_port
 
 _BITMAPS: Sequence[tuple[str, str]] = (
     ("own", "own (accepts)"),

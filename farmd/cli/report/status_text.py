@@ -13,7 +13,7 @@ from farmd.cli.module_text import modules_table, shared_paths_table
 from farmd.cli.output import Style, age, table
 from farmd.diagnosis import ClusterDiagnosis, NodeStanding
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
 from farmd.operations.module_condition import fault_of
 from farmd.traffic.rates import count_text, percent_text, time_text
 

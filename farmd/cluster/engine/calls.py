@@ -15,9 +15,9 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import arguments_of, request_of
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.values.requests import Request
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.rules import Address
 
 
 @dataclass(frozen=True, slots=True)

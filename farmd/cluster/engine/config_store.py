@@ -24,7 +24,7 @@ from farmd.config.farm import reader
 from farmd.config.farm.config_id import agreed_text, config_id, with_agreed
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
-from farmd.model.view import NO_CONFIG, ConfigId, VoterSet
+from farmd.model.cluster.view import NO_CONFIG, ConfigId, VoterSet
 
 if TYPE_CHECKING:
     from farmd.filter.generations import Generations

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Self
 
 from farmd.base.clock import boot_ns, refuse_time_namespace
 from farmd.config.farm.values import FarmConfig
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.buckets import BitmapOf, bitmap_of
-from farmd.model.nodes import Role
-from farmd.model.rules import MAX_GROUPS
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.buckets import BitmapOf, bitmap_of
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import MAX_GROUPS
 
 if TYPE_CHECKING:
     from farmd.filter.bitmaps import KernelBitmaps

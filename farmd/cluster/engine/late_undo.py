@@ -10,7 +10,7 @@ still votes, so the farm keeps its majority. It is let in again when it has the 
 from __future__ import annotations
 
 from farmd.cluster.protocol.values.commands import NodeStatus
-from farmd.model.nodes import SILENT, NodeId
+from farmd.model.cluster.nodes import SILENT, NodeId
 
 LATE_NS = 20 * 10**9
 """A node is late this long after the undo was due. Stepping aside ends its connections, so a busy node gets time."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from farmd.config.farm.values import LEASE_MS
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.cluster.nodes import BootId, NodeId
 
 _OUTAGE_NS = LEASE_MS[-1] * 1_000_000
 """No timing rides out a longer silence, so it is a failure and says nothing about timings."""

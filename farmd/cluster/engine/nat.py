@@ -17,8 +17,8 @@ from farmd.config.farm.values import FarmConfig
 from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import ANYBODY, record_nat_connections
 from farmd.host.net.conntrack import forget, passed_on
-from farmd.model.rules import ClientConnection, Protocol, RuleBook
-from farmd.model.view import Ballot
+from farmd.model.cluster.view import Ballot
+from farmd.model.network.rules import ClientConnection, Protocol, RuleBook
 
 _AGAIN_S = 0.2
 _REST = 10

@@ -22,8 +22,8 @@ from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.commands import Command
 from farmd.findings.catalogue.engine import NEW_PORT_IN_USE, NEW_PORT_SILENT
 from farmd.findings.finding import Finding
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 
 _ASK_S = 0.05
 """Between two challenges. Each uses a sequence number up, and a flooded peer admits only the next few numbers."""

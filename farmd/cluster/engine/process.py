@@ -81,10 +81,10 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.engine import ENGINE_FAILED, UNKNOWN_ENGINE_CALL
 from farmd.findings.finding import Finding
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.rules import Protocol
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT, ConfigId
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_BALLOT, ConfigId
+from farmd.model.network.rules import Protocol
 
 _SUSPEND_TOLERANCE_NS = 50_000_000
 """Jiffies stand still in a suspend and BOOTTIME goes on; below this the two clocks just drift."""

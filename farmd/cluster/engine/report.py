@@ -17,11 +17,11 @@ from farmd.cluster.protocol.values.commands import PeerStatus, VoterSetStatus
 from farmd.compat.sentences import engine_warning
 from farmd.findings.catalogue.engine import ENGINE_KINDS
 from farmd.findings.finding import Finding
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
-from farmd.model.nodes import SILENT, BootId, MemberState, NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, Departures, View
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes
+from farmd.model.cluster.nodes import SILENT, BootId, MemberState, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_VOTER_SET, Ballot, ConfigId, Departures, View
 
 _NOTABLE_LOSS = 0.08
 """Three gaps close together."""

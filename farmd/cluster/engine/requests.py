@@ -7,7 +7,7 @@ from typing import Any
 
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, SetWeight
 from farmd.findings.catalogue.engine import UNKNOWN_ENGINE_REQUEST
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 
 def request_of(arguments: dict[str, Any]) -> Request:

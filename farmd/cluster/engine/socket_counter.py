@@ -10,9 +10,9 @@ from typing import Any
 
 from farmd.filter._libbpf import ffi, lib
 from farmd.host.net import sockets
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.buckets import BITMAP_BYTES, bitmap_bytes
-from farmd.model.rules import MAX_GROUPS, NO_RULE, Address, Affinity, Protocol, Rule, mapped
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.buckets import BITMAP_BYTES, bitmap_bytes
+from farmd.model.network.rules import MAX_GROUPS, NO_RULE, Address, Affinity, Protocol, Rule, mapped
 
 _ALL_GROUPS_BYTES = MAX_GROUPS * BITMAP_BYTES
 

@@ -18,9 +18,9 @@ from farmd.cluster.engine.unattended import has_data
 from farmd.cluster.protocol.core import Node
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Leave, Request
 from farmd.host.net import conntrack
-from farmd.model.nodes import NodeId
-from farmd.model.rules import ALL_PORTS, Address
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.rules import ALL_PORTS, Address
 
 DRAIN_NS = 25_000_000_000
 """The longest wait for connections to end: the same as before a reboot."""

@@ -41,11 +41,11 @@ from farmd.cluster.protocol.values.commands import Event, NodeStatus
 from farmd.host.net.addresses import places
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.routes import KernelWay, way
-from farmd.model.events import EventType
-from farmd.model.nodes import SILENT, MemberState, NodeId
-from farmd.model.rules import Address
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import ConfigId, View
+from farmd.model.cluster.nodes import SILENT, MemberState, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import ConfigId, View
+from farmd.model.network.rules import Address
+from farmd.model.runtime.events import EventType
 
 DEPUTY_S = 3.0
 """Seconds without a farmd after which the engine starts its deputy."""

@@ -19,8 +19,8 @@ from farmd.cluster.protocol.values.commands import WantVote
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Propose
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.events import EventType
-from farmd.model.view import NO_BALLOT, Ballot, ConfigId, successor
+from farmd.model.cluster.view import NO_BALLOT, Ballot, ConfigId, successor
+from farmd.model.runtime.events import EventType
 
 _SHUT_OUT_NS = 3_000_000_000
 """A node that serves alone keeps its vote if clients cannot reach it for less than this time."""

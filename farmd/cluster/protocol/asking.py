@@ -32,9 +32,9 @@ from farmd.cluster.protocol.values.requests import (
     carried_out,
 )
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import Departures, View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import Departures, View
+from farmd.model.runtime.events import EventType
 
 REQUEST_LIFE_NS = 10_000_000_000
 """A node gives a request up after this long. For a person's request, time without a proposer does not count."""

@@ -18,7 +18,7 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Heartbeat, Repeat
 from farmd.cluster.protocol.values.settings import NEVER_NS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 _NEWS_REPEATS = 3
 """How often a changed heartbeat is repeated to spared peers, because a datagram may be lost."""

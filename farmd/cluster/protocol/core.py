@@ -32,7 +32,7 @@ ballots carry the boot id of their proposer.
 8. *Stall.* After an own stall > L/2 the shell drops what waits in its socket before calling here; a deadline that
    passed meanwhile closes everything before anything else is done.
 9. *Leave.* Ask the proposer for a view without me, and adopt it, so nobody waits for a promise; then say goodbye.
-10. *Shares.* `farmd.model.view.successor`: exact balance by weight, fewest moves.
+10. *Shares.* `farmd.model.cluster.view.successor`: exact balance by weight, fewest moves.
 11. *Voter set.* A majority is one of each list of the view's set (`VoterSet`). A node adopts a view with
    another set only when that set is on the node's disk. A disk replaces its set only by a set that covers it: the
    new set has all lists of the old one, or was made after the old one had been replaced for good.
@@ -96,12 +96,12 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Leave, Request
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, Settings
 from farmd.cluster.protocol.voting import on_prevote, reply, support
-from farmd.model.buckets import BitmapOf, bitmap_of
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.routes import spokesman
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import View, VoterSet
+from farmd.model.cluster.buckets import BitmapOf, bitmap_of
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.routes import spokesman
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import View, VoterSet
+from farmd.model.runtime.events import EventType
 
 
 class Node:

@@ -29,8 +29,8 @@ from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.intent import ViewIntent
 from farmd.cluster.protocol.values.messages import Fetch, PreVote, PreVoteReply, Promise, Propose
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, NO_VOTER_SET, Ballot, View, VoterSet, successor
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, NO_VOTER_SET, Ballot, View, VoterSet, successor
 
 _PATIENCE = 3
 """After this many failed attempts the proposer no longer waits for every node that it hears to write a voter set."""
@@ -215,7 +215,7 @@ class Election:
     def _next_voter_set(self, now_ns: int, view_intent: ViewIntent) -> VoterSet:
         """Return the voter set for the next view: the one in force, or one step nearer to what farm.toml wants.
 
-        See `farmd.model.view.VoterSet`.
+        See `farmd.model.cluster.view.VoterSet`.
         """
         state, ballot, asked = self._state, self._ballot, self._voter_set
         base, target = state.voter_set, state.settings.voters

@@ -23,10 +23,10 @@ from farmd.cluster.protocol.serving import write_routes
 from farmd.cluster.protocol.values.binary import WireError, read_voter_set, voter_set_text
 from farmd.cluster.protocol.values.commands import WantVote, WriteBitmaps, WriteLease, WriteTables
 from farmd.cluster.protocol.values.messages import ClusterMessage, Heartbeat, Propose, Start, decode, encode
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_CONFIG, Ballot, ConfigId, View
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_CONFIG, Ballot, ConfigId, View
 
 Handover = NewType("Handover", dict[str, Any])
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.settings import NEVER_NS
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
+from farmd.model.runtime.events import EventType
 
 
 def emit_view(state: State, now_ns: int) -> None:

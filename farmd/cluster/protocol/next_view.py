@@ -16,10 +16,10 @@ from farmd.cluster.protocol.penalty import reported_fitness, unavailable
 from farmd.cluster.protocol.values.intent import UnavailableNodes, ViewIntent
 from farmd.cluster.protocol.values.messages import PreVoteReply
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT, ConfigId, View
+from farmd.model.cluster.buckets import NO_OWNERS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_BALLOT, ConfigId, View
 
 
 @dataclass(slots=True)

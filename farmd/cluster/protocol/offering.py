@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import beat, bitmaps_under, open_share, use_config, without_taken, write_bitmaps
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.model.view import NO_BALLOT
+from farmd.model.cluster.view import NO_BALLOT
 
 
 def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:

@@ -10,8 +10,8 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import GuardClients
 from farmd.cluster.protocol.values.intent import UnavailableNodes, ViewIntent
 from farmd.cluster.protocol.values.messages import Heartbeat
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
 
 
 def mark_unavailable(

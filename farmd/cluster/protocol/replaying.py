@@ -19,9 +19,9 @@ from __future__ import annotations
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import ReplaySyns, TellHalfOpen
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import bitmap_from_bits
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import bitmap_from_bits
+from farmd.model.cluster.unavailability import Unavailability
 
 LOOK_BACK_NS = 4_000_000_000
 """Clients send a SYN again 1, 3 and 7 s after the first, so every waiting client has sent one within this time."""

@@ -15,7 +15,7 @@ from farmd.cluster.protocol.next_view import is_calm
 from farmd.cluster.protocol.serving import echo
 from farmd.cluster.protocol.settling import next_held_check_ns
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.view import NO_BALLOT
+from farmd.model.cluster.view import NO_BALLOT
 
 
 def find_rest(state: State, now_ns: int) -> NodeRest | None:

@@ -20,13 +20,13 @@ from farmd.cluster.protocol.values.messages import Promise, Propose, Start
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.cluster.protocol.vouching import record_lease_renewal, record_vouching, shares_to_open
-from farmd.model.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.placement import added, displaced
-from farmd.model.routes import announcer, following, holders, spokesman
-from farmd.model.view import NO_BALLOT, View
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps, acquire, closed_anew, forget_held, release
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.placement import added, displaced
+from farmd.model.cluster.routes import announcer, following, holders, spokesman
+from farmd.model.cluster.view import NO_BALLOT, View
+from farmd.model.runtime.events import EventType
 
 
 def beat(state: State, now_ns: int, to: NodeId | None = None, *, is_for_voters: bool = False) -> None:

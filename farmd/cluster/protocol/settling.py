@@ -17,7 +17,7 @@ from farmd.cluster.protocol.serving import claims_of, write_bitmaps
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Promise
 from farmd.cluster.protocol.values.settings import FAR_NS
-from farmd.model.bitmaps import forget_held, settle
+from farmd.model.cluster.bitmaps import forget_held, settle
 
 CLAIMS_EVERY_NS = 30_000_000_000
 

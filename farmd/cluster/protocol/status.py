@@ -7,8 +7,8 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.commands import NodeStatus, PeerStatus, Phase, VoterSetStatus
 from farmd.cluster.protocol.values.settings import NEVER_NS
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import NO_VOTER_SET
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import NO_VOTER_SET
 
 _SETTLED = (MemberState.UP, MemberState.DRAINING, MemberState.DRAINED)
 _WRITE_NS = 5_000_000_000

@@ -23,8 +23,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 
 GRANT_NS = 10_000_000_000
 """V. Long enough for a restart of farmd and for a store that is away for a moment."""

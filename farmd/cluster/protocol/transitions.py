@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from farmd.cluster.protocol.election import Stage
 from farmd.cluster.protocol.values.commands import Phase
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 
 PHASE_TRANSITIONS: Transitions = {
     (BEGIN, Phase.WAITING): "the engine starts",

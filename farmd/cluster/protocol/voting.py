@@ -8,8 +8,8 @@ from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.serving import beat
 from farmd.cluster.protocol.values.commands import Send
 from farmd.cluster.protocol.values.messages import Heartbeat, PreVote, PreVoteReply
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Ballot
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot
 
 
 def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: Heartbeat) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from farmd.cluster.protocol.memory.state import State
 from farmd.cluster.protocol.values.requests import Request, SetWeight
-from farmd.model.events import EventType
+from farmd.model.runtime.events import EventType
 
 
 def record_vouching(state: State, now_ns: int, request: Request) -> bool:

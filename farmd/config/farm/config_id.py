@@ -11,10 +11,10 @@ from functools import cache, lru_cache
 from typing import TYPE_CHECKING, Any, get_type_hints
 
 from farmd.config.farm.values import Delivery, FarmConfig, Member, Profile, Timing
-from farmd.model.nodes import Role
-from farmd.model.placement import Placed
-from farmd.model.rules import Affinity, Group, Protocol, Rule
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.placement import Placed
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule
 
 if TYPE_CHECKING:
     from pydantic import TypeAdapter

@@ -20,8 +20,8 @@ from farmd.config.farm.values import TIMINGS, Delivery, FarmConfig, Listen, Memb
 from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath, shared_errors
 from farmd.config.toml_text import config_error, read_text, tables
-from farmd.model.nodes import NodeId, Role
-from farmd.model.rules import Address, Group, Rule
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.network.rules import Address, Group, Rule
 
 if TYPE_CHECKING:
     from farmd.config.farm.schema import FarmFile, RuleTable

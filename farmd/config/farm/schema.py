@@ -36,10 +36,10 @@ from farmd.config.mirror.exclusions import MAX_PATTERNS
 from farmd.config.module.values import Balance, host_port
 from farmd.config.shared_paths import MAX_SHARED, SharedPath
 from farmd.config.store_url import check_place
-from farmd.model.networks import network_text, pack_network
-from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, Role
+from farmd.model.cluster.nodes import MAX_NODES, MAX_WEIGHT, Role
+from farmd.model.network.networks import network_text, pack_network
+from farmd.model.network.rules import ALL_PORTS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol
 from farmd.model.refusals import MAX_EXEMPT, ConnectionLimits
-from farmd.model.rules import ALL_PORTS, MAX_RULES, MAX_VIPS, Address, Affinity, Protocol
 
 MAX_ADDRESSES = 4
 """Heartbeat networks of one member."""

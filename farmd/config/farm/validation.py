@@ -11,8 +11,8 @@ from farmd.base.phrases import counted, suggestion
 from farmd.config.farm.schema import FarmFile, MemberTable, RuleTable
 from farmd.config.farm.values import BEATS_PER_LEASE, HEARTBEAT_MS, LEASE_MS, MAX_VOTERS, Delivery, Profile
 from farmd.config.positions import EntryPart, Path, ValidationError
-from farmd.model.nodes import Role
-from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS, Address, Affinity, Protocol, ports_text
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import MAX_GROUPS, MAX_SHARED_GROUPS, Address, Affinity, Protocol, ports_text
 
 DEFAULT_GROUP = "default"
 """The group that exists in every farm, at index 0."""

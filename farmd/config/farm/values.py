@@ -16,9 +16,9 @@ from pathlib import Path
 
 from farmd.config.module.values import Balance, ModuleConfig
 from farmd.config.shared_paths import SharedPath
-from farmd.model.nodes import NodeId, Role
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.network.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 from farmd.model.refusals import ConnectionLimits, LimitedRules
-from farmd.model.rules import ALL_PORTS, NO_RULE, Address, Affinity, Group, Protocol, Rule
 
 API_PORT = 4807
 MEMBERSHIP_PORT = 4804

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from farmd.config.farm.values import FarmConfig
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.module.values import ModuleConfig
-from farmd.model.rules import MAX_GROUPS, MAX_RULES, MAX_SHARED_GROUPS, MAX_VIPS
+from farmd.model.network.rules import MAX_GROUPS, MAX_RULES, MAX_SHARED_GROUPS, MAX_VIPS
 
 
 def refuse_excess(modules: Iterable[tuple[ModuleConfig, ConfStatement]], cluster: FarmConfig | None) -> None:

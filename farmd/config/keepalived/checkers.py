@@ -16,7 +16,7 @@ from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement, LineFate
 from farmd.config.keepalived.tracking import waiting_check
 from farmd.config.module.values import CheckKind, ModuleCheck
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
 
 _RETRIES = {"TCP_CHECK": 1, "HTTP_GET": 1, "SSL_GET": 1, "SMTP_CHECK": 1, "DNS_CHECK": 3, "MISC_CHECK": 0}
 """The checkers that become checks, each with keepalived's default."""

@@ -14,7 +14,7 @@ from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.keepalived.tracking import TrackedThings, Tracker, interface_check
 from farmd.config.module.values import DEFAULT_PRIORITY, MAX_PRIORITY, HookState, ModuleCheck, ModuleHook, ModuleRoute
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _OWNER = 255
 """The priority of VRRP's address owner."""

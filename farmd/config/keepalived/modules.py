@@ -22,7 +22,7 @@ from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement, LineFate, parse
 from farmd.config.keepalived.virtual_servers import VirtualServers, VirtualService
 from farmd.config.module.values import ModuleCheck, ModuleConfig, ModuleHook, ModuleMode, ModuleRoute, floating_rules
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 T = TypeVar("T", ModuleCheck, ModuleHook, ModuleRoute)
 

@@ -13,7 +13,7 @@ from ipaddress import ip_address
 from farmd.config.keepalived.claims import Carried, ImportClaim, Unneeded
 from farmd.config.keepalived.lines import ConfLine
 from farmd.config.text_file import odd_character
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _PIECE = re.compile(r'[{}]|(?:"(?:\\.|[^"\\])*"|\$\{[^}]*\}|[^{}"])+|"')
 _WORD = re.compile(r'"([^"]*)"|([^\s"]+)')

@@ -13,7 +13,7 @@ from farmd.config.keepalived.claims import Carried, Unneeded
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.module.values import MAX_PRIORITY, CheckKind, CheckPhase, ModuleAction, ModuleCheck
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
 
 _SCRIPT = "track_script"
 _PROCESS = "track_process"

@@ -14,7 +14,7 @@ from farmd.config.keepalived.ignored import skip_ignored
 from farmd.config.keepalived.scripts import NodeScripts
 from farmd.config.keepalived.statements import ConfStatement
 from farmd.config.module.values import Balance, ModuleCheck, ModuleRule
-from farmd.model.rules import ALL_PORTS, MAX_VIPS, Address, Affinity, Protocol, ports_text
+from farmd.model.network.rules import ALL_PORTS, MAX_VIPS, Address, Affinity, Protocol, ports_text
 
 _METHOD = ("lb_kind", "lvs_method")
 _SCHEDULER = ("lb_algo", "lvs_sched")

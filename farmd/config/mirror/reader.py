@@ -46,7 +46,7 @@ from farmd.findings.catalogue.mirror_settings import (
     WITNESS_NEEDS_KEYS,
 )
 from farmd.findings.finding import reworded
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 FILE = "mirror.toml"
 STARTED_WITH = "started-with"

@@ -28,7 +28,7 @@ from farmd.config.module.values import (
     service_checks,
 )
 from farmd.config.shared_paths import with_releases
-from farmd.model.rules import ports_text
+from farmd.model.network.rules import ports_text
 
 
 def build_module(file: ModuleFile, folder: FilePath) -> ModuleConfig:

@@ -14,7 +14,7 @@ from farmd.config.module.values import TLS, CheckKind, ModuleConfig, ModuleRule
 from farmd.config.schema_errors import read_shape
 from farmd.config.shared_paths import overlap
 from farmd.findings.catalogue.operations import MODULE_EXISTS
-from farmd.model.rules import Affinity, Protocol
+from farmd.model.network.rules import Affinity, Protocol
 
 
 def extended(text: str, plan: str, file: Path) -> str:

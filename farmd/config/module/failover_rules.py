@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from farmd.config.module.values import ModuleAction
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 
 MAX_TEXT = 64 * 1024
 MAX_DEPTH = 32

@@ -16,8 +16,8 @@ from farmd.config.module.values import CheckKind, ModuleConfig
 from farmd.config.positions import ValidationError
 from farmd.config.text_file import encoding_of
 from farmd.findings.catalogue.files import NAME_MALFORMED, NAME_RESERVED
-from farmd.model.nodes import Role
-from farmd.model.rules import Protocol
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import Protocol
 
 if TYPE_CHECKING:
     from farmd.config.farm.schema import FarmFile, GroupTable, RuleTable

@@ -26,8 +26,8 @@ from farmd.findings.catalogue.mirror_changes import (
     MIRROR_SETTING_IS_FIXED,
     NODES_REORDERED,
 )
-from farmd.model.nodes import NodeId, Role
-from farmd.model.rules import at_port
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.network.rules import at_port
 
 if TYPE_CHECKING:
     from farmd.config.farm.schema import FarmFile

@@ -19,9 +19,9 @@ from farmd.findings.catalogue.proxy_keys import (
     VIP_WITHOUT_PROXY,
 )
 from farmd.findings.finding import Finding
+from farmd.model.measured.traffic import WITH_SESSIONS
+from farmd.model.network.rules import Affinity
 from farmd.model.refusals import ConnectionLimits
-from farmd.model.rules import Affinity
-from farmd.model.traffic import WITH_SESSIONS
 
 
 def with_inherited_keys(

@@ -11,7 +11,7 @@ from farmd.base.errors import Problem
 from farmd.base.phrases import listed
 from farmd.config.farm.values import HTTPS_PORTS, THIS_NODE
 from farmd.config.module.values import CheckKind, ModuleCheck, ModuleConfig, PublicEntry, service_checks
-from farmd.model.rules import Protocol, at_port
+from farmd.model.network.rules import Protocol, at_port
 
 UNIT_PREFIX = "farm-proxy@"
 ALIVE_PATH = "/.farmd/alive"

@@ -74,7 +74,7 @@ from farmd.config.module.values import (
     ProxySettings,
 )
 from farmd.config.shared_paths import MAX_SHARED, RELEASE_TIMEOUT_S, ReleaseCommands
-from farmd.model.rules import MAX_VIPS, Affinity, Protocol
+from farmd.model.network.rules import MAX_VIPS, Affinity, Protocol
 
 MAX_CHECKS = 100
 MAX_SERVICES = 32

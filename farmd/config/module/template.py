@@ -12,7 +12,7 @@ from farmd.config.farm.schema import FilePath, Name, OneAddress, Table, choice
 from farmd.config.schema_errors import read_shape
 from farmd.config.toml_text import read_text
 from farmd.model.module_options import ReadyOptions
-from farmd.model.rules import Affinity
+from farmd.model.network.rules import Affinity
 
 TEMPLATE_FILE = "template.toml"
 

@@ -20,7 +20,7 @@ from farmd.config.module.values import (
 )
 from farmd.config.positions import EntryPart, ValidationError
 from farmd.config.shared_paths import release_errors, shared_errors
-from farmd.model.rules import Protocol
+from farmd.model.network.rules import Protocol
 
 _STEP_BY_MODE = {
     ModuleMode.FARM.value: "Remove it: one node has all clients.",

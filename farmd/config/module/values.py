@@ -18,8 +18,8 @@ from farmd.config.module.check_kinds import CHECK_SYNTAX
 from farmd.config.module.check_kinds import CheckKind as CheckKind
 from farmd.config.module.check_kinds import host_port as host_port
 from farmd.config.shared_paths import SharedPath
+from farmd.model.network.rules import ALL_PORTS, Address, Affinity, Protocol
 from farmd.model.refusals import ConnectionLimits
-from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol
 
 TLS = "tls"
 """The value of a `tcp` check's `speaks` that asks for a TLS handshake."""

@@ -38,7 +38,7 @@ from farmd.config.module.values import (
     service_checks,
 )
 from farmd.config.toml_text import inline, key_text
-from farmd.model.rules import ports_text
+from farmd.model.network.rules import ports_text
 
 FIRST = """\
 # `farmctl module check {name}/` names every error, `farmctl module add {name}/` puts it in force.

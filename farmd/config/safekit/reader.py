@@ -32,8 +32,8 @@ from farmd.config.safekit.mirror import pair_of
 from farmd.config.safekit.vocabulary import TAGS, WordEffect
 from farmd.config.text_file import naming_characters
 from farmd.config.toml_text import MAX_PROBLEMS
-from farmd.model.nodes import MAX_WEIGHT
-from farmd.model.rules import ALL_PORTS, Address, Affinity, Protocol, at_port, ports_text
+from farmd.model.cluster.nodes import MAX_WEIGHT
+from farmd.model.network.rules import ALL_PORTS, Address, Affinity, Protocol, at_port, ports_text
 
 _FILTERS = {"on_addr": Affinity.CLIENT_IP, "on_port": Affinity.CLIENT_IP_PORT, "on_ipid": Affinity.PACKET_ID}
 _BOOTS = {"on": BootPolicy.ON, "off": BootPolicy.OFF, "auto": BootPolicy.AUTO, "ignore": BootPolicy.AUTO}

@@ -13,7 +13,7 @@ from farmd.console.views import story
 from farmd.findings.catalogue.console import PACKAGE_NOT_ARRIVED
 from farmd.findings.finding import reworded
 from farmd.model.answers import CatalogueData, PlanData
-from farmd.model.forecast import GONE_MS, MOVED_MS
+from farmd.model.mirror.forecast import GONE_MS, MOVED_MS
 
 _KINDS = {"farm": ("serves", "serves", "serves"), "mirror": ("serves", "ready", ""), "light": ("serves", "", "")}
 """For each mode of a module, the states of three nodes that illustrate it."""

@@ -17,7 +17,7 @@ from farmd.console.texts import count, moment, say
 from farmd.console.views.replicas import ReplicaPair, mirrors, replica_pair
 from farmd.diagnosis import NodeRow, NodeStanding, ServiceState
 from farmd.model.answers import MemberData, MirrorData, ModuleData, RuleData
-from farmd.model.nodes import SILENT, MemberState
+from farmd.model.cluster.nodes import SILENT, MemberState
 from farmd.traffic.rates import percent_text
 
 

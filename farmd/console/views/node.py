@@ -22,7 +22,7 @@ from farmd.console.views.replicas import replica_pairs
 from farmd.console.views.shared_paths import path_state
 from farmd.diagnosis import ServiceState
 from farmd.model.answers import MemberData
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:

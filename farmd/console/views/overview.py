@@ -14,7 +14,7 @@ from farmd.console.views.board import ServiceKind, Statement, services, slabs, s
 from farmd.console.views.replicas import ReplicaPair, replica_pairs
 from farmd.diagnosis import Impact, NodeStanding, ServiceState, ServiceVerdict
 from farmd.model.answers import MemberData, ProblemData
-from farmd.model.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
 
 _CLICKS = {
     "resume": ("command.resume", "/order/resume?modules={module}&node={node}"),

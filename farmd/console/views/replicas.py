@@ -11,7 +11,7 @@ from farmd.base.phrases import with_node_name
 from farmd.console.seen import Seen
 from farmd.console.texts import abbreviated_list, say
 from farmd.model.answers import MirrorData
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 
 
 @dataclass(frozen=True, slots=True)

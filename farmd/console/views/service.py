@@ -26,9 +26,9 @@ from farmd.diagnosis import NodeStanding, ServiceState, ServiceVerdict
 from farmd.diagnosis.serving import is_about_rule
 from farmd.findings.trials import backup_summary, drill_summary, failure_of
 from farmd.model.answers import CheckData
-from farmd.model.callers import AccessRole
+from farmd.model.cluster.nodes import SILENT
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import SILENT
+from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import StoryData
 
 _TAKEOVERS = 5

@@ -14,7 +14,7 @@ from farmd.console.views.board import Service, services
 from farmd.console.views.overview import node_href
 from farmd.console.views.timeline import NodeHistory
 from farmd.diagnosis import NodeStanding
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 from farmd.traffic.history import POINTS, STEPS_S, ClusterHistory, TrafficPoint, TrafficSeries, sum_of_series
 from farmd.traffic.rates import TrafficRates, count_text, percent_text, time_text
 

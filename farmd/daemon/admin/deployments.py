@@ -20,8 +20,8 @@ from farmd.findings.catalogue.releases import DEPLOYMENT_RUNS, NO_SUCH_DEPLOYMEN
 from farmd.findings.catalogue.sync import UNKNOWN_SYNC_WORD
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.model.answers import DeploymentData, Operation
-from farmd.model.callers import AccessRole
 from farmd.model.rolling import RELEASE_ACTIONS, ReleaseOrder
+from farmd.model.runtime.callers import AccessRole
 from farmd.operations.attach import LATEST
 from farmd.operations.record import OperationRecord, cancel_file, is_operation_running, steps_file
 

@@ -43,8 +43,8 @@ from farmd.findings.catalogue.admin import (
 )
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.model.answers import DrillData, ModuleData, Operation, TimedSwapData, TrialData
-from farmd.model.callers import AccessRole, Caller
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.callers import AccessRole, Caller
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.as_client import vip_check, why_unanswered
 from farmd.modules.machine import ModuleState, Readiness
 

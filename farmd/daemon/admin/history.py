@@ -17,9 +17,9 @@ from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.routes import ApiRoute, Query
 from farmd.daemon.runtime.state_file import StateFile
-from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import SILENT
-from farmd.model.view import NO_BALLOT, View
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.cluster.view import NO_BALLOT, View
 
 FINE_S, COARSE_S = 900, 21600
 _STEP = 10

@@ -27,7 +27,7 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import LOGIN_FROM_ELSEWHERE, NO_OPENID_PROVIDER
 from farmd.findings.catalogue.other_systems import OWNERS_UNREADABLE
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 OWNERS = "openid-owners.json"
 _ANSWER_S = 2.0

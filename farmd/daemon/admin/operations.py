@@ -17,8 +17,8 @@ from farmd.findings.catalogue.api import NO_SUCH_MEMBER, WITHIN_OUT_OF_RANGE
 from farmd.findings.catalogue.module_commands import NO_SUCH_MODULE
 from farmd.host.launch import Launcher
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
 from farmd.model.rolling import DRAIN_S
+from farmd.model.runtime.callers import AccessRole
 from farmd.operations.record import OperationRecord
 
 _REMOVAL, _CHECKUP = "removal", "checkup"

@@ -24,8 +24,8 @@ from farmd.findings.catalogue import patching
 from farmd.findings.catalogue.api import WITHIN_OUT_OF_RANGE
 from farmd.host.launch import LastingProcess, Launcher, SystemdUnits
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
 from farmd.model.patching import PatchData, PatchJobData, PatchOrder, PatchRecord
+from farmd.model.runtime.callers import AccessRole
 from farmd.operations.patch_record import RECORD, read_record, write_record
 from farmd.operations.record import OperationRecord, cancel_file, is_operation_running, text_in
 

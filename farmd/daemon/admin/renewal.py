@@ -20,8 +20,8 @@ from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, 
 from farmd.daemon.runtime.events import command_context
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.updates import MIRROR_OUTDATED
-from farmd.model.agent_status import AgentStatus
-from farmd.model.events import ModuleEventType
+from farmd.model.mirror.agent_status import AgentStatus
+from farmd.model.runtime.events import ModuleEventType
 
 _AFTER_UPGRADE_S = 900.0
 """For this long after `farmctl upgrade` has ended on one of its two nodes, a module may be switched over."""

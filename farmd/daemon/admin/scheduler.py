@@ -25,7 +25,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.admin import NOT_PLANNED, TOO_MANY_PLANNED
 from farmd.findings.catalogue.api import NOT_A_CALL, NOT_A_TIME
 from farmd.model.answers import Operation, PlannedData
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 
 _CLOCK = re.compile(r"([01]\d|2[0-3]):[0-5]\d")
 _PATH = re.compile(r"/v1/[!-~]+")

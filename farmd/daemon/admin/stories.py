@@ -36,7 +36,7 @@ from farmd.findings.catalogue.admin import (
 from farmd.findings.catalogue.other_systems import RECIPIENTS_REFUSED
 from farmd.host.processes import up_since_ms
 from farmd.model.answers import EventData, FarmStatus, Operation, TestimonyData
-from farmd.model.events import EventType, MirrorEventType, ModuleEventType
+from farmd.model.runtime.events import EventType, MirrorEventType, ModuleEventType
 from farmd.model.storydata import WHOLE_CLUSTER, BudgetPart, StoryData, StoryList, StoryRow, text_of, with_sentences
 from farmd.stories.book import BEFORE_MS, LEAVES, LONGEST_MS, QUIET_MS, Draft, StoryBook, has_gone_again
 from farmd.stories.changes import VerdictChange, open_faults

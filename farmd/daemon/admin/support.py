@@ -21,7 +21,7 @@ from farmd.daemon.runtime.controller import Controller
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.host import command
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 _COMMAND_S = 15.0
 _SERVER_S = 80.0

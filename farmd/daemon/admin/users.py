@@ -27,7 +27,7 @@ from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.admin import NO_SESSION, WRONG_PASSWORD
 from farmd.findings.catalogue.api import NOT_A_ROLE, VALUE_MISSING
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 FILE = "accounts.json"
 _WRONG_S = 0.2

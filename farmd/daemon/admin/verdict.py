@@ -31,7 +31,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.diagnosis import ClusterDiagnosis, ServiceState, diagnose, nodes_to_ask
 from farmd.findings.catalogue.api import WRONG_TYPE
 from farmd.model.answers import CauseData, ClusterVerdict, FarmStatus, Operation
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from farmd.stories.changes import ToldFaults, VerdictWatch
 
 _CALM_S = 2.0

@@ -14,9 +14,9 @@ from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.member_commands import HAS_LEFT, NOT_IN_A_CLUSTER
 from farmd.findings.catalogue.members import SELF_LEFT
 from farmd.model.answers import Counters, EventList, FarmStatus, LeaseData, Operation, PredictionData
+from farmd.model.cluster.nodes import MemberChange
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import MemberChange
-from farmd.model.question import Question
+from farmd.model.network.question import Question
 from farmd.revisions.folder import saved_edit_advice
 
 

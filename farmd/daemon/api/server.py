@@ -55,11 +55,11 @@ from farmd.findings.catalogue.api import (
     WRONG_METHOD,
 )
 from farmd.model.answers import EventList, Operation, PredictionData
-from farmd.model.callers import ANONYMOUS, AccessRole, Caller
+from farmd.model.cluster.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import LEAVE_WITHIN_S, MAX_WEIGHT, MemberChange
-from farmd.model.question import PacketKind, Question
-from farmd.model.rules import Protocol
+from farmd.model.network.question import PacketKind, Question
+from farmd.model.network.rules import Protocol
+from farmd.model.runtime.callers import ANONYMOUS, AccessRole, Caller
 
 MAX_WAIT_S = 60.0
 """Longest long poll; a client that wants to wait longer asks again."""

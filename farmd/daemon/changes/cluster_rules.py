@@ -23,8 +23,8 @@ from farmd.findings.catalogue.changes import (
     VOTER_CHANGE_UNFINISHED,
 )
 from farmd.joining.caller import only_heard
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, ConfigId
 from farmd.revisions.change_lock import check_majority, has_majority
 
 

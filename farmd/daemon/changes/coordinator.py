@@ -38,8 +38,8 @@ from farmd.daemon.runtime.controller import EmitEvent
 from farmd.daemon.runtime.store_check import try_store
 from farmd.findings.catalogue.changes import CONFIRMED_TOO_LATE
 from farmd.joining import farm_text
-from farmd.model.nodes import NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive

@@ -16,7 +16,7 @@ from farmd.base.files.durable import replace_file
 from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.traffic import TWO_DATABASES
 from farmd.findings.finding import Finding
-from farmd.model.rules import Rule
+from farmd.model.network.rules import Rule
 
 _FOLDER = "mirrored-ports"
 

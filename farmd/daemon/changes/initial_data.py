@@ -10,7 +10,7 @@ from farmd.config.farm.values import FarmConfig, Member
 from farmd.config.module.pair import standby_moves
 from farmd.findings.catalogue.changes import DATA_NODE_AWAY, NOT_A_REPLICA_NODE, REPLICA_NODE_AWAY
 from farmd.findings.catalogue.mirror_changes import STANDBY_MOVE_NEEDS_PRIMARY
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 
 class MirrorContent(NamedTuple):

@@ -10,7 +10,7 @@ from enum import Enum, auto
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.policy.prediction import Prediction
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 
 class Via(Enum):

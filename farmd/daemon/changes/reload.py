@@ -19,8 +19,8 @@ from farmd.daemon.changes.warnings import paragraphs, warnings, weights_warnings
 from farmd.daemon.policy.prediction import Prediction
 from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.model.nodes import SILENT, NodeId
-from farmd.model.view import View
+from farmd.model.cluster.nodes import SILENT, NodeId
+from farmd.model.cluster.view import View
 
 
 class Reloader:

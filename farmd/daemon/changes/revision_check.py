@@ -22,7 +22,7 @@ from farmd.findings.catalogue.changes import (
     UNDO_INVALID,
     UNDO_OF_NAMES,
 )
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles
 from farmd.revisions.rekeying import former_members

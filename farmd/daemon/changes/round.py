@@ -20,7 +20,7 @@ from farmd.daemon.changes.cluster_rules import HeardNodes, check_reached
 from farmd.daemon.changes.initial_data import MirrorContent, absent_from_new_pairs, modules_seeded_by, new_mirrors
 from farmd.daemon.changes.requests import LockBody, TakeBody
 from farmd.findings.finding import reworded
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.revisions.change_lock import LOCK_NS, ChangeLock, has_majority
 from farmd.revisions.revision import Revision
 

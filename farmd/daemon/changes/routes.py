@@ -63,8 +63,8 @@ from farmd.findings.catalogue.configuration import (
 from farmd.findings.finding import Finding
 from farmd.joining import certificates, farm_text
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
-from farmd.model.view import View
+from farmd.model.cluster.view import View
+from farmd.model.runtime.callers import AccessRole
 from farmd.revisions import folder, rekeying
 from farmd.revisions.change_lock import check_confirmed, overtaken
 from farmd.revisions.files import ClusterFiles, difference, edited, shared, summary

@@ -20,7 +20,7 @@ from farmd.daemon.changes.host_rules import host_faults
 from farmd.daemon.changes.mirror_ends import is_put_aside, is_removed_by_reload, mirrors_of
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.host.net import addresses, interfaces
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles, shared

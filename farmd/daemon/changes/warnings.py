@@ -32,7 +32,7 @@ from farmd.findings.catalogue.members import ONE_VOTER
 from farmd.findings.catalogue.timing import TIMING_SHORTER
 from farmd.findings.finding import Finding
 from farmd.joining import founding
-from farmd.model.view import View
+from farmd.model.cluster.view import View
 from farmd.revisions.files import ClusterFiles
 
 

@@ -22,7 +22,7 @@ from farmd.daemon.runtime.controller import Controller, EmitEvent, StepResult
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.findings.catalogue.members import NODE_CLONED
 from farmd.findings.finding import Finding
-from farmd.model.nodes import BootId
+from farmd.model.cluster.nodes import BootId
 
 _IN_A_ROW = 3
 """A sender counts as a clone after this many checks in a row: a member may use a new address not yet known here."""

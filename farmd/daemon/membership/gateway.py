@@ -16,8 +16,8 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepRe
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, GATEWAY_UNREACHABLE_ALONE
 from farmd.host.frames.gateway import gateway_answers
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _EVERY_S = 0.2
 _MISSES = 3

@@ -31,8 +31,8 @@ from farmd.joining.caller import PORT
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import VALID_S, JoinToken
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
-from farmd.model.nodes import MAX_NODES, Role
+from farmd.model.cluster.nodes import MAX_NODES, Role
+from farmd.model.runtime.callers import AccessRole
 from farmd.revisions.files import AUTHORITY, AUTHORITY_KEY, ClusterFiles
 from farmd.revisions.revision import Revision
 

@@ -26,9 +26,9 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.member_commands import LEAVE_CALLED_OFF
 from farmd.findings.catalogue.members import GATEWAY_UNREACHABLE, SELF_LEAVING
 from farmd.findings.finding import Finding, event_of
-from farmd.model.events import EventType
-from farmd.model.nodes import MemberState
-from farmd.model.view import View
+from farmd.model.cluster.nodes import MemberState
+from farmd.model.cluster.view import View
+from farmd.model.runtime.events import EventType
 
 _POLL_S = 0.25
 _MARK = "departs"

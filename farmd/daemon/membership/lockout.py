@@ -22,7 +22,7 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.members import NODE_REMOVED, WAITS_AFTER_BOOT
 from farmd.joining import caller
 from farmd.joining.certificates import is_later_authority
-from farmd.model.nodes import SILENT
+from farmd.model.cluster.nodes import SILENT
 from farmd.revisions.files import AUTHORITY
 
 _POLL_S = 1.0

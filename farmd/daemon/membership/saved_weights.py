@@ -14,8 +14,8 @@ from farmd.cluster.protocol.values.settings import Overrides
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
-from farmd.model.events import EventType
-from farmd.model.view import View, weights_table
+from farmd.model.cluster.view import View, weights_table
+from farmd.model.runtime.events import EventType
 
 
 class SavedWeights(Controller):

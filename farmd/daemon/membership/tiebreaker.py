@@ -48,8 +48,8 @@ from farmd.findings.catalogue.members import (
 )
 from farmd.findings.finding import Finding
 from farmd.model.answers import ThirdVoteData
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import NO_CONFIG
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import NO_CONFIG
 from farmd.registers.opening import RenewingStore
 from farmd.registers.store import (
     RegisterStore,

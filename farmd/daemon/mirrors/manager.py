@@ -82,9 +82,9 @@ from farmd.mirror.datapath.guard_mounts import refuse_if_guard_mount_moved
 from farmd.mirror.datapath.in_use import why_slow
 from farmd.mirror.datapath.removal import KEEPS_IMAGE, delete
 from farmd.mirror.datapath.replica_state import check_removal
-from farmd.model.agent_status import AgentStatus
-from farmd.model.callers import AccessRole
-from farmd.model.events import MirrorEventType
+from farmd.model.mirror.agent_status import AgentStatus
+from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.events import MirrorEventType
 from farmd.stories.book import UNWATCHED
 
 _REGISTER_S = 2.5

@@ -25,8 +25,8 @@ from farmd.daemon.runtime.controller import Controller, ControllerStatus, EmitEv
 from farmd.findings.catalogue.mirrors import REGISTERS_DOWN, REGISTERS_NOT_COPIED, VOTER_IS_NEW
 from farmd.findings.finding import Finding, FindingKind
 from farmd.host.launch import LastingProcess, Launcher, launch
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, Voters
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, Voters
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.voter_disk import VoterDisk, voter_set_for_registers
 from farmd.registers.voters import VoterConnections, random_bits

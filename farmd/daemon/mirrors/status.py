@@ -36,7 +36,7 @@ from farmd.findings.catalogue.mirrors import (
 )
 from farmd.findings.finding import Finding, Severity
 from farmd.mirror.datapath.guard_mounts import unguarded
-from farmd.model.agent_status import AgentStatus, PromotionAdvice
+from farmd.model.mirror.agent_status import AgentStatus, PromotionAdvice
 
 _DISK_ERRORS = (errno.EROFS, errno.EIO)
 _UNKNOWN = {"mirror": "", "node": 0, "directory": "", "directories": [], "exclude": [], "image_bytes": 0}

@@ -13,7 +13,7 @@ from dataclasses import replace
 from farmd.base.errors import FarmError
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.host import datafolders
-from farmd.model.agent_status import AgentStatus
+from farmd.model.mirror.agent_status import AgentStatus
 
 _AGAIN_S = 60.0
 _WAIT_S = 0.8

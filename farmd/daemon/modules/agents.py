@@ -27,9 +27,9 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.ocf import AGENT_UNFIT, PEER_AGENT_UNFIT, ROUTE_UNCONFIRMED, ROUTE_UNTRIED
 from farmd.findings.finding import Finding
 from farmd.model.answers import CheckData
-from farmd.model.events import EventType
-from farmd.model.resources import ResourceState
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.runtime.events import EventType
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.machine import ModuleState
 from farmd.modules.ocf import clouds
 from farmd.modules.ocf.calls import AgentEnd

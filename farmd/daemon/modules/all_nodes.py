@@ -19,10 +19,10 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.host.net.listeners import listeners
-from farmd.model.events import EventType
-from farmd.model.nodes import MAX_WEIGHT, NodeId
-from farmd.model.rules import NO_RULE, Affinity, Protocol, Rule, with_listeners
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import MAX_WEIGHT, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import NO_RULE, Affinity, Protocol, Rule, with_listeners
+from farmd.model.runtime.events import EventType
 from farmd.modules.placement import Placement
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.modules.turns import RestartTurns, Turn

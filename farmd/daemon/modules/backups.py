@@ -32,7 +32,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.agent import STANDBY_TEST_INTERRUPTED
 from farmd.findings.catalogue.trials import TRIAL_GAVE_WAY
 from farmd.model.answers import BackupData
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.backup_record import BackupRecord
 from farmd.modules.outside import EmitWithCause
 from farmd.sandbox.job import BACKUP_RESULT, BackupJob, BackupOutcome

@@ -39,7 +39,7 @@ from farmd.findings.catalogue.mirror_changes import (
 )
 from farmd.findings.finding import Finding
 from farmd.mirror.connection.agent_calls import VerbOptions
-from farmd.model.agent_status import AgentStatus
+from farmd.model.mirror.agent_status import AgentStatus
 from farmd.model.mirror_change import MirrorChangeData
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor

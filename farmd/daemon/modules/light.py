@@ -31,9 +31,9 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.findings.catalogue.modules import MODULE_WAITS, STANDBY_STOPPED
-from farmd.model.events import EventType, ModuleEventType
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.colocation import Colocation
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause

@@ -51,10 +51,10 @@ from farmd.findings.catalogue.module_commands import (
 from farmd.findings.catalogue.modules import CHECK_BLIND, CHECK_NOT_RUN, NOT_IN_FORCE
 from farmd.findings.finding import Finding, Severity
 from farmd.model.answers import ModuleClients, ModuleData, ModuleList, Operation
-from farmd.model.events import ModuleEventType
+from farmd.model.cluster.nodes import Role
 from farmd.model.mirror_change import MirrorChangeData, MirrorChangePlan
 from farmd.model.module_options import MirrorOptions
-from farmd.model.nodes import Role
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import catalogue, memory
 from farmd.modules.application import remove_old_overrides
 from farmd.modules.colocation import followed_by

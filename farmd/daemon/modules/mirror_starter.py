@@ -14,7 +14,7 @@ from farmd.daemon.modules.boot import disable_once
 from farmd.daemon.modules.layout import MirrorChange
 from farmd.daemon.modules.services import ApplicationCheckpoint
 from farmd.findings.catalogue.host import START_FAILED
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.machine import WaitReason
 from farmd.modules.outside import EmitWithCause
 from farmd.modules.supervisor import ModuleSupervisor

@@ -62,10 +62,10 @@ from farmd.findings.finding import Finding, event_of
 from farmd.host import datafolders
 from farmd.mirror.connection.agent_calls import NO_OPTIONS, VerbOptions
 from farmd.mirror.datapath.guard_mounts import backing
-from farmd.model.agent_status import AgentStatus
-from farmd.model.events import EventType, ModuleEventType
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.mirror.agent_status import AgentStatus
+from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.colocation import Colocation, FollowedSeen, followed_by
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.outside import EmitWithCause

@@ -27,7 +27,7 @@ from farmd.filter.control import Filter
 from farmd.host.frames.waking import wake_each
 from farmd.host.net import conntrack, sockets
 from farmd.model.answers import ModuleClients
-from farmd.model.rules import ClientConnection, Protocol, RuleBook
+from farmd.model.network.rules import ClientConnection, Protocol, RuleBook
 
 _ASK_S = 3.0
 _WAKE_ROUNDS = (1, 2, 3, 5, 7, 10, 15, 20, 30, 50, 100, 200, 400, 800, 1200)

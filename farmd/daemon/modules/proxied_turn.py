@@ -20,9 +20,9 @@ from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.findings.catalogue.rolling import CANARY_UNMEASURED
 from farmd.host.net import sockets
 from farmd.host.net.socket_activity import activities
-from farmd.model.proxy import NO_REQUESTS, ProxiedNodeData, ProxyList, RequestCounts
+from farmd.model.measured.proxy import NO_REQUESTS, ProxiedNodeData, ProxyList, RequestCounts
+from farmd.model.measured.traffic import ClientWait
 from farmd.model.rolling import CanaryData
-from farmd.model.traffic import ClientWait
 
 _PEERS_S = 2.0
 

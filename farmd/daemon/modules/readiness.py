@@ -57,7 +57,7 @@ from farmd.findings.finding import Finding
 from farmd.host import datafolders, systemd
 from farmd.host.net import listeners
 from farmd.model.answers import ProblemData
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
 from farmd.modules import catalogue
 from farmd.modules.machine import ModuleState
 from farmd.modules.outside import EmitWithCause

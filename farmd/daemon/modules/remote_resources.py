@@ -13,7 +13,7 @@ from farmd.config.module.values import ModuleConfig
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.peers import ClusterNodes
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import failover_rules
 from farmd.modules.supervisor import ModuleSupervisor
 

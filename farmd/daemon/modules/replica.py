@@ -9,7 +9,7 @@ from farmd.base.errors import FarmError
 from farmd.compat.sentences import remedy_of
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.findings.catalogue.mirrors import MODULE_SPLIT_BRAIN
-from farmd.model.agent_status import AgentStatus
+from farmd.model.mirror.agent_status import AgentStatus
 from farmd.modules.machine import WaitReason
 from farmd.modules.takeover import ReplicaRole, ReplicaSeen
 

@@ -20,7 +20,7 @@ from farmd.daemon.modules.proxied_turn import ProxiedTurn
 from farmd.daemon.modules.requests import RollBody, ScriptBody, StageBody
 from farmd.daemon.network.balancing import LoadBalancing
 from farmd.daemon.network.client_sockets import ClientSockets
-from farmd.daemon.network.kept import KeptConnections
+from farmd.daemon.network.keepalive import KeptConnections
 from farmd.daemon.policy.eligibility import MET, unmet
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.rolling import canary_percent, concerned, group_state, on_all_nodes
@@ -37,9 +37,9 @@ from farmd.findings.catalogue.api import OUT_OF_RANGE
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.findings.finding import Finding
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
-from farmd.model.events import ModuleEventType
 from farmd.model.rolling import ROLL_LEASE_S, CanaryData, RollData, RollStage
+from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules.supervisor import ModuleSupervisor
 
 _ROLL = "roll"

@@ -41,11 +41,11 @@ from farmd.model.answers import (
     PlanData,
     ProblemData,
 )
-from farmd.model.callers import AccessRole
 from farmd.model.mirror_change import MirrorChangePlan, OwnerIdsData
 from farmd.model.module_options import MirrorOptions, ReadyOptions
-from farmd.model.resources import ResourceState
 from farmd.model.rolling import CheckOutcomes
+from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules import catalogue
 from farmd.modules.backup_record import BackupRecord
 from farmd.modules.check_now import check_now

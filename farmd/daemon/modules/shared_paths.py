@@ -44,9 +44,9 @@ from farmd.findings.catalogue.sync import (
 from farmd.findings.finding import Finding, Severity
 from farmd.host.launch import LastingProcess
 from farmd.joining import certificates, founding
-from farmd.model.callers import AccessRole
-from farmd.model.events import EventType
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
+from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.events import EventType
 from farmd.model.sync import CONSOLE_LINK, SyncData
 from farmd.sync import agent_calls as calls
 from farmd.sync.gate import SyncGate

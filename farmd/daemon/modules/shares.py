@@ -26,9 +26,9 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
 from farmd.findings.catalogue.modules import MODULE_NOT_SERVING
-from farmd.model.events import EventType, ModuleEventType
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.runtime.events import EventType, ModuleEventType
 from farmd.modules.outside import EmitAbout
 
 _STEPS = 4

@@ -42,7 +42,7 @@ from farmd.findings.catalogue.trials import STANDBY_NOT_TRIED, STANDBY_WOULD_NOT
 from farmd.findings.finding import Finding
 from farmd.findings.trials import failure_of
 from farmd.model.answers import CheckData, DecisionData, EventData, ModuleData, TrialData
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.supervisor import ModuleSupervisor
 from farmd.stories.book import FAILURES, MIRROR_ENDS

@@ -29,8 +29,8 @@ from farmd.client import module_path
 from farmd.config.farm.values import FarmConfig
 from farmd.config.mirror.reader import TRIAL_RESULT, TRIAL_RUNNING, TRIAL_WANTED, MirrorConfig
 from farmd.daemon.modules.backups import RECORD_FILE, ModuleBackups
+from farmd.daemon.modules.drill_fingerprints import StampReader
 from farmd.daemon.modules.trial_job import bare_job, job_of
-from farmd.daemon.modules.trial_stamps import StampReader
 from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.state_file import StateFile
@@ -41,7 +41,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.host.launch import LastingProcess, Launcher
 from farmd.mirror.datapath.guard_mounts import replica_path
 from farmd.model.answers import TrialData
-from farmd.model.events import ModuleEventType
+from farmd.model.runtime.events import ModuleEventType
 from farmd.modules import memory
 from farmd.modules.machine import ModuleState, Readiness
 from farmd.modules.outside import EmitWithCause

@@ -25,7 +25,7 @@ from farmd.findings.finding import Finding
 from farmd.host.frames import claims
 from farmd.host.net.addresses import interface_of
 from farmd.host.vips import other_interfaces
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 _HEAR_S = 0.2
 """Pause before claims are read. Clients may believe a rival's claim for this long, until the farm answers it."""

@@ -39,10 +39,10 @@ from farmd.findings.catalogue.balancing import (
 )
 from farmd.findings.finding import Finding
 from farmd.model.answers import BalancingData
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.events import EventType, ModuleEventType
-from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
+from farmd.model.runtime.events import EventType, ModuleEventType
 
 TRAFFIC = "traffic"
 """The name of the condition, and of the limit of the weight."""

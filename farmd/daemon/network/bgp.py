@@ -23,8 +23,8 @@ from farmd.host.net.netlink import talk
 from farmd.host.routing_daemons import RoutingDaemonClient
 from farmd.host.vips import announcing
 from farmd.model.answers import BgpData
-from farmd.model.events import EventType
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
+from farmd.model.runtime.events import EventType
 
 _CONVERGED_S = 5.0
 """Routers have stopped using a route this long after its withdrawal."""

@@ -24,12 +24,12 @@ from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue import blocking
 from farmd.host.net import addresses, sockets
 from farmd.model.answers import Operation
-from farmd.model.callers import AccessRole
-from farmd.model.events import EventType
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.networks import host_network, pack_network
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.networks import host_network, pack_network
 from farmd.model.refusals import BlockList, BlockResult, SourceKind
+from farmd.model.runtime.callers import AccessRole
+from farmd.model.runtime.events import EventType
 
 _ROUND_S = 30.0
 """After each such time one more peer is asked, in case a node has died between telling two of them."""

@@ -12,7 +12,7 @@ from farmd.filter.reasons import Verdict
 from farmd.filter.sessions import PROBE_PORTS
 from farmd.filter.tap import Sample, Tap, WantedPackets
 from farmd.model.answers import BusyClientData
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from farmd.trace.packets import read_frame
 
 SAMPLE_S = 1.0

@@ -15,8 +15,8 @@ from farmd.filter.meter import TrafficMeter
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.socket_activity import activities
 from farmd.host.net.sockets import Connection
-from farmd.model.rules import ALL_PORTS, Address, ClientConnection, Protocol, Rule, RuleBook
-from farmd.model.traffic import ClientWait, SocketActivity
+from farmd.model.measured.traffic import ClientWait, SocketActivity
+from farmd.model.network.rules import ALL_PORTS, Address, ClientConnection, Protocol, Rule, RuleBook
 
 _ROUTES_S = 60.0
 """The routes are read this seldom, because that takes longer than a listing."""

@@ -27,11 +27,11 @@ from farmd.filter.hash import bucket_of
 from farmd.filter.sessions import sessions_since
 from farmd.host.net import conntrack, interfaces, link_state, sockets
 from farmd.host.net.sockets import Connection
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.events import EventType
-from farmd.model.nodes import CONNECTIONS_CUT
-from farmd.model.rules import ALL_PORTS, ClientConnection, Protocol, Rule, RuleBook
-from farmd.model.view import Ballot
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import CONNECTIONS_CUT
+from farmd.model.cluster.view import Ballot
+from farmd.model.network.rules import ALL_PORTS, ClientConnection, Protocol, Rule, RuleBook
+from farmd.model.runtime.events import EventType
 
 _CERTAIN_NS = 1_000_000_000
 """Sockets listed within this time after the loss are taken for old: a node seldom gets new clients sooner."""

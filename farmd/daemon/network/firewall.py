@@ -43,9 +43,9 @@ from farmd.host.firewall import control, needs
 from farmd.host.firewall.openings import Opening, port_range
 from farmd.host.net.listeners import Listener
 from farmd.model.answers import ProblemData, ServiceData
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Protocol
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import Protocol
 
 _AGAIN_S = 5.0
 """A silent port is tried again after this long: the server may just be busy."""

@@ -11,7 +11,7 @@ from farmd.config.farm.values import ClusterConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, EmitEvent, StepResult
 from farmd.host.net import interfaces
 from farmd.host.vips import watch
-from farmd.model.events import EventType
+from farmd.model.runtime.events import EventType
 
 
 class InterfaceFollower(Controller):

@@ -28,8 +28,8 @@ from farmd.findings.finding import Finding
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import accept_if, bytes_at, open_capture
 from farmd.host.frames.reach import FRAME_BYTES, Seals
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
 
 _ROUND_S = 0.9
 """The shortest round. The caller comes each second, but also at each change of this host."""

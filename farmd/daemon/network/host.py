@@ -51,11 +51,11 @@ from farmd.host.vips import setup, watch
 from farmd.host.vips.answering import AnswerWatch
 from farmd.host.vips.watch import HostPicture
 from farmd.model.answers import ServiceData
-from farmd.model.events import EventType
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import SILENT
-from farmd.model.rules import Rule
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import SILENT
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Rule
+from farmd.model.runtime.events import EventType
 
 _TRIES = 3
 """Repairs in one check: a program that removes one VIP removes the next VIP a moment later."""

@@ -16,9 +16,9 @@ from farmd.findings.catalogue.probes import NETWORK_ALWAYS_SPLIT, NETWORK_SPLIT,
 from farmd.findings.finding import Finding
 from farmd.host.frames.link_probe import LinkProbe
 from farmd.host.net.networks import Networks, links_of, neighbours
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _LINKS_A_STEP = 2
 """Links take turns: many VLANs may share one switch port, which limits ARP."""

@@ -19,9 +19,9 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.control import Filter
 from farmd.host.net.listeners import Listener
-from farmd.model.events import EventType
-from farmd.model.rules import Protocol, Rule
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import Protocol, Rule
+from farmd.model.runtime.events import EventType
 
 _TRY_S, _CONNECT_S = 10.0, 0.5
 """How often a service without a socket is tried, and for how long."""

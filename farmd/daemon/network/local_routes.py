@@ -17,9 +17,9 @@ from farmd.filter.control import Filter
 from farmd.host.net.addresses import places
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
-from farmd.model.events import EventType
-from farmd.model.nodes import Role
-from farmd.model.rules import Rule
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import Rule
+from farmd.model.runtime.events import EventType
 from farmd.modules.supervisor import ModuleSupervisor
 
 _AGAIN_S = 20.0

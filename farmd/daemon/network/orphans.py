@@ -19,9 +19,9 @@ from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.fence import take_shared_connections
 from farmd.filter.hash import bucket_of
 from farmd.host.frames.waking import wake_each
-from farmd.model.events import EventType
-from farmd.model.rules import ClientConnection, Protocol, RuleBook
-from farmd.model.view import View
+from farmd.model.cluster.view import View
+from farmd.model.network.rules import ClientConnection, Protocol, RuleBook
+from farmd.model.runtime.events import EventType
 
 _PAUSES_S = (0.2, 2.0, 6.0)
 """Before each round. The new owners open their buckets in the first, and the other rounds make up for lost packets."""

@@ -16,7 +16,7 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.findings.catalogue.modules import ROUTE_NOT_SET
 from farmd.host.net.changes import KernelChanges
 from farmd.host.vips import owner_routes
-from farmd.model.events import EventType
+from farmd.model.runtime.events import EventType
 from farmd.modules.single_owner import PATIENCE_S
 
 _REST_FACTOR = 20

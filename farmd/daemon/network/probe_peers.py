@@ -31,9 +31,9 @@ from farmd.host.frames import client_probe
 from farmd.host.frames.client_probe import ClientProbe, Outcome
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, accept_if, open_capture
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, ClientConnection, Rule
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address, ClientConnection, Rule
 
 MOST_PROBES = 48
 """In one request, which must fit into a frame."""

@@ -27,7 +27,7 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.findings.catalogue import proxied_servers
 from farmd.findings.finding import Finding
 from farmd.host import systemd
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from farmd.proxy import web_server
 from farmd.proxy.web_server import ServerReport, TrustFault, TrustWish
 

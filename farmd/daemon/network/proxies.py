@@ -28,9 +28,9 @@ from farmd.findings.catalogue.proxy import PROXY_OUTDATED
 from farmd.findings.finding import Finding
 from farmd.host import cgroups, stalls, systemd
 from farmd.host.net.listeners import listeners
-from farmd.model.events import EventType
-from farmd.model.nodes import NodeId, Role
-from farmd.model.proxy import (
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.cluster.view import View
+from farmd.model.measured.proxy import (
     NO_REQUESTS,
     ProxiedNodeData,
     ProxiedState,
@@ -39,8 +39,8 @@ from farmd.model.proxy import (
     RequestCounts,
     StalledGroups,
 )
-from farmd.model.rules import Protocol
-from farmd.model.view import View
+from farmd.model.network.rules import Protocol
+from farmd.model.runtime.events import EventType
 from farmd.proxy import files, runtime
 from farmd.proxy.certificates import ProxyCertificate, expiry_findings
 from farmd.proxy.hangs import HangWatch

@@ -11,8 +11,8 @@ from farmd.blocking.replica import BlockReplica
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.runtime.controller import UNTIL_WOKEN, Controller, StepResult
 from farmd.findings.catalogue.limits import BLOCKS_NOT_IN_PROXY
-from farmd.model.networks import PackedNetwork
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.networks import PackedNetwork
 from farmd.proxy.blocks import NetworkMap
 from farmd.proxy.template import BLOCKED, PASSING, ProxySite
 

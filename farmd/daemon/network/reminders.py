@@ -21,9 +21,9 @@ from farmd.daemon.runtime.controller import Controller, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.frames import neighbour
 from farmd.host.net.networks import links_of, own_networks
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.routes import next_after
-from farmd.model.rules import Address
+from farmd.model.cluster.routes import next_after
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _ROUND_S = 5
 _MOST_EACH_SECOND = 5

@@ -18,7 +18,7 @@ from farmd.daemon.network.client_sockets import ClientSockets
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.finding import Finding
 from farmd.host.access_log import AccessLog
-from farmd.model.traffic import NO_TRAFFIC, WAITS_MS, WITH_SESSIONS, Outcomes, RuleTraffic
+from farmd.model.measured.traffic import NO_TRAFFIC, WAITS_MS, WITH_SESSIONS, Outcomes, RuleTraffic
 
 _LOG_DELAY_S = 2.0
 """A line may be written this long after the meter has last seen the group's clients."""

@@ -42,9 +42,9 @@ from farmd.host.net.listeners import Listener
 from farmd.host.net.networks import Networks, links_of, own_networks
 from farmd.host.net.routes import FAR, next_hops
 from farmd.host.vips.probe_rules import ProbeRules
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, Rule
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address, Rule
 
 _ROUND_S = 6.0
 """Rarely enough for `ufw limit`, which bans an address at six connections in 30 s."""

@@ -18,9 +18,9 @@ from farmd.host.frames import reach
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips import answering, changes, local_routes, other_interfaces, setup
 from farmd.host.vips.local_routes import WayOut
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import Role
-from farmd.model.view import NO_CONFIG
+from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.view import NO_CONFIG
+from farmd.model.network.interfaces import InterfaceFacts
 
 
 def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[InterfaceFacts, ...]]:

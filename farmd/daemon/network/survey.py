@@ -23,9 +23,9 @@ from farmd.host.net.link_ioctl import carrier_of, uses_arp
 from farmd.host.net.listeners import listeners
 from farmd.host.net.netlink import refusals
 from farmd.host.net.networks import own_networks
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import ALL_PORTS, MAX_VIPS, Address, ClientConnection, Protocol
-from farmd.model.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import ALL_PORTS, MAX_VIPS, Address, ClientConnection, Protocol
+from farmd.model.network.survey import CLIENT_PORTS, MOST_SERVICES, VipService, VipSurveyData
 
 _EPHEMERAL = 32768
 _AT_ONCE = 48

@@ -28,9 +28,9 @@ from farmd.daemon.runtime.state_file import StateFile
 from farmd.filter.meter import TrafficMeter
 from farmd.findings.catalogue.access_logs import ACCESS_LOG_SILENT
 from farmd.model.answers import BusiestClients, TrafficHistoryData
-from farmd.model.networks import host_network, pack_network
-from farmd.model.statuses import StatusCounts
-from farmd.model.traffic import WITH_SESSIONS
+from farmd.model.measured.statuses import StatusCounts
+from farmd.model.measured.traffic import WITH_SESSIONS
+from farmd.model.network.networks import host_network, pack_network
 from farmd.traffic.history import POINTS, STEPS_S, TrafficRecorder
 from farmd.traffic.ledger import CLIENTS_S, TrafficLedger
 from farmd.traffic.overload import OverloadWatch

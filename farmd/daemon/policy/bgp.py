@@ -11,9 +11,9 @@ from farmd.findings.catalogue.bgp import BGP_NO_SESSION, BGP_NOT_EXPORTED, BGP_N
 from farmd.findings.finding import Finding
 from farmd.host.net.listeners import Listener
 from farmd.host.routing_daemons import RoutingState
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address
-from farmd.model.view import View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
+from farmd.model.network.rules import Address
 
 
 def to_announce(config: FarmConfig, view: View, served: Collection[Listener]) -> dict[Address, list[str]]:

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from farmd.findings.catalogue.modules import CONDITION_UNKNOWN
 from farmd.findings.finding import Finding
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
 
 MODULE = "module"
 """The condition that a module's placement reports."""

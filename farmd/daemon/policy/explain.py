@@ -20,15 +20,15 @@ from farmd.findings.catalogue.api import (
     NO_VIP_OF_VERSION,
     PACKET_ID_OUT_OF_RANGE,
 )
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.buckets import BUCKETS
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
 from farmd.model.explanation import Explanation, PlanesData, ProofData
-from farmd.model.nodes import NodeId
-from farmd.model.question import PacketKind, Question
+from farmd.model.network.question import PacketKind, Question
+from farmd.model.network.rules import Address, Affinity, Protocol, Rule, RuleBook
+from farmd.model.network.siphash import client_message, network_of, siphash13
 from farmd.model.refusals import ClientLimitsData
-from farmd.model.rules import Address, Affinity, Protocol, Rule, RuleBook
-from farmd.model.siphash import client_message, network_of, siphash13
-from farmd.model.view import View
 
 _ANY_PORT = 49152
 """First dynamic port (RFC 6335): stands for the client's port in a probe when the question named none."""

@@ -14,9 +14,9 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig
 from farmd.config.module.values import ModuleConfig
 from farmd.host.net.listeners import Listener
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.nodes import MemberState, Role
-from farmd.model.rules import Address, Rule, with_listeners
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import MemberState, Role
+from farmd.model.network.rules import Address, Rule, with_listeners
 from farmd.modules.machine import ModuleState, Readiness
 
 FARM_PATH = "/health"

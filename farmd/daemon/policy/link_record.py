@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection, Sequence
 from itertools import cycle, islice
 
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _WINDOW = 120
 """So many results are kept of each host."""

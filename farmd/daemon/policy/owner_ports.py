@@ -16,7 +16,7 @@ from farmd.config.shared_paths import SYNC_PORT
 from farmd.daemon.policy.probe_verdict import port_subject
 from farmd.host.frames.client_probe import DNS_PORT, Outcome
 from farmd.host.net.listeners import Listener
-from farmd.model.rules import Protocol, Rule
+from farmd.model.network.rules import Protocol, Rule
 
 MOST_PORTS = 32
 """Their results must fit into one frame."""

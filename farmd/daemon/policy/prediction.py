@@ -21,10 +21,10 @@ from farmd.cluster.protocol.values.messages import Ask
 from farmd.cluster.protocol.values.requests import Request, RequestId
 from farmd.config.farm.values import ClusterConfig, FarmConfig, Profile
 from farmd.model.answers import FailureForecast
-from farmd.model.nodes import BootId, NodeId, Quorum
-from farmd.model.rules import Group, Rule
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import View, VoterSet, weights_table
+from farmd.model.cluster.nodes import BootId, NodeId, Quorum
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import View, VoterSet, weights_table
+from farmd.model.network.rules import Group, Rule
 
 _PENALTIES = {Unavailability.NONE: 0, Unavailability.RECOVERING: 1, Unavailability.NO_LISTENER: RULE_PENALTY}
 """The least penalty behind each unavailability: a report does not say how many rules lack a listener."""

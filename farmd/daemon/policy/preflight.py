@@ -22,9 +22,9 @@ from farmd.findings.catalogue.member_commands import (
     UNSERVED_AFTER_UNDO,
     WOULD_LOSE_QUORUM,
 )
-from farmd.model.nodes import SILENT, MemberState
-from farmd.model.rules import Group
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import SILENT, MemberState
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import Group
 
 _REMEDIES = {
     Unavailability.NO_LISTENER: "Nothing listens on a port of that group on {}: first start the service there",

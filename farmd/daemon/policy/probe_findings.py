@@ -22,9 +22,9 @@ from farmd.findings.catalogue.traffic import NETWORK_CUT_OFF
 from farmd.findings.finding import Finding
 from farmd.host.frames.client_probe import Outcome
 from farmd.model.answers import ProbeData
-from farmd.model.nodes import NodeId
-from farmd.model.rules import with_listeners
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import with_listeners
 
 _KINDS = {Outcome.SILENT: PROBE_UNANSWERED, Outcome.REFUSED: PROBE_REFUSED, Outcome.WRONG_SOURCE: WRONG_SOURCE}
 

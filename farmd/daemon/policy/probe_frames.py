@@ -9,8 +9,8 @@ from __future__ import annotations
 import struct
 from dataclasses import dataclass
 
-from farmd.model.question import PacketKind
-from farmd.model.rules import PROTOCOL_NUMBER, Address, Protocol
+from farmd.model.network.question import PacketKind
+from farmd.model.network.rules import PROTOCOL_NUMBER, Address, Protocol
 
 _ETH_IPV4, _ETH_IPV6 = 0x0800, 0x86DD
 _CLIENT_MAC = bytes.fromhex("02fa00000001")

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Set
 
 from farmd.host.frames.client_probe import Outcome
-from farmd.model.rules import MAX_GROUPS, MAX_RULES, Rule
+from farmd.model.network.rules import MAX_GROUPS, MAX_RULES, Rule
 
 ROUTERS = {4: MAX_RULES + 1, 6: MAX_RULES + 2}
 NETWORKS = range(MAX_RULES + 3, MAX_RULES + 3 + MAX_GROUPS)

@@ -7,9 +7,9 @@ from farmd.config.farm.values import FarmConfig
 from farmd.config.module.values import CheckKind
 from farmd.daemon.policy.health import shared_groups
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
 from farmd.model.rolling import RollGroup
-from farmd.model.unavailability import Unavailability
 
 
 def on_all_nodes(config: FarmConfig) -> set[str]:

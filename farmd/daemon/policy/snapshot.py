@@ -10,8 +10,8 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.protocol.values.requests import Request
 from farmd.config.farm.values import FarmConfig, Member
 from farmd.daemon.policy.prediction import Prediction
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
 
 
 @dataclass(frozen=True, slots=True)

@@ -64,11 +64,11 @@ from farmd.model.answers import (
     RuleData,
     ViewData,
 )
-from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import SILENT, MemberState, NodeId, Role
-from farmd.model.rules import at_port
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_CONFIG, ConfigId
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import SILENT, MemberState, NodeId, Role
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_CONFIG, ConfigId
+from farmd.model.network.rules import at_port
 
 SEND_ERRORS = "send-errors"
 """A key in `EngineReport.dropped`. Unlike the other keys, it counts datagrams that could not be sent."""

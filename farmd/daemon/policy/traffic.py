@@ -24,9 +24,9 @@ from farmd.findings.catalogue.traffic import (
     PEER_SERVES_UNWELL,
 )
 from farmd.findings.finding import Finding
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Rule
-from farmd.model.unavailability import MEANINGS, Unavailability
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import MEANINGS, Unavailability
+from farmd.model.network.rules import Rule
 
 
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:

@@ -26,8 +26,8 @@ from farmd.findings.catalogue.members import (
     VOTERS_CHANGING_UNWRITTEN,
 )
 from farmd.findings.finding import Finding
-from farmd.model.nodes import SILENT, MemberState, NodeId
-from farmd.model.view import NO_BALLOT, NO_VOTER_SET, VoterSet
+from farmd.model.cluster.nodes import SILENT, MemberState, NodeId
+from farmd.model.cluster.view import NO_BALLOT, NO_VOTER_SET, VoterSet
 
 _USUAL_NS = 5_000_000_000
 """A change of the voters may take so long, because each farmd starts again before it writes the voter set."""

@@ -26,8 +26,8 @@ from farmd.cluster.engine.late_undo import LATE_NS
 from farmd.cluster.engine.settings.fingerprint import fingerprint
 from farmd.config.farm.values import FarmConfig
 from farmd.host.net import addresses, interfaces
-from farmd.model.nodes import Role
-from farmd.model.view import NO_CONFIG, ConfigId
+from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.view import NO_CONFIG, ConfigId
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive
 

@@ -12,9 +12,9 @@ from farmd.daemon.policy.eligibility import MET, Condition, decide, is_last_reso
 from farmd.daemon.runtime.controller import Controller, ControllerStatus, StepResult
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.model.answers import ConditionData
-from farmd.model.events import EventType
-from farmd.model.nodes import Role
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.runtime.events import EventType
 
 
 class Eligibility(Controller):

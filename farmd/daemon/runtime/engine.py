@@ -40,11 +40,11 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.process import KeptProcess, ProcessEvent
 from farmd.findings.catalogue.members import BALLOTS_NOT_RAISED, QUORUM_IS_THERE
 from farmd.host.launch import LastingProcess, Launcher, reap
-from farmd.model.bitmaps import CLOSED
-from farmd.model.buckets import NO_OWNERS
-from farmd.model.events import EventType
-from farmd.model.nodes import ENGINE, MAX_NODES
-from farmd.model.view import NO_BALLOT, VoterSet, voter_set_of_one
+from farmd.model.cluster.bitmaps import CLOSED
+from farmd.model.cluster.buckets import NO_OWNERS
+from farmd.model.cluster.nodes import ENGINE, MAX_NODES
+from farmd.model.cluster.view import NO_BALLOT, VoterSet, voter_set_of_one
+from farmd.model.runtime.events import EventType
 from farmd.registers.voter_disk import VoterDisk
 from farmd.revisions import folder
 from farmd.revisions.archive import RevisionArchive

@@ -17,7 +17,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.cluster.engine.requests import arguments_of
 from farmd.cluster.protocol.values.requests import PROMPT_NS, Depart, Drain, Ready, Request, SetWeight, carried_out
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
-from farmd.model.view import View
+from farmd.model.cluster.view import View
 
 MemberRequest = Drain | Ready | Depart | SetWeight
 

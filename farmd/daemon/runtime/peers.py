@@ -39,8 +39,8 @@ from farmd.findings.catalogue.api import (
 )
 from farmd.findings.catalogue.configuration import KEY_FILE_MISSING, REKEY_UNFINISHED
 from farmd.joining.caller import PORT, unreachable
-from farmd.model.callers import AccessRole, Caller
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.revisions.files import AUTHORITY
 
 ANSWER_S = 5.0

@@ -23,7 +23,7 @@ from farmd.findings.catalogue.api import (
     WRONG_TYPE,
 )
 from farmd.findings.finding import FindingKind
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 
 MAX_BODY_BYTES = 64 * 1024
 

@@ -15,8 +15,8 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.state_file import StateFile
 from farmd.model.answers import WeightLimitData
-from farmd.model.events import EventType
-from farmd.model.rules import Group
+from farmd.model.network.rules import Group
+from farmd.model.runtime.events import EventType
 
 _COMMAND_S = 0.3
 """A person's weight stands this long before it is lowered: the command succeeds only if it sees that weight."""

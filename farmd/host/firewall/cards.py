@@ -13,7 +13,7 @@ from farmd.config.farm.values import FarmConfig
 from farmd.host.firewall.openings import Network, run
 from farmd.host.net import addresses, interfaces
 from farmd.host.vips.routed import hops_to
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 
 def networks() -> dict[str, list[Network]]:

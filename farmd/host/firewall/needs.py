@@ -18,8 +18,8 @@ from farmd.config.shared_paths import SYNC_PORT
 from farmd.host.firewall import cards
 from farmd.host.firewall.openings import ANYONE, Network, Opening, is_within
 from farmd.host.net import addresses
-from farmd.model.nodes import Role
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import Address
 
 
 def of_config(config: FarmConfig, more: Sequence[Network] = ()) -> list[Opening]:

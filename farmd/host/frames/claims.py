@@ -23,8 +23,8 @@ from farmd.host.frames.packet_filter import (
     accept_if,
     open_capture,
 )
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _ATTEMPTS = 3
 _PATIENCE_S = 0.3

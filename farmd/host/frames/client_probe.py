@@ -19,7 +19,7 @@ from farmd.base.net.checksum import DONT_FRAGMENT, ip_packet
 from farmd.base.net.packet_socket import PacketSocket
 from farmd.base.waiting import readable
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_WORD, Instruction, accept_if, attach
-from farmd.model.rules import PROTOCOL_NUMBER, ClientConnection, Protocol
+from farmd.model.network.rules import PROTOCOL_NUMBER, ClientConnection, Protocol
 
 DNS_PORT = 53
 SEQUENCE = 0x6661726D

@@ -19,8 +19,8 @@ from farmd.config.farm.values import FarmConfig
 from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN
 from farmd.host.frames import neighbour
 from farmd.host.net.addresses import interface_of, ipv6_of
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 ATTEMPTS = 3
 """Questions asked within one timeout, evenly spaced: one lost frame is not a lost gateway."""

@@ -14,8 +14,8 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 from farmd.base.net.packet_socket import queued
 from farmd.host.frames import neighbour
 from farmd.host.frames.packet_filter import LOAD_BYTE, LOAD_HALF, Instruction, accept_if, attach, open_capture
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _ETHERTYPE = {4: neighbour.ETH_P_ARP, 6: neighbour.ETH_P_IPV6}
 _ICMPV6 = (LOAD_BYTE, 20, 58)

@@ -7,7 +7,7 @@ import struct
 from ipaddress import IPv4Address, IPv6Address
 
 from farmd.base.net.checksum import ip_packet, packet_checksum
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 ETH_P_ARP = 0x0806
 ETH_P_IPV6 = 0x86DD

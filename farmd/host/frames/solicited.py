@@ -16,8 +16,8 @@ from ipaddress import IPv6Address
 from farmd.base.errors import reason
 from farmd.findings.catalogue.interfaces import MULTICAST_NOT_JOINED
 from farmd.host.frames.neighbour import solicited_group
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 
 def join(vips: Sequence[Address], interfaces: Sequence[InterfaceFacts]) -> socket.socket | None:

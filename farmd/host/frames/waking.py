@@ -24,7 +24,7 @@ from itertools import product
 from farmd.base.errors import KernelError
 from farmd.base.net.checksum import ip_packet
 from farmd.host.net import conntrack, sockets
-from farmd.model.rules import Address, ClientConnection
+from farmd.model.network.rules import Address, ClientConnection
 
 _ACK = 0x10
 _OFFSET = 5 << 4

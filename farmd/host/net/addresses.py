@@ -12,7 +12,7 @@ from ipaddress import IPv4Interface, IPv6Address, IPv6Interface, ip_address, ip_
 from farmd.base.errors import reason
 from farmd.findings.catalogue.system import ADDRESSES_NOT_LISTED
 from farmd.host.net.dumps import dump, fields
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _MESSAGE = struct.Struct("=BBBBI")
 """`struct ifaddrmsg`: family, prefix length, flags, scope, interface."""

@@ -18,7 +18,7 @@ from farmd.base.lack import may_be_gone
 from farmd.base.net import sysctl
 from farmd.findings.catalogue.system import NAT_CONNECTIONS_NOT_LISTED
 from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
-from farmd.model.rules import Address, ClientConnection
+from farmd.model.network.rules import Address, ClientConnection
 
 _NETLINK_NETFILTER = 12
 _GET = 1 << 8 | 1

@@ -19,8 +19,8 @@ from farmd.host.net.dumps import REQUEST, dump, fields
 from farmd.host.net.ethtool import driver_of, has_lro
 from farmd.host.net.link_ioctl import number_of
 from farmd.host.net.netlink import refusals
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _GET_LINK, _LINK = 18, struct.Struct("=2xHiI4x")
 """RTM_GETLINK, and of `struct ifinfomsg` the hardware type, the index and the flags."""

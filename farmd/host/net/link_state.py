@@ -11,7 +11,7 @@ from typing import Any
 
 from farmd.host.net.interfaces import kernel_links
 from farmd.host.net.netlink import talk
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _UP = 0x1 | 0x10000
 """IFF_UP and IFF_LOWER_UP."""

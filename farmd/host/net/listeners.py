@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address
 
 from farmd.host.net.dumps import fields
 from farmd.host.net.sockets import dump
-from farmd.model.rules import Address, Protocol
+from farmd.model.network.rules import Address, Protocol
 
 _ANSWER = struct.Struct("!4xH2x16s")
 """Of `struct inet_diag_msg` after family and state: local port and local address, in network order."""

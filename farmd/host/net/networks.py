@@ -11,8 +11,8 @@ from itertools import islice
 
 from farmd.host.net.addresses import with_networks
 from farmd.host.net.dumps import dump, fields
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _GET_NEIGHBOURS = 30
 _NEIGHBOUR = struct.Struct("=8xH2x")

@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from farmd.host.net.dumps import attribute, change, dump, fields
 from farmd.host.net.routes import FirstHop
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _HEAD = struct.Struct("=BB3xBBBI")
 """`struct rtmsg`: family, prefix length, protocol, scope, type, flags. `fib_rule_hdr` has its action as the type."""

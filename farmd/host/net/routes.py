@@ -14,7 +14,7 @@ from ipaddress import ip_address
 
 from farmd.base.lack import is_lack, may_be_gone
 from farmd.host.net.dumps import REQUEST, attribute, change, dump, fields
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 FAR = {4: ip_address("203.0.113.77"), 6: ip_address("2001:db8:ffff::77")}
 """Addresses for documentation: only a default route leads there."""

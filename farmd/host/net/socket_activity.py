@@ -8,8 +8,8 @@ from collections.abc import Collection
 
 from farmd.host.net import dumps, sockets
 from farmd.host.net.sockets import Connection
-from farmd.model.rules import Address
-from farmd.model.traffic import SocketActivity
+from farmd.model.measured.traffic import SocketActivity
+from farmd.model.network.rules import Address
 
 _INET_DIAG_INFO = 2
 _STATES = 1 << 1 | 1 << 3 | 1 << 8

@@ -20,7 +20,7 @@ from itertools import islice
 from farmd.base.errors import FarmError, reason
 from farmd.findings.catalogue.system import NO_TCP_DIAG, SOCKETS_NOT_LISTED
 from farmd.host.net import dumps
-from farmd.model.rules import ALL_PORTS, Address
+from farmd.model.network.rules import ALL_PORTS, Address
 
 _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20

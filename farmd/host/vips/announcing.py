@@ -23,7 +23,7 @@ from farmd.host.net.addresses import BGP_HOME, BGP_SIGNAL, SCOPE_HOST, on_interf
 from farmd.host.net.dumps import attribute, change
 from farmd.host.net.link_ioctl import NO_ARP, carrier_of, number_of
 from farmd.host.net.netlink import GONE, attempt
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 LIFETIME_S = 5
 """Times `Timing.slack`. The kernel may take two more seconds to notice."""

@@ -25,7 +25,7 @@ from farmd.host.net.link_ioctl import carrier_of, uses_arp
 from farmd.host.net.netlink import refusals
 from farmd.host.net.routes import FAR, KernelWay, advertised_s, knows_a_router, silent_routers, way
 from farmd.host.vips import setup, unfiltered
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 _REPAIR_S = 0.5
 """A new IPv6 address gets its local route a moment later."""

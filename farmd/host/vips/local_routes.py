@@ -30,7 +30,7 @@ from farmd.host.net.netlink import refusals
 from farmd.host.net.policy_routing import PolicyRule, add_rule, delete_rule, policy_rules
 from farmd.host.net.routes import FirstHop
 from farmd.host.vips.routed import hops_to
-from farmd.model.rules import PROTOCOL_NUMBER, Address, Rule
+from farmd.model.network.rules import PROTOCOL_NUMBER, Address, Rule
 
 _TABLE = 4804
 _INCOMING, _ELSEWHERE, _REST = 4804, 4805, 4806

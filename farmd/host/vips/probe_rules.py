@@ -18,7 +18,7 @@ from farmd.base.programs import CommandEnd
 from farmd.findings.catalogue.system import NFT_FAILED, NFT_TIMED_OUT
 from farmd.host import command
 from farmd.host.frames.client_probe import DNS_PORT, PAYLOAD, SEQUENCE
-from farmd.model.rules import ports_text
+from farmd.model.network.rules import ports_text
 
 TABLE = "inet farmd-probes"
 _LAST = 2_000_000_000

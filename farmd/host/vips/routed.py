@@ -11,7 +11,7 @@ from collections.abc import Collection
 
 from farmd.host.net.addresses import BGP_SIGNAL, VIP_HOMES, with_networks
 from farmd.host.net.routes import FirstHop, first_hop
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 
 def hops_to(vips: Collection[Address], preferred: Collection[str]) -> dict[Address, FirstHop]:

@@ -47,9 +47,9 @@ from farmd.host.net.link_ioctl import NO_ARP, mac_of, number_of
 from farmd.host.net.netlink import GONE, attempt, refusals, talk
 from farmd.host.vips import announcing
 from farmd.host.vips.changes import FILE, HostChanges, discard, load, save
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import Role
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address
 
 _IFF_UP = 0x1
 _IFF_PROMISC = 0x100

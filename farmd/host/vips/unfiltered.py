@@ -14,8 +14,8 @@ from farmd.findings.catalogue.changes import VIP_UNFILTERED
 from farmd.host.net.addresses import interface_of, with_networks
 from farmd.host.net.interfaces import kernel_links
 from farmd.host.net.netlink import refusals
-from farmd.model.nodes import Role
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import Address
 
 _UP, _LOOPBACK, _NO_ARP = 0x1, 0x8, 0x80
 

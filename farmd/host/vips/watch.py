@@ -18,8 +18,8 @@ from farmd.host.net.addresses import BGP_SIGNAL, VIP_HOMES, places
 from farmd.host.net.interfaces import top_of
 from farmd.host.net.link_ioctl import carrier_of, index_of, mac_of, mtu_of
 from farmd.host.vips.setup import has_settings
-from farmd.model.interfaces import ONE_BUFFER_MTU
-from farmd.model.rules import Address
+from farmd.model.network.interfaces import ONE_BUFFER_MTU
+from farmd.model.network.rules import Address
 
 _GROUPS = 0x1 | 0x10 | 0x100
 """RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR."""

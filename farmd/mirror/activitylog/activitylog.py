@@ -34,7 +34,7 @@ from farmd.mirror.activitylog.extents import (
     Mark,
     NameInFolder,
 )
-from farmd.model.transitions import ANY, Transitions
+from farmd.model.runtime.transitions import ANY, Transitions
 
 _COARSE_IS_EXACT = frozenset({ExtentKind.INODE, ExtentKind.WHOLE, ExtentKind.NAME})
 """For extents of these kinds, a fine event would say no more than the coarse event does.

@@ -24,7 +24,7 @@ from farmd.findings.catalogue.directories import DIRECTORIES_NOT_JOINED, FUSE_NO
 from farmd.findings.catalogue.replica import DATA_PATH_CALL_FAILED
 from farmd.mirror.datapath.kernel_mounts import BindMounts
 from farmd.mirror.protocol.acks import AckMode
-from farmd.model.transitions import BEGIN, Transitions
+from farmd.model.runtime.transitions import BEGIN, Transitions
 from farmd.trees.beneath import pack
 from farmd.trees.native import library, pattern_lines
 

@@ -30,7 +30,7 @@ from farmd.mirror.node.monitors import shutdown
 from farmd.mirror.node.monitors.hanging_disk import watch_for_hanging_disk, watch_for_hanging_receiver
 from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.requests import Stop
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 
 async def _run(folder: Path) -> None:

@@ -62,7 +62,7 @@ from farmd.mirror.protocol.core import MirrorCore
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 _S = 1_000_000_000
 _WATCH_S = 1.0

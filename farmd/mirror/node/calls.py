@@ -48,8 +48,8 @@ from farmd.mirror.node.replication.primary import FORCED_IDLE_WAIT_S, IDLE_WAIT_
 from farmd.mirror.node.status import agent_status, may_restore_snapshot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, MirrorRequest, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.agent_status import PromotionAdvice
-from farmd.model.generation import BLANK, Generation
+from farmd.model.mirror.agent_status import PromotionAdvice
+from farmd.model.mirror.generation import BLANK, Generation
 from farmd.trees.checksum import PassMode
 
 REQUEST_S = 40.0

@@ -47,8 +47,8 @@ from farmd.mirror.node.local.disk import is_image_full, names_errno, why_unwrita
 from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, Why
-from farmd.model.agent_status import AgentPeer, AgentStatus, PromotionAdvice
-from farmd.model.generation import BLANK, Cause, History
+from farmd.model.mirror.agent_status import AgentPeer, AgentStatus, PromotionAdvice
+from farmd.model.mirror.generation import BLANK, Cause, History
 from farmd.trees.checksum import PHASES, PassProgress
 
 _COUNTERS_S = 0.5

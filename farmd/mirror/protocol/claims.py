@@ -30,9 +30,9 @@ from farmd.mirror.protocol.messages import Done, Resigned
 from farmd.mirror.protocol.refusals import denied
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
-from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
-from farmd.model.events import MirrorEventType
-from farmd.model.generation import BLANK, Cause, Generation, knows
+from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.mirror.generation import BLANK, Cause, Generation, knows
+from farmd.model.runtime.events import MirrorEventType
 
 
 def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:

@@ -19,8 +19,8 @@ from farmd.mirror.protocol.acks import AckGate
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest
-from farmd.model.arbiter import Claim
-from farmd.model.events import MirrorEventType
+from farmd.model.mirror.arbiter import Claim
+from farmd.model.runtime.events import MirrorEventType
 
 
 @dataclass(frozen=True, slots=True)

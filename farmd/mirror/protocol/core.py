@@ -99,8 +99,8 @@ from farmd.mirror.protocol.refusals import half_synced, listed, wrong_role
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorSettings, MirrorState, PeerSync
 from farmd.mirror.protocol.status import MirrorStatus, status_of
-from farmd.model.events import MirrorEventType
-from farmd.model.generation import knows
+from farmd.model.mirror.generation import knows
+from farmd.model.runtime.events import MirrorEventType
 
 
 class MirrorCore:

@@ -11,8 +11,8 @@ from dataclasses import dataclass
 from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest
-from farmd.model.arbiter import Claim, Register, RegisterAnswer
-from farmd.model.generation import Generation
+from farmd.model.mirror.arbiter import Claim, Register, RegisterAnswer
+from farmd.model.mirror.generation import Generation
 
 
 @dataclass(frozen=True, slots=True)

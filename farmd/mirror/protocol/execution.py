@@ -21,8 +21,8 @@ from farmd.mirror.protocol.requests import (
     VerifyRequest,
 )
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.model.arbiter import ClaimReason, Register
-from farmd.model.generation import BLANK
+from farmd.model.mirror.arbiter import ClaimReason, Register
+from farmd.model.mirror.generation import BLANK
 
 
 def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:

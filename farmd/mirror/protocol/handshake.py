@@ -9,7 +9,7 @@ from __future__ import annotations
 from enum import StrEnum
 
 from farmd.mirror.protocol.messages import Hello
-from farmd.model.generation import BLANK, Cause, Relation, knows, relation
+from farmd.model.mirror.generation import BLANK, Cause, Relation, knows, relation
 
 
 class HandshakeResult(StrEnum):

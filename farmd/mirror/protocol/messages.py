@@ -12,8 +12,8 @@ from typing import Annotated, Any
 
 from farmd.base.net.codec import WireForm, from_json, to_json
 from farmd.base.net.declared import Declared
-from farmd.model.generation import MAX_HISTORY, Cause, Generation, History, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import MAX_HISTORY, Cause, Generation, History, HistoryEntry
 
 RESTORED_GAP = 2
 """A node whose tally is at least this far behind is new, or *restored*: its whole server was set back to an earlier

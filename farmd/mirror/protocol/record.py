@@ -13,9 +13,9 @@ import struct
 import zlib
 from dataclasses import dataclass
 
-from farmd.model.arbiter import Claim, ClaimReason
-from farmd.model.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Claim, ClaimReason
+from farmd.model.mirror.generation import BLANK, MAX_HISTORY, Cause, Generation, History, HistoryEntry
 
 SLOT_BYTES = 4096
 MAX_BASES = 32

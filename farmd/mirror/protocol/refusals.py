@@ -36,8 +36,8 @@ from farmd.findings.catalogue.roles import (
 )
 from farmd.mirror.protocol.requests import Accept, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.model.arbiter import Register
-from farmd.model.generation import BLANK, History
+from farmd.model.mirror.arbiter import Register
+from farmd.model.mirror.generation import BLANK, History
 
 ONLY_IF_LATEST = "Only if they hold your latest data (a newly installed database has new dates, but no data)"
 

@@ -24,7 +24,7 @@ from farmd.mirror.protocol.events import DiskHangs
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.requests import Demote, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 
 def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:

@@ -13,9 +13,9 @@ from farmd.mirror.protocol.commands import Disconnect, MarkEverything, StartResy
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello, Plan
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState, PeerSync
-from farmd.model.arbiter import ClaimReason
-from farmd.model.events import MirrorEventType
-from farmd.model.generation import BLANK, Cause, Generation
+from farmd.model.mirror.arbiter import ClaimReason
+from farmd.model.mirror.generation import BLANK, Cause, Generation
+from farmd.model.runtime.events import MirrorEventType
 
 
 def why_no_resync(state: MirrorState) -> str:

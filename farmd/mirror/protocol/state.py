@@ -23,11 +23,11 @@ from farmd.mirror.protocol.commands import (
 from farmd.mirror.protocol.messages import Done, Hello, MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import Accept, Demote, MirrorRequest, Promote, Stop
-from farmd.model.arbiter import Claim, Register
-from farmd.model.events import MirrorEventType
-from farmd.model.generation import BLANK, Cause, HistoryEntry, extended, knows
-from farmd.model.nodes import NodeId
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Claim, Register
+from farmd.model.mirror.generation import BLANK, Cause, HistoryEntry, extended, knows
+from farmd.model.runtime.events import MirrorEventType
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 
 FAR_NS = 1 << 62
 """A deadline that never comes."""

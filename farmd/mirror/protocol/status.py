@@ -26,9 +26,9 @@ from farmd.mirror.protocol.refusals import (
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import is_resync_halted, why_no_resync
 from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
-from farmd.model.agent_status import PromotionAdvice
-from farmd.model.arbiter import Register
-from farmd.model.generation import BLANK, History, Relation, newer
+from farmd.model.mirror.agent_status import PromotionAdvice
+from farmd.model.mirror.arbiter import Register
+from farmd.model.mirror.generation import BLANK, History, Relation, newer
 
 
 @dataclass(frozen=True, slots=True)

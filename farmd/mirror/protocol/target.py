@@ -9,8 +9,8 @@ from farmd.mirror.protocol.events import ReplicaIsIntact
 from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Plan, Resigned, TargetReady
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase, MirrorState
-from farmd.model.arbiter import ClaimReason
-from farmd.model.events import MirrorEventType
+from farmd.model.mirror.arbiter import ClaimReason
+from farmd.model.runtime.events import MirrorEventType
 
 _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY, MirrorPhase.TARGET}
 """The phases in which a node obeys `BecomeTarget`. The simulator sees only WAITING; the others are a precaution."""

@@ -20,7 +20,7 @@ from enum import StrEnum
 from typing import Protocol
 
 from farmd.findings.catalogue.resync import LOG_SAYS_EVERYTHING, PATHS_STILL_MISSING
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 
 _ROUNDS = 12
 """At most this many rounds run while applications write."""

@@ -17,7 +17,7 @@ from farmd.diagnosis.replicas import PairLeft, ReplicaContent, ReplicaLeft, pair
 from farmd.findings.catalogue import recovery
 from farmd.findings.catalogue.members import FARM_NOT_STARTED
 from farmd.findings.finding import Finding
-from farmd.model.nodes import SILENT, Role
+from farmd.model.cluster.nodes import SILENT, Role
 
 
 class RecoveryVerb(StrEnum):

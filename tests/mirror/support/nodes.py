@@ -39,8 +39,8 @@ from farmd.mirror.datapath import guard_mounts
 from farmd.mirror.datapath.directories import guard_all
 from farmd.mirror.datapath.guard_mounts import is_guarded
 from farmd.mirror.datapath.mount_places import BACKING, fuse_point, mounts
-from farmd.model.nodes import NodeId
-from farmd.model.view import first_voter_set
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import first_voter_set
 from farmd.registers.voter_disk import VOTER_SET_FILE
 from tests import forkserver
 from tests.mirror.support import far_link

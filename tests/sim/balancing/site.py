@@ -16,8 +16,8 @@ from farmd.balancing.leaving import leave_reason, may_reset
 from farmd.balancing.reports import pack_reports, unpack_reports
 from farmd.balancing.tallies import Symptom, Votes, symptoms_of
 from farmd.lab.visits import RequestKind
-from farmd.model.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of
-from farmd.model.traffic import DEADLINES_MS, ClientWait, GroupSample, Outcomes, SocketActivity
+from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS, assign, bitmap_of
+from farmd.model.measured.traffic import DEADLINES_MS, ClientWait, GroupSample, Outcomes, SocketActivity
 
 TICK_S = 0.1
 SWEEP_S = 0.05

@@ -8,7 +8,7 @@ import pytest
 
 from farmd.balancing.canary import TrialClients, judge_canary
 from farmd.balancing.tallies import Symptom, Votes
-from farmd.model.traffic import Outcomes
+from farmd.model.measured.traffic import Outcomes
 
 BUCKETS = 4096
 LOOKS = 120

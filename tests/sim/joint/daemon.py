@@ -24,9 +24,9 @@ from farmd.daemon.modules.shares import ModuleShares
 from farmd.daemon.policy.eligibility import MODULE, unknown
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine_client import EngineClient
-from farmd.model.nodes import BootId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT
+from farmd.model.cluster.nodes import BootId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_BALLOT
 from farmd.modules.outside import DaemonCalls
 from farmd.modules.supervisor import ModuleSupervisor
 from tests.sim.joint.agent import SimAgent

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.requests import Drain, Ready
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.joint.server import STORE, JointWorld, Server, Third
 from tests.sim.joint.surroundings import surroundings
 from tests.sim.patching import patched

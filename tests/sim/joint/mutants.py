@@ -23,9 +23,9 @@ from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.node.calls import AgentCalls
 from farmd.mirror.node.monitors.old_application import OldApplication
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.arbiter import Claim, Register, RegisterAnswer
-from farmd.model.nodes import NodeId
-from farmd.model.view import VoterSet
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import VoterSet
+from farmd.model.mirror.arbiter import Claim, Register, RegisterAnswer
 from farmd.modules import takeover
 from farmd.modules.machine import ModuleCommand, ModuleMachine
 from farmd.modules.takeover import AllowApplication, PairCommand, PairSeen, ReplicaRole, TakeoverMachine

@@ -24,8 +24,8 @@ from farmd.config.farm.values import TIMINGS, FarmConfig
 from farmd.config.mirror.reader import MirrorConfig
 from farmd.config.module.pair import mirror_of
 from farmd.config.module.reader import parse_module
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, VoterSet
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, VoterSet
 from farmd.modules.memory import ModuleMemory
 from farmd.registers.store import ANSWER_S, RegisterStore, StoredValue
 from farmd.registers.voter_json import answer_data, read_ask

@@ -26,9 +26,9 @@ from farmd.mirror.resync.log_resync import LogResync
 from farmd.mirror.resync.log_target import LogResyncTarget
 from farmd.mirror.resync.round import RoundSender, RoundWork
 from farmd.mirror.resync.steps import ResyncProgress, ResyncStep
-from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
-from farmd.model.generation import Cause, Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.mirror.generation import Cause, Generation
 from tests.sim.mirror import datapath
 from tests.sim.mirror import world as world_module
 from tests.sim.mirror.datapath import Op

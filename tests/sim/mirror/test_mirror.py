@@ -15,8 +15,8 @@ from farmd.mirror.protocol.commands import ReadRegister
 from farmd.mirror.protocol.messages import Hello
 from farmd.mirror.protocol.requests import Demote, Promote
 from farmd.mirror.protocol.state import PEER_SYNC_TRANSITIONS, ROLE_TRANSITIONS, MirrorPhase, MirrorState
-from farmd.model.arbiter import Register
-from farmd.model.transitions import BEGIN
+from farmd.model.mirror.arbiter import Register
+from farmd.model.runtime.transitions import BEGIN
 from tests.sim.arrows import differences, gone
 from tests.sim.batches import batches
 from tests.sim.mirror.datapath import SimDataPath

@@ -33,9 +33,9 @@ from farmd.mirror.protocol.messages import MirrorMessage
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import MirrorRequest, Promote
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
-from farmd.model.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
-from farmd.model.generation import Relation, relation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Register, RegisterAnswer, decide, decide_by_operator, own_register_after
+from farmd.model.mirror.generation import Relation, relation
 from tests.sim.mirror.datapath import Op, SimDataPath
 from tests.sim.mirror.disk import MIRROR, Cell, Disk, JournalFile, RecordFile
 from tests.sim.mirror.ledger import Ledger, Violation

@@ -7,9 +7,9 @@ from farmd.cluster.protocol.values.messages import (
     Heard,
     Heartbeat,
 )
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import Ballot, ConfigId
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import Ballot, ConfigId
 
 ONE, TWO = NodeId(1), NodeId(2)
 BALLOT = Ballot(7, ONE, BootId(11))

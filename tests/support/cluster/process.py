@@ -19,10 +19,10 @@ from farmd.cluster.engine.process import Engine
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import FarmConfig
 from farmd.filter.bitmaps import KernelBitmaps
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.nodes import BootId
-from farmd.model.view import Ballot, VoterSet
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.cluster.nodes import BootId
+from farmd.model.cluster.view import Ballot, VoterSet
 from tests.unit import farms
 
 

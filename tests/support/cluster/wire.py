@@ -6,7 +6,7 @@ from __future__ import annotations
 from farmd.cluster.engine.net.wire import Channel, Dropped, DropReason, Opened
 from farmd.cluster.protocol.values.messages import ClusterMessage, Fetch
 from farmd.config.farm.keyring import KeyRing
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.cluster.nodes import BootId, NodeId
 
 A, B, C = NodeId(0), NodeId(1), NodeId(2)
 MEMBERS = frozenset({A, B, C})

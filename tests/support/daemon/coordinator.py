@@ -25,7 +25,7 @@ from farmd.daemon.changes.round import LOCK, NEWEST, TAKE
 from farmd.daemon.changes.routes import ConfigurationRoutes
 from farmd.daemon.membership.join import ClusterAdmission
 from farmd.joining.token import JoinToken
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from farmd.revisions.files import ClusterFiles
 from farmd.revisions.revision import Revision, RevisionRank
 

@@ -10,7 +10,7 @@ from farmd.cluster.engine.report import EngineReport
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.daemon.policy.prediction import Prediction
-from farmd.model.nodes import MemberState, NodeId
+from farmd.model.cluster.nodes import MemberState, NodeId
 from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES

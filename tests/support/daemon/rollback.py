@@ -9,7 +9,7 @@ from typing import Any
 from unittest.mock import Mock
 
 from farmd.daemon.changes.requests import ChangeBody
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from tests.support.daemon.coordinator import Cluster, api_of
 
 

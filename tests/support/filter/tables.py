@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from ipaddress import ip_address
 
-from farmd.model.rules import Address, Affinity, Protocol, Rule
+from farmd.model.network.rules import Address, Affinity, Protocol, Rule
 
 
 def full_farm(draw: random.Random) -> tuple[tuple[Address, ...], tuple[Rule, ...]]:

@@ -8,8 +8,8 @@ from ipaddress import IPv6Address
 
 from farmd.config.farm.values import Delivery
 from farmd.lab.farm import Farm
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Address
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Address
 from tests.lab.traffic import traffic
 from tests.support.lab.faults import NODES
 

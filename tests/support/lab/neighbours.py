@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from farmd.lab.farm import Farm
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 
 def known_mac(farm: Farm, client: str, vip: Address | str) -> bytes | None:

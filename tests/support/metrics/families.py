@@ -18,8 +18,8 @@ from farmd.model.answers import (
     ModuleData,
     TrialData,
 )
-from farmd.model.nodes import Role
-from farmd.model.traffic import RuleTraffic
+from farmd.model.cluster.nodes import Role
+from farmd.model.measured.traffic import RuleTraffic
 from tests.unit.fake_farmd import farm_status
 
 NODE = ExporterFacts("web", "node1", Role.NODE, "1.2.3", "3.11.2")

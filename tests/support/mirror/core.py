@@ -26,13 +26,13 @@ from farmd.mirror.protocol.messages import Consistent, Hello, TargetReady
 from farmd.mirror.protocol.record import MirrorRecord
 from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.state import MirrorSettings
-from farmd.model.arbiter import (
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import (
     Claim,
     Register,
     RegisterAnswer,
 )
-from farmd.model.generation import Cause, Generation, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.mirror.generation import Cause, Generation, HistoryEntry
 from tests.raising import assert_variant
 
 MIRROR = bytes(range(16))

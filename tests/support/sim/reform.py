@@ -7,8 +7,8 @@ import random
 from dataclasses import dataclass
 from functools import cache
 
-from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.world import MS, World
 
 

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from farmd.cluster.protocol.values.settings import Settings
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.sim.votes import VotingWorld
 from tests.sim.world import SECOND, Farm
 

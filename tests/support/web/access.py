@@ -22,7 +22,7 @@ from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.api import server as api
 from farmd.daemon.api import unix_socket
 from farmd.joining import certificates, founding
-from farmd.model.callers import Caller
+from farmd.model.runtime.callers import Caller
 from farmd.web.__main__ import build
 from farmd.web.certificate import ShownCertificates
 from farmd.web.forwarding import Farmd

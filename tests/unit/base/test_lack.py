@@ -21,7 +21,7 @@ from farmd.host.cgroups import ControlGroup
 from farmd.host.frames import gateway
 from farmd.host.net import ethtool, interfaces, link_ioctl
 from farmd.host.vips import changes
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 from farmd.modules import memory
 from tests.raising import raises_kind
 from tests.support.host.watch import descriptors

@@ -15,7 +15,7 @@ from farmd.config.farm.values import Delivery
 from farmd.config.module.values import ModuleConfig, ProxySettings
 from farmd.findings.catalogue import blocking as catalogue
 from farmd.findings.catalogue.api import NO_SUCH_FIELD
-from farmd.model.networks import network_text, pack_network
+from farmd.model.network.networks import network_text, pack_network
 from farmd.model.refusals import ConnectionLimits, SparedKind
 from tests.raising import raises_kind, raises_variant
 from tests.unit import farms

@@ -17,7 +17,7 @@ from farmd.blocking.orders import BlockOrder
 from farmd.blocking.replica import BlockReplica
 from farmd.config.farm.values import Delivery
 from farmd.findings.catalogue.blocking import TOO_MANY_BLOCKS
-from farmd.model.networks import pack_network
+from farmd.model.network.networks import pack_network
 from farmd.model.refusals import SourceKind
 from tests.raising import raises_kind
 from tests.unit import farms

@@ -34,8 +34,8 @@ from farmd.config.module.values import CheckKind, ModuleCheck, OtherModule
 from farmd.host import systemd
 from farmd.host.cgroups import ControlGroup
 from farmd.joining.certificates import make_authority, make_server
-from farmd.model.resources import ResourceState
-from farmd.model.rules import at_port
+from farmd.model.network.rules import at_port
+from farmd.model.runtime.resources import ResourceState
 from tests.sim.arrows import differences, gone
 from tests.support.checks.checks import (
     look,

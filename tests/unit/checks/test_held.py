@@ -12,7 +12,7 @@ import pytest
 from farmd.checks import looping, watch
 from farmd.checks.looping import LoopingScript
 from farmd.checks.watch import CheckWatch, PollPace
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from tests.unit.waiting import until
 
 

@@ -9,7 +9,7 @@ from farmd.cli.cluster import init
 from farmd.cli.cluster.init import announce_changes
 from farmd.findings.catalogue.founding import SERVER_CANNOT_SERVE
 from farmd.joining import founding
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.cli.first_commands import Commands

@@ -15,7 +15,7 @@ from farmd.cli import sync
 from farmd.cli.main import run
 from farmd.client import Answer, Client
 from farmd.daemon.changes.requests import ChangeBody, DifferenceBody
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import change
 from farmd.revisions.files import StoredFile
 from tests.support.daemon.coordinator import Cluster, api_of

@@ -19,7 +19,7 @@ from farmd.lab import demo
 from farmd.lab.lab import HostStatus, Lab, LabStatus
 from farmd.lab.netns import Process, ProcessRole
 from farmd.lab.plan import LabPlan
-from farmd.model.nodes import Power
+from farmd.model.cluster.nodes import Power
 
 
 class FakeLab:

@@ -30,8 +30,8 @@ from farmd.mirror.datapath.removal import remove
 from farmd.mirror.datapath.replica_state import BEFORE, SNAPSHOT, UNTRUSTED, VERIFY_FINDING, check_removal
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.model.answers import MirrorData
-from farmd.model.generation import Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import Generation
 from farmd.registers.files import FolderStore
 from tests.unit.cli.failing import fails
 

@@ -23,7 +23,7 @@ from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.health import CLUSTER_UNHEALTHY, SELF_WITHOUT_LEASE
 from farmd.findings.catalogue.tools import NO_NODES_TO_ASK
 from farmd.model.answers import FarmStatus, GroupShare, MirrorData, ModuleData
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from farmd.operations.module_condition import condition
 from tests.health import unhealthy
 from tests.unit.cli.failing import fails

@@ -12,7 +12,7 @@ from farmd.access import accounts
 from farmd.cli.cluster import user
 from farmd.findings.catalogue.accounts import ACCOUNT_OF_OTHER_KIND
 from farmd.findings.catalogue.files import NO_PASSWORD
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 from tests.raising import raises_kind
 
 

@@ -22,9 +22,9 @@ from farmd.doctor import behind_balancer
 from farmd.doctor.facts import HealthFacts, VipFacts
 from farmd.doctor.finding import Level
 from farmd.filter import lone_fence
-from farmd.model.nodes import NodeId
-from farmd.model.question import Question
-from farmd.model.rules import Rule
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.question import Question
+from farmd.model.network.rules import Rule
 from tests.support.config.farm_file_problems import GOOD, problems
 from tests.unit import farms
 from tests.unit.alone import write_farm

@@ -13,8 +13,8 @@ from farmd.base.errors import ConfigError
 from farmd.config import text_file
 from farmd.config.farm import reader
 from farmd.config.farm.values import TIMINGS, AttachMode, Delivery, FarmConfig, Profile
-from farmd.model.nodes import Role
-from farmd.model.rules import Affinity, Group, Protocol, Rule, RuleBook
+from farmd.model.cluster.nodes import Role
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule, RuleBook
 from tests.support.config.farm_file import (
     FULL,
     SMALL,

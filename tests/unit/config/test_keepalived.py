@@ -18,7 +18,7 @@ from farmd.config.keepalived.modules import NodeFile, import_files
 from farmd.config.keepalived.other_keywords import UNNEEDED_KEYWORDS
 from farmd.config.module.review import review
 from farmd.findings.catalogue.keepalived import OUTPUT_EXISTS
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import decide, failover_rules
 from tests.lab.keepalived import lvs
 from tests.lab.keepalived.running import PAIR, Placed

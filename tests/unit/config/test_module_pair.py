@@ -36,8 +36,8 @@ from farmd.findings.catalogue.mirror_changes import (
     STANDBY_MOVE_NEEDS_PRIMARY,
 )
 from farmd.mirror.node.arbitration import arbiters
-from farmd.model.arbiter import Claim, ClaimReason
-from farmd.model.generation import Generation
+from farmd.model.mirror.arbiter import Claim, ClaimReason
+from farmd.model.mirror.generation import Generation
 from farmd.modules import memory
 from farmd.revisions.files import ClusterFiles
 from tests.raising import raises_kind

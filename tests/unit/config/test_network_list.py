@@ -7,7 +7,7 @@ import pytest
 
 from farmd.base.errors import ConfigError
 from farmd.config.network_list import read_networks
-from farmd.model.networks import network_text, pack_network
+from farmd.model.network.networks import network_text, pack_network
 
 NETWORKS = ["192.0.2.0/24", "198.51.100.0/24"]
 HOSTS = ["192.0.2.7", "203.0.113.19"]

@@ -28,7 +28,7 @@ from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.users import Users
 from farmd.daemon.api import server
 from farmd.daemon.runtime.routes import ApiRoute
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 from tests.unit.console.forecast import ForecastingFarmd
 
 PASSWORD = "correct horse"

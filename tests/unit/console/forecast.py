@@ -5,9 +5,9 @@ from dataclasses import replace
 
 from farmd.config.farm.values import Member, Profile
 from farmd.daemon.policy.prediction import Prediction, if_each_fails
-from farmd.model.nodes import SILENT, MemberState, Role
-from farmd.model.rules import Group
-from farmd.model.view import NO_BALLOT, VoterSet, weights_table
+from farmd.model.cluster.nodes import SILENT, MemberState, Role
+from farmd.model.cluster.view import NO_BALLOT, VoterSet, weights_table
+from farmd.model.network.rules import Group
 from tests.unit import farms
 from tests.unit.fake_farmd import FakeFarmd
 

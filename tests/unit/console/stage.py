@@ -40,9 +40,9 @@ from farmd.model.answers import (
     ProblemData,
     RuleData,
 )
-from farmd.model.callers import AccessRole
+from farmd.model.measured.traffic import DEADLINES_MS, RuleTraffic
+from farmd.model.runtime.callers import AccessRole
 from farmd.model.storydata import BudgetPart, StoryCell, StoryData, StoryRow
-from farmd.model.traffic import DEADLINES_MS, RuleTraffic
 from farmd.modules.catalogue import entries
 from tests.unit.console.browsing import Site
 from tests.unit.fake_farmd import farm_status

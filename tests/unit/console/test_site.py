@@ -34,7 +34,7 @@ from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import SESSION_INVALID
 from farmd.findings.catalogue.traffic import ROLL_UNDER_WAY
 from farmd.model.answers import MirrorData, ModuleData, ProblemData
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.raising import raises_kind
 from tests.support.daemon.coordinator import Cluster
 from tests.unit import farms

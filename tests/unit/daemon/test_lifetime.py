@@ -40,7 +40,7 @@ from farmd.findings.catalogue.changes import (
 )
 from farmd.findings.catalogue.founding import CONFIG_FOLDER_MISSING
 from farmd.joining import founding
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY
 from farmd.revisions.revision import Revision

@@ -31,12 +31,12 @@ from farmd.filter.control import Probe
 from farmd.filter.reasons import Reason, Verdict
 from farmd.findings.catalogue.api import NO_SUCH_RULE, PACKET_ID_OUT_OF_RANGE
 from farmd.model.answers import CheckData, EventData
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import ConfigId
 from farmd.model.explanation import Explanation
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.question import PacketKind, Question
-from farmd.model.rules import Address, Affinity, Protocol, Rule
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import ConfigId
+from farmd.model.network.question import PacketKind, Question
+from farmd.model.network.rules import Address, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.raising import raises_variant
 from tests.support.metrics.families import module

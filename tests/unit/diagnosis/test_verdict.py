@@ -10,7 +10,7 @@ from farmd.findings.catalogue.mirrors import VOTER_IS_NEW
 from farmd.findings.catalogue.modules import STANDBY_TEST_FAILED
 from farmd.findings.catalogue.traffic import NO_LISTENER, NO_LISTENER_ANYWHERE, PEER_CANNOT_SERVE, ROLL_UNDER_WAY
 from farmd.findings.finding import Subject
-from farmd.model.nodes import Quorum
+from farmd.model.cluster.nodes import Quorum
 from farmd.sync.gate import SyncGate
 from tests.support.diagnosing import judge, report
 from tests.unit.console.stage import NODES, SCENES, Cluster, close_website

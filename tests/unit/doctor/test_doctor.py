@@ -29,7 +29,7 @@ from farmd.doctor.facts import (
 )
 from farmd.doctor.finding import Diagnosis, Level, of_error, ok, worst
 from farmd.host.net import conntrack
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 
 OK, WARN, FAIL = Level.OK, Level.WARN, Level.FAIL
 PINS = Path("/sys/fs/bpf/farmd")

@@ -17,7 +17,7 @@ from farmd.doctor.farm import silent_daemon
 from farmd.findings.catalogue.engine import HEARTBEAT_PORT_CLOSED
 from farmd.findings.catalogue.members import NO_TIEBREAKER
 from farmd.findings.catalogue.network import HOST_CANNOT_ANSWER
-from farmd.model.nodes import ENGINE
+from farmd.model.cluster.nodes import ENGINE
 from tests.unit.fake_farmd import farm_status
 
 

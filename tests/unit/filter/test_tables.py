@@ -17,11 +17,11 @@ from farmd.filter import bitmaps, control, fence, tables, tap
 from farmd.filter import hash as native
 from farmd.filter._libbpf import ffi, lib
 from farmd.filter.reasons import REASONS, VERDICTS, Reason, Verdict, verdict_of
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import BUCKETS, bitmap_of
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Address, Affinity, Protocol, Rule
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import BUCKETS, bitmap_of
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.network.interfaces import InterfaceFacts
+from farmd.model.network.rules import Address, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.sim.batches import batches
 from tests.support.filter.tables import (

@@ -13,9 +13,9 @@ from farmd.daemon.api.backend import with_controllers
 from farmd.daemon.policy import preflight
 from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.policy.status import LocalFacts, farm_status
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import ConfigId
 from tests.unit import farms
 
 SITUATIONS = tomllib.loads(Path(__file__).with_name("situations.toml").read_text())

@@ -20,8 +20,8 @@ from farmd.daemon.network import host as hostkeeper
 from farmd.daemon.network.host import HostController
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
-from farmd.model.nodes import MemberState
-from farmd.model.view import weights_table
+from farmd.model.cluster.nodes import MemberState
+from farmd.model.cluster.view import weights_table
 from tests.support.host.setup import FARM
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine

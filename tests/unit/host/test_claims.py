@@ -22,7 +22,7 @@ from farmd.config.farm.values import Delivery
 from farmd.daemon.network import address_conflicts
 from farmd.host.frames import claims, neighbour
 from farmd.host.frames.packet_filter import Instruction, attach
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 

@@ -12,7 +12,7 @@ from farmd.base.net import sysctl
 from farmd.host.frames.client_probe import ClientProbe, Outcome, ask
 from farmd.host.vips.early_bind import end_early_bind
 from farmd.host.vips.probe_rules import ProbeRules
-from farmd.model.rules import ClientConnection, Protocol
+from farmd.model.network.rules import ClientConnection, Protocol
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 import pytest
 
 from farmd.host.net import conntrack, dumps
-from farmd.model.rules import ClientConnection
+from farmd.model.network.rules import ClientConnection
 from tests.unit.namespaces import Namespace
 
 pytestmark = pytest.mark.root

@@ -25,8 +25,8 @@ from farmd.findings.catalogue.system import RAW_SOCKETS_FORBIDDEN, ROOT_NEEDED
 from farmd.host.frames import neighbour
 from farmd.host.frames.gateway import reachable
 from farmd.host.net import interfaces
-from farmd.model.interfaces import InterfaceFacts
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
+from farmd.model.network.interfaces import InterfaceFacts
 from tests.raising import raises_kind
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine

@@ -18,7 +18,7 @@ from farmd.daemon.network import setup as node_setup
 from farmd.host.net import interfaces
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit import farms
 from tests.unit.namespaces import Namespace
 

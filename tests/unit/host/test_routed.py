@@ -11,7 +11,7 @@ from farmd.config.farm.values import Delivery
 from farmd.daemon.network.fence import client_interfaces
 from farmd.host.firewall import cards
 from farmd.host.vips import local_routes
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit import farms
 from tests.unit.namespaces import Namespace
 

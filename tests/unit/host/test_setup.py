@@ -24,7 +24,7 @@ from farmd.findings.catalogue.interfaces import IPV6_OFF_ON_LO, OWN_MAC_IS_VIRTU
 from farmd.findings.catalogue.system import RUN_FILE_UNWRITABLE
 from farmd.host.net import interfaces
 from farmd.host.vips import setup
-from farmd.model.interfaces import InterfaceFacts
+from farmd.model.network.interfaces import InterfaceFacts
 from tests.raising import raises_kind
 from tests.support.host.setup import (
     FARM,

@@ -11,7 +11,7 @@ from ipaddress import ip_address
 import pytest
 
 from farmd.host.net.sockets import Connection, SocketState, connections, end
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 from tests.support.host.sockets import (
     OTHER,
     VIP4,

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Ports as `farmctl init` takes them."""
 
-from farmd.model.rules import ServicePorts
+from farmd.model.network.rules import ServicePorts
 
 
 def ports(*texts):

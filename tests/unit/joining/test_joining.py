@@ -33,7 +33,7 @@ from farmd.joining import caller, certificates, echo, farm_text, founding
 from farmd.joining.caller import RemoteServer
 from farmd.joining.farm_text import NewMember
 from farmd.joining.token import JoinToken, fingerprint
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from farmd.revisions.files import ClusterFiles, shared
 from tests.raising import assert_kind, raises_kind, raises_variant
 from tests.unit.farms import parse

@@ -14,7 +14,7 @@ from farmd.daemon.changes.host_rules import routed_nodes
 from farmd.host.vips import local_routes
 from farmd.joining import farm_text, network
 from farmd.joining.farm_text import NewMember
-from farmd.model.rules import Affinity, Protocol, Rule
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit.farms import parse
 from tests.unit.joining.ports import ports
 from tests.unit.namespaces import Namespace

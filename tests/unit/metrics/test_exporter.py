@@ -31,7 +31,7 @@ from farmd.metrics.exporter import MEMORY_FILE, registry_of
 from farmd.metrics.families import ExporterFacts
 from farmd.metrics.serve import serve
 from farmd.metrics.server import MetricsServer
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from tests.unit.fake_farmd import Served
 from tests.unit.farms import config
 

@@ -15,8 +15,8 @@ from farmd.model.answers import (
     LeaseData,
     ProblemData,
 )
-from farmd.model.events import MirrorEventType
-from farmd.model.nodes import MemberState, Role
+from farmd.model.cluster.nodes import MemberState, Role
+from farmd.model.runtime.events import MirrorEventType
 from tests.support.metrics.families import (
     NODE,
     counters,

@@ -10,7 +10,7 @@ import pytest
 
 from farmd.findings.catalogue import kinds_by_code
 from farmd.metrics.catalogue import CATALOGUE
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from tests.metrics.running import FILES
 
 ROOT = FILES.parents[2]

@@ -38,9 +38,9 @@ from farmd.mirror.protocol.messages import (
 )
 from farmd.mirror.protocol.record import MAX_BASES, SLOT_BYTES, MirrorRecord, RecordDamaged, decode_slots, encode_slot
 from farmd.mirror.resync.round import SMALL_BYTES
-from farmd.model.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
-from farmd.model.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, decode_register, encode_register
+from farmd.model.mirror.generation import MAX_HISTORY, Cause, Generation, HistoryEntry
 from farmd.trees.checksum import PassProgress
 
 MIRROR = bytes(range(16))

@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from farmd.model.buckets import (
+from farmd.model.cluster.buckets import (
     BUCKETS,
     NO_OWNERS,
     NOBODY,
@@ -21,7 +21,7 @@ from farmd.model.buckets import (
     positions,
     seats,
 )
-from farmd.model.nodes import MAX_NODES, NodeId
+from farmd.model.cluster.nodes import MAX_NODES, NodeId
 
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)
 weights = st.dictionaries(nodes, st.integers(0, 255), max_size=10)

@@ -8,8 +8,8 @@ from ipaddress import ip_address
 
 from farmd.config.farm.config_id import placement
 from farmd.config.farm.values import FarmConfig
-from farmd.model.placement import added, displaced
-from farmd.model.rules import Affinity, Group, Protocol, Rule
+from farmd.model.cluster.placement import added, displaced
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule
 from tests.unit import farms
 
 VIP, OTHER = ip_address("192.0.2.100"), ip_address("192.0.2.101")

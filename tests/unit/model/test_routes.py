@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
-from farmd.model.nodes import NodeId
-from farmd.model.routes import MAX_HOLDERS, announcer, following, holders
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.routes import MAX_HOLDERS, announcer, following, holders
 from tests.unit import farms
 
 

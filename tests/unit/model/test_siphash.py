@@ -11,9 +11,9 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from farmd.filter.hash import bucket_of as dataplane_bucket_of
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import Affinity
-from farmd.model.siphash import client_message, factors, shortened, siphash13
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import Affinity
+from farmd.model.network.siphash import client_message, factors, shortened, siphash13
 from tests.native.buckets import bucket_of
 
 KEY = bytes(range(16))

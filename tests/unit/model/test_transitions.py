@@ -9,8 +9,8 @@ from itertools import pairwise
 
 from farmd.findings.catalogue.resync import MustCompareAll
 from farmd.mirror.resync.steps import AFTER_FAILURE, STEP_TRANSITIONS, resync_steps
-from farmd.model.nodes import Power
-from farmd.model.transitions import ANY, BEGIN, Transitions
+from farmd.model.cluster.nodes import Power
+from farmd.model.runtime.transitions import ANY, BEGIN, Transitions
 from tests.sim.arrows import Arrows, differences
 
 

@@ -8,11 +8,20 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from farmd.model.bitmaps import BUCKET_TRANSITIONS, CLOSED, Bitmaps, BucketState, acquire, forget_held, release, settle
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.transitions import BEGIN
-from farmd.model.view import NO_BALLOT, Ballot, View, successor, weights_table
+from farmd.model.cluster.bitmaps import (
+    BUCKET_TRANSITIONS,
+    CLOSED,
+    Bitmaps,
+    BucketState,
+    acquire,
+    forget_held,
+    release,
+    settle,
+)
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, View, successor, weights_table
+from farmd.model.runtime.transitions import BEGIN
 from tests.sim.arrows import Arrows, differences
 
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)

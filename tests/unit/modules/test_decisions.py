@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from farmd.config.module.failover_rules import RuleError, parse_rules
 from farmd.config.module.values import CheckKind, CheckPhase, ModuleAction, ModuleCheck, ModuleConfig
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.decisions import decide, evaluate, failover_rules
 
 UP, DOWN, INIT = ResourceState.UP, ResourceState.DOWN, ResourceState.INIT

@@ -15,7 +15,7 @@ from farmd.base.errors import Refused
 from farmd.config.module.reader import parse_module
 from farmd.config.module.values import BootPolicy, ModuleAction, ModuleMode
 from farmd.host.cgroups import ControlGroup
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import (

@@ -18,7 +18,7 @@ import pytest
 from farmd.config.module import failover_rules
 from farmd.config.module.failover_rules import parse_rules
 from farmd.config.module.values import ModuleAction, ModuleMode
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules import decisions, machine
 from farmd.modules.decisions import evaluate
 from farmd.modules.loops import LoopCounter

@@ -13,7 +13,7 @@ from farmd.cli.cluster import firewall
 from farmd.config.farm import reader
 from farmd.config.module.reader import parse_module
 from farmd.config.module.writer import render_module
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules.preference import STEP_DOWN, Preference
 from farmd.modules.single_owner import OwnerSeen, SingleOwner
 from tests.unit import farms

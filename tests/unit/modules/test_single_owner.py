@@ -18,10 +18,10 @@ from farmd.daemon.modules.light import SingleInstance
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.host.launch import PlainProcesses
-from farmd.model.nodes import NodeId
-from farmd.model.rules import Group
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import weights_table
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import weights_table
+from farmd.model.network.rules import Group
 from farmd.modules.loops import LoopCounter
 from farmd.modules.machine import ModuleMachine, ModuleState, Readiness
 from farmd.modules.preference import STEP_DOWN

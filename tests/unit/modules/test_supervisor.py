@@ -26,7 +26,7 @@ from farmd.daemon.modules.status import data_of, decisions
 from farmd.daemon.runtime.events import EventLog
 from farmd.host import systemd
 from farmd.model.answers import DecisionData
-from farmd.model.resources import ResourceState
+from farmd.model.runtime.resources import ResourceState
 from farmd.modules import memory
 from farmd.modules.check_now import check_now
 from farmd.modules.checking import ModuleChecks

@@ -19,9 +19,9 @@ from farmd.config.module.proxying import behind_proxies
 from farmd.config.module.reader import parse_module
 from farmd.daemon.network.proxies import NodeProxies
 from farmd.lab.pool import read_head
-from farmd.model.events import EventType
-from farmd.model.rules import Affinity, Group, Rule
-from farmd.model.view import weights_table
+from farmd.model.cluster.view import weights_table
+from farmd.model.network.rules import Affinity, Group, Rule
+from farmd.model.runtime.events import EventType
 from farmd.proxy import files
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine

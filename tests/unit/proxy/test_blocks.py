@@ -11,7 +11,7 @@ from farmd.blocking.orders import BlockOrder
 from farmd.blocking.replica import BlockReplica
 from farmd.config.farm.values import Delivery
 from farmd.daemon.network.proxy_blocks import ProxyBlocks
-from farmd.model.networks import pack_network
+from farmd.model.network.networks import pack_network
 from farmd.model.refusals import MAX_BLOCKED, SourceKind
 from farmd.proxy import runtime
 from farmd.proxy.template import ProxySite

@@ -8,7 +8,7 @@ from dataclasses import asdict
 import pytest
 
 from farmd.diagnosis.proxied import ProxiedRequests
-from farmd.model.proxy import NO_REQUESTS, RequestCounts
+from farmd.model.measured.proxy import NO_REQUESTS, RequestCounts
 from farmd.proxy.routing import DRAWS, NodeOutliers, route
 
 NODES = (0, 1, 2)

@@ -17,8 +17,8 @@ from farmd.config.module.schema import ModuleFile
 from farmd.daemon.changes import rules
 from farmd.daemon.changes.proposal import Proposal, Via
 from farmd.findings.catalogue import proxy_keys
+from farmd.model.network.rules import Affinity
 from farmd.model.refusals import ConnectionLimits
-from farmd.model.rules import Affinity
 from tests.raising import raises_kind
 from tests.unit.proxy.rig import NODES, proxy_rig
 

@@ -33,9 +33,9 @@ from farmd.daemon.runtime import engine as supervisor
 from farmd.findings.catalogue.members import QUORUM_IS_THERE
 from farmd.findings.catalogue.registers import NO_MAJORITY_ANSWERS
 from farmd.host.launch import PlainProcesses
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.rules import at_port
-from farmd.model.view import Ballot, Voters, VoterSet, first_voter_set, voter_set_of_one
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot, Voters, VoterSet, first_voter_set, voter_set_of_one
+from farmd.model.network.rules import at_port
 from farmd.registers.copying import CopyRegisters
 from farmd.registers.majority import Change
 from farmd.registers.server import RegisterServer

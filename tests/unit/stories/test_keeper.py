@@ -15,7 +15,7 @@ from farmd.diagnosis import diagnose
 from farmd.findings.catalogue.api import NO_SUCH_PATH
 from farmd.findings.catalogue.network import STATE_DISK_FULL
 from farmd.findings.catalogue.other_systems import MAIL_NOT_SENT
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from tests.unit.console.stage import NODES, Cluster, visit_website
 
 

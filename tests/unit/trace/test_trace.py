@@ -22,7 +22,7 @@ from farmd.base.errors import DaemonUnreachable, FarmError
 from farmd.client import Client
 from farmd.filter.reasons import Reason, Verdict
 from farmd.filter.tap import Sample
-from farmd.model.rules import mapped
+from farmd.model.network.rules import mapped
 from farmd.trace import program
 from farmd.trace.packets import Packet, read_frame, read_ip
 from farmd.trace.pcap import PcapFile

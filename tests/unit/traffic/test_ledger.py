@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from farmd.model.traffic import NO_TRAFFIC, RuleTraffic
+from farmd.model.measured.traffic import NO_TRAFFIC, RuleTraffic
 from farmd.traffic.history import POINTS, ClusterHistory, TrafficPoint, TrafficRecorder, sum_of_series
 from farmd.traffic.ledger import TrafficLedger
 from farmd.traffic.rates import count_text, percent_text, rates_of, time_text

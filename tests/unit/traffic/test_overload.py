@@ -4,8 +4,8 @@
 import pytest
 
 from farmd.diagnosis import diagnose
-from farmd.model.networks import pack_network
-from farmd.model.traffic import WAITS_MS
+from farmd.model.measured.traffic import WAITS_MS
+from farmd.model.network.networks import pack_network
 from farmd.traffic.history import TrafficPoint
 from farmd.traffic.overload import OverloadWatch
 from tests.support.diagnosing import recorded

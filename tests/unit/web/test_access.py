@@ -39,7 +39,7 @@ from farmd.findings.catalogue.accounts import (
 )
 from farmd.findings.catalogue.https_client import NODE_UNREACHABLE, NODE_UNTRUSTED
 from farmd.joining import certificates
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.web.__main__ import build
 from farmd.web.forwarding import Farmd
 from tests.raising import raises_kind

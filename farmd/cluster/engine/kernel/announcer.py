@@ -25,7 +25,7 @@ from farmd.base.net.packet_socket import PacketSocket
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.host.frames import neighbour
 from farmd.host.net.link_ioctl import mac_of
-from farmd.model.rules import Address
+from farmd.model.network.rules import Address
 
 ROUNDS_S = (0.0, 0.3, 1.5)
 """When each round begins, after the first."""

@@ -20,9 +20,9 @@ from farmd.cluster.engine.deputy import Deputy
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.core import Node
 from farmd.host.vips import announcing
-from farmd.model.nodes import NodeId
-from farmd.model.rules import MAX_VIPS, Address
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import ConfigId
+from farmd.model.network.rules import MAX_VIPS, Address
 
 SILENCE_S = 2.0
 """farmd renews the announcements each second, and then says so."""

@@ -24,8 +24,8 @@ from farmd.cluster.protocol.values.commands import WriteRoutes
 from farmd.cluster.protocol.values.messages import ClusterMessage, Macs
 from farmd.config.farm.values import FarmConfig
 from farmd.host.net.link_ioctl import mac_of
-from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.buckets import NO_OWNERS
+from farmd.model.cluster.nodes import NodeId
 
 if TYPE_CHECKING:
     import socket

@@ -17,7 +17,7 @@ from contextlib import suppress
 from farmd.base.errors import FarmError
 from farmd.cluster.protocol.values.messages import HALF_OPEN_AT_ONCE, HalfOpen
 from farmd.host.net import sockets
-from farmd.model.rules import ClientConnection, Protocol, Rule, RuleBook
+from farmd.model.network.rules import ClientConnection, Protocol, Rule, RuleBook
 
 _MOST = 16 * HALF_OPEN_AT_ONCE
 """Bounds what a flood of SYNs costs the engines."""

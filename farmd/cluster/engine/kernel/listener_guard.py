@@ -20,9 +20,9 @@ from farmd.base.clock import boot_ns
 from farmd.base.errors import KernelError
 from farmd.cluster.protocol.values.commands import Event, GuardClients
 from farmd.host.net.listeners import is_served
-from farmd.model.events import EventType
-from farmd.model.rules import Address, Protocol, Rule, with_listeners
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import Address, Protocol, Rule, with_listeners
+from farmd.model.runtime.events import EventType
 
 if TYPE_CHECKING:
     from farmd.cluster.engine.kernel.replayer import Replayer

@@ -19,8 +19,8 @@ from collections.abc import Callable
 from farmd.config.farm.values import BEATS_PER_LEASE, ClusterConfig, Timing
 from farmd.host.net import interfaces
 from farmd.host.net.link_ioctl import carrier_of
-from farmd.model.nodes import Role
-from farmd.model.view import View
+from farmd.model.cluster.nodes import Role
+from farmd.model.cluster.view import View
 
 
 def service_interfaces(config: ClusterConfig) -> tuple[str, ...]:

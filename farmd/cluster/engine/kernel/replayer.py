@@ -9,8 +9,8 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from farmd.cluster.protocol.values.commands import Event, ReplaySyns
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.events import EventType
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.runtime.events import EventType
 
 if TYPE_CHECKING:
     from farmd.filter.syns import KernelSyns

@@ -20,8 +20,8 @@ from farmd.cluster.protocol.values.commands import PeerStatus
 from farmd.findings.catalogue.engine import FRAMES_DIVERTED
 from farmd.findings.finding import Finding
 from farmd.host.net.routes import local_interface
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.rules import Address
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.network.rules import Address
 
 _EVERYBODY = b"\xff" * 6
 _UDP = 17

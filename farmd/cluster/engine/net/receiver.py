@@ -30,7 +30,7 @@ from farmd.findings.catalogue.engine import (
     RESTORED_FROM_SNAPSHOT,
 )
 from farmd.findings.finding import Finding
-from farmd.model.nodes import SILENT, MemberState, NodeId
+from farmd.model.cluster.nodes import SILENT, MemberState, NodeId
 
 _BATCH = 128
 """Datagrams taken from one socket before the loop looks at its timers again: two heartbeats of each peer."""

@@ -19,8 +19,8 @@ from farmd.cluster.protocol.values.messages import heartbeat_in
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import TIMINGS, FarmConfig
 from farmd.findings.catalogue.engine import UNNAMED_MEMBER_SERVES
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import VoterSet
 
 _NUMBERS = range(1 << 16)
 _AT_ONCE = 64

@@ -19,7 +19,7 @@ from farmd.base.net.packet_socket import PacketSocket
 from farmd.host.frames.neighbour import ETH_P_FARM
 from farmd.host.frames.packet_filter import LOAD_WORD, accept_if, attach
 from farmd.host.net.routes import local_interface
-from farmd.model.rules import mapped, unmapped
+from farmd.model.network.rules import mapped, unmapped
 
 _HEAD = struct.Struct("!4s?16sH")
 """The tag; whether the sender gets no UDP; the sender's address; the length of the datagram, as frames are padded."""

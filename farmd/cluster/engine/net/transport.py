@@ -29,7 +29,7 @@ from farmd.cluster.engine.net.source_filter import accept_numbered, accept_only,
 from farmd.cluster.engine.settings.engine_config import Endpoints
 from farmd.config.farm.values import ClusterConfig
 from farmd.findings.catalogue.engine import HEARTBEAT_SOCKET_FAILED
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 _RECEIVE_BUFFER = 1 << 20
 _SEND_BUFFER = 1 << 24

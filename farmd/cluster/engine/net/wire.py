@@ -46,7 +46,7 @@ from farmd.cluster.engine.net.cipher import STEP_BYTES, SenderCipher, next_numbe
 from farmd.cluster.protocol.values.binary import WireError
 from farmd.cluster.protocol.values.messages import ClusterMessage, decode, encode
 from farmd.config.farm.keyring import KeyRing
-from farmd.model.nodes import BootId, NodeId
+from farmd.model.cluster.nodes import BootId, NodeId
 
 MAGIC = b"FMD\x02"
 HEADER = struct.Struct(">4sBBHIQQ")

@@ -12,10 +12,10 @@ from farmd.base.net.codec import ROW, WireForm, WireName, partial_form
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.config_id import config_id, placement
 from farmd.config.farm.values import ClusterConfig, Delivery, FarmConfig, Timing
-from farmd.model.nodes import NodeId, Role
-from farmd.model.placement import Placed
-from farmd.model.rules import Affinity, Protocol, Rule
-from farmd.model.view import ConfigId, weights_table
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.cluster.placement import Placed
+from farmd.model.cluster.view import ConfigId, weights_table
+from farmd.model.network.rules import Affinity, Protocol, Rule
 
 UNWRITTEN = "voters.unwritten"
 """An event that is not for people: the daemon should ask for `unwritten`, write it to the disk, and say `written`."""

@@ -13,7 +13,7 @@ from __future__ import annotations
 from farmd.cluster.protocol.memory.hold_down import HoldDown
 from farmd.cluster.protocol.values.settings import FAR_NS, Settings
 from farmd.config.farm.values import Timing
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
 
 RULE_PENALTY = 2
 """The penalty of each rule without a listener. A node that is recovering adds 1."""

@@ -11,8 +11,8 @@ from collections.abc import Callable
 from collections.abc import Set as AbstractSet
 
 from farmd.cluster.protocol.values.settings import NEVER_NS
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_VOTER_SET, Ballot, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_VOTER_SET, Ballot, VoterSet
 
 _KEPT_SENDS = 256
 

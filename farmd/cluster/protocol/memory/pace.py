@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.messages import Heartbeat
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 _SWITCH_NS = 3_000_000_000
 """The ports of a switch that reboots come back within this time of each other."""

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from farmd.cluster.protocol.values.messages import Heard, Heartbeat, Repeat
 from farmd.cluster.protocol.values.settings import NEVER_NS
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import NO_BALLOT, Ballot, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import NO_BALLOT, Ballot, VoterSet
 
 _SEARCH_NS, _DETOUR_NS = 30_000_000_000, 10_000_000_000
 """How long a silent peer gets broadcast frames, and how long they go on after the last reason for them."""

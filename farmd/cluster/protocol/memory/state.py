@@ -18,11 +18,11 @@ from farmd.cluster.protocol.values.messages import Propose, Start
 from farmd.cluster.protocol.values.requests import RequestId
 from farmd.cluster.protocol.values.settings import FAR_NS, NEVER_NS, RESTART_MARGIN_NS, Settings
 from farmd.config.farm.values import BEATS_PER_LEASE
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.buckets import NO_OWNERS, BitmapOf
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, VoterSet, first_voter_set
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.buckets import NO_OWNERS, BitmapOf
+from farmd.model.cluster.nodes import BootId, NodeId, Role
+from farmd.model.cluster.view import NO_BALLOT, NO_CONFIG, Ballot, ConfigId, View, VoterSet, first_voter_set
+from farmd.model.runtime.events import EventType
 
 
 class Peers(dict[NodeId, Peer]):

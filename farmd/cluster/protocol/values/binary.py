@@ -7,8 +7,8 @@ import struct
 from collections.abc import Callable, Iterable
 from typing import TypeVar
 
-from farmd.model.nodes import MAX_NODES, BootId, NodeId
-from farmd.model.view import Ballot, VoterSet
+from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
+from farmd.model.cluster.view import Ballot, VoterSet
 
 BYTE = struct.Struct(">B")
 NUMBER = struct.Struct(">Q")

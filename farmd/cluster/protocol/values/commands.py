@@ -7,10 +7,10 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from farmd.cluster.protocol.values.messages import ClusterMessage
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, MemberState, NodeId
-from farmd.model.view import NO_VOTER_SET, Ballot, ConfigId, View, VoterSet
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.nodes import BootId, MemberState, NodeId
+from farmd.model.cluster.view import NO_VOTER_SET, Ballot, ConfigId, View, VoterSet
+from farmd.model.runtime.events import EventType
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class WriteLease:
 
 @dataclass(frozen=True, slots=True)
 class WriteRoutes:
-    """For delivery `directed`: which node owns a bucket, and which to ask after us (`farmd.model.routes`)."""
+    """For delivery `directed`: which node owns a bucket, and which to ask after us (`farmd.model.cluster.routes`)."""
 
     owners: tuple[bytes, ...]
     following: tuple[bytes, ...]

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from farmd.cluster.protocol.values.requests import RequestId
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_DEPARTURES, Departures, View
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_DEPARTURES, Departures, View
 
 UnavailableNodes = tuple[frozenset[NodeId], ...]
 """By group, the nodes that count as weight 0 there; () if there are none."""

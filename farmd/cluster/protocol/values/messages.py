@@ -33,11 +33,11 @@ from farmd.cluster.protocol.values.binary import (
     pack_voter_set,
 )
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, Request, RequestId, SetWeight
-from farmd.model.buckets import BUCKETS, NOBODY
-from farmd.model.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
-from farmd.model.rules import MAX_GROUPS, ClientConnection, mapped, unmapped
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import Ballot, ConfigId, Departures, View, VoterSet
+from farmd.model.cluster.buckets import BUCKETS, NOBODY
+from farmd.model.cluster.nodes import MAX_NODES, MAX_WEIGHT, BootId, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import Ballot, ConfigId, Departures, View, VoterSet
+from farmd.model.network.rules import MAX_GROUPS, ClientConnection, mapped, unmapped
 
 # ---- messages ------------------------------------------------------------------------------------
 
@@ -173,7 +173,7 @@ class Promise:
 class Start:
     """Rule 6. `contested` has a bitmap a group: buckets that a live node other than the owner claims.
 
-    `holders` names those nodes, in layers by group (`farmd.model.routes`); only a directed farm sends it.
+    `holders` names those nodes, in layers by group (`farmd.model.cluster.routes`); only a directed farm sends it.
     """
 
     ballot: Ballot

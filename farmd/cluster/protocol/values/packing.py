@@ -8,17 +8,17 @@ import zlib
 from collections.abc import Sequence
 
 from farmd.cluster.protocol.values.binary import WireError
-from farmd.model.buckets import BITMAP_BYTES, BUCKETS, NOBODY
-from farmd.model.nodes import MAX_NODES
-from farmd.model.routes import MAX_HOLDERS
-from farmd.model.rules import MAX_GROUPS
+from farmd.model.cluster.buckets import BITMAP_BYTES, BUCKETS, NOBODY
+from farmd.model.cluster.nodes import MAX_NODES
+from farmd.model.cluster.routes import MAX_HOLDERS
+from farmd.model.network.rules import MAX_GROUPS
 
 _LARGEST = 60_000
 """The most bytes of deflated bitmaps and holders in one START. All of its pieces must arrive, or none counts."""
 _GROUPS = struct.Struct(">B")
 
 Holders = tuple[tuple[bytes, ...], ...]
-"""Layers by group (`farmd.model.routes`)."""
+"""Layers by group (`farmd.model.cluster.routes`)."""
 
 
 def inflate(data: bytes, record: int, most: int = MAX_GROUPS) -> list[bytes]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import View
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import View
 
 PROMPT_NS = 2_000_000_000
 """A person's command waits this long for a view to carry its request out. Then the person may give other commands."""

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
 
 from farmd.config.farm.values import TIMINGS, Profile, Timing
-from farmd.model.nodes import NodeId, Role
-from farmd.model.placement import Placed
-from farmd.model.view import NO_CONFIG, ConfigId
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.cluster.placement import Placed
+from farmd.model.cluster.view import NO_CONFIG, ConfigId
 
 FAR_NS = 1 << 62
 """Later than anything: the wake-up time of what has nothing to wait for."""

@@ -23,7 +23,7 @@ from farmd.mirror.node.arbitration import arbiters
 from farmd.mirror.protocol.acks import AckGate, AckMode
 from farmd.mirror.protocol.events import ChangedToOperator, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.model.generation import BLANK
+from farmd.model.mirror.generation import BLANK
 
 _POLL_S = 2.0
 _READ_S = 10.0

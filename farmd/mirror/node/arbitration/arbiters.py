@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The arbiters that a node can ask to change the mirror's register: itself, the farm's voters, a witness, or a store.
 
-`farmd.model.arbiter` says what the register is for and how a claim is decided.
+`farmd.model.mirror.arbiter` says what the register is for and how a claim is decided.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from farmd.config.mirror.reader import MirrorConfig, parse_host_port, voter_plac
 from farmd.config.store_url import CREDENTIALS
 from farmd.findings.catalogue.agent import REGISTER_FILE_UNREADABLE, REGISTER_FILE_UNWRITABLE, REGISTER_UNREADABLE
 from farmd.mirror.node.local.disk import NO_ROOM
-from farmd.model.arbiter import (
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import (
     Claim,
     ForeignRegister,
     Register,
@@ -30,8 +31,7 @@ from farmd.model.arbiter import (
     encode_register,
     own_register_after,
 )
-from farmd.model.generation import Generation
-from farmd.model.nodes import NodeId
+from farmd.model.mirror.generation import Generation
 from farmd.registers.files import FolderStore
 from farmd.registers.opening import RenewingStore
 from farmd.registers.store import RegisterStore, StoredValue

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from farmd.mirror.datapath.flag_file import FlagFile
-from farmd.model.generation import Generation
+from farmd.model.mirror.generation import Generation
 
 
 class FormerArbiters:

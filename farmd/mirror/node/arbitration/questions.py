@@ -14,7 +14,7 @@ from farmd.mirror.node.peer_messages import TakesOver
 from farmd.mirror.protocol.commands import ClaimRegister, ReadRegister
 from farmd.mirror.protocol.events import ClaimAnswered, RegisterRead
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.arbiter import ClaimReason
+from farmd.model.mirror.arbiter import ClaimReason
 
 _CLAIM_DELAY_S = 2.0
 """Seconds for which a primary delays its claim to go on alone, after the peer has said that it takes over."""

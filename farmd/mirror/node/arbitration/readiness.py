@@ -43,8 +43,8 @@ from farmd.mirror.protocol.acks import AckMode
 from farmd.mirror.protocol.events import PeerUnwritable
 from farmd.mirror.protocol.requests import Accept
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.arbiter import Register
-from farmd.model.generation import BLANK
+from farmd.model.mirror.arbiter import Register
+from farmd.model.mirror.generation import BLANK
 from farmd.trees.native import excludes
 
 _READ_S = 5.0

@@ -17,8 +17,8 @@ from farmd.mirror.datapath.packing import refuse_half_removed
 from farmd.mirror.datapath.replica_state import MUST_COMPARE_ALL, UNTRUSTED, VERIFY_FINDING
 from farmd.mirror.node.local import disk
 from farmd.mirror.protocol.state import MirrorSettings
-from farmd.model.generation import BLANK
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import BLANK
 
 _S = 1_000_000_000
 

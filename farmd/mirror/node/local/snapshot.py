@@ -31,8 +31,8 @@ from farmd.mirror.datapath.snapshot_files import SnapshotFiles
 from farmd.mirror.node.local import worker_calls as calls
 from farmd.mirror.node.local.child import ChildProcess
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.agent_status import AgentSnapshot
-from farmd.model.generation import Generation
+from farmd.model.mirror.agent_status import AgentSnapshot
+from farmd.model.mirror.generation import Generation
 from farmd.trees.beneath import handle_of, part_of
 from farmd.trees.undo.file import room_bytes
 from farmd.trees.walk import walk

@@ -13,7 +13,7 @@ from farmd.mirror.protocol.commands import PublishEvent
 from farmd.mirror.protocol.events import MirrorInput, PeerLost, PeerSaid
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 
 class PrimaryMonitor:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.node.peer_messages import OldApplicationState
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 
 class OldApplication:

@@ -17,7 +17,7 @@ from pathlib import Path
 from farmd.base import programs
 from farmd.base.net.rpc_format import Message
 from farmd.base.service_manager import notify_systemd
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 _POLL_S = 0.2
 _ANSWER_S = 20.0

@@ -17,7 +17,7 @@ from farmd.mirror.connection.peer import MirrorPeer
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import VERIFY_FINDING
 from farmd.mirror.node.peer_messages import VerifyFinding
-from farmd.model.generation import History
+from farmd.model.mirror.generation import History
 
 _log = logging.getLogger(__name__)
 

@@ -44,7 +44,7 @@ from farmd.mirror.protocol.events import (
     ServingEnded,
 )
 from farmd.mirror.resync.log_resync import LogResyncResult
-from farmd.model.events import MirrorEventType
+from farmd.model.runtime.events import MirrorEventType
 
 _ENDED_HERE = "detached"
 """The data path gives this reason when this node itself has ended the *stream*, which brings changes to the peer."""

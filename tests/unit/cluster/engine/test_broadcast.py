@@ -19,8 +19,8 @@ from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.commands import PeerStatus, Send
 from farmd.host.net.addresses import interface_of
 from farmd.host.net.routes import local_interface
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import NO_BALLOT
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import NO_BALLOT
 from tests.unit.cluster.protocol.playbook import N0, N1, Playbook, ballot
 from tests.unit.namespaces import Namespace
 

@@ -26,10 +26,10 @@ from farmd.cluster.protocol.values.messages import ClusterMessage, Macs, Promise
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.filter.routes import KernelRoutes
 from farmd.host.launch import PlainProcesses
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
-from farmd.model.nodes import NodeId
-from farmd.model.routes import following, holders
-from farmd.model.view import ConfigId, View
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NO_OWNERS, NOBODY
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.routes import following, holders
+from farmd.model.cluster.view import ConfigId, View
 from tests.support.cluster.process import Filter
 from tests.unit import farms
 from tests.unit.cluster.protocol.playbook import ALL, BOOTS, N0, N1, N2, VOTER_SET_FILE, Playbook, ballot, view

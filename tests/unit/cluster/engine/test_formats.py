@@ -33,12 +33,12 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Drain, RequestId
 from farmd.findings.catalogue.engine import NO_REAL_TIME
 from farmd.findings.catalogue.network import ENGINE_WARNING
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.buckets import BUCKETS
-from farmd.model.nodes import MAX_NODES, BootId, MemberState
-from farmd.model.rules import ClientConnection
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT, ConfigId, View, VoterSet
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.cluster.nodes import MAX_NODES, BootId, MemberState
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_BALLOT, ConfigId, View, VoterSet
+from farmd.model.network.rules import ClientConnection
 from tests.support.cluster.formats import (
     BALLOT,
     HEARTBEAT,

@@ -22,9 +22,9 @@ from farmd.cluster.engine.unattended import Unattended
 from farmd.cluster.protocol.values.commands import NodeStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.runtime.configs import ConfigUndo, LocalConfigs
-from farmd.model.nodes import MemberState
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import ConfigId, View, weights_table
+from farmd.model.cluster.nodes import MemberState
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import ConfigId, View, weights_table
 from farmd.revisions import folder
 from tests.support.daemon.coordinator import Cluster, api_of, fill_disk
 from tests.unit import farms

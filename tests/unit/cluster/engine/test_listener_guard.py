@@ -19,8 +19,8 @@ from farmd.cluster.protocol.values.commands import Event, GuardClients
 from farmd.daemon.network.listeners import ListenerMemory
 from farmd.filter.guard import KernelGuard
 from farmd.host.net.listeners import Listener
-from farmd.model.rules import Affinity, Protocol, Rule
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit import farms
 
 ONE = Rule(1, "one", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)

@@ -18,8 +18,8 @@ from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.memory.state import ConfigStatus
 from farmd.config.farm.keyring import KeyRing
 from farmd.daemon.changes.host_rules import taken_port
-from farmd.model.nodes import NodeId
-from farmd.model.view import NO_BALLOT, VoterSet
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import NO_BALLOT, VoterSet
 from tests.unit import farms
 
 

@@ -19,8 +19,8 @@ from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.values.commands import Event
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
-from farmd.model.bitmaps import CLOSED
-from farmd.model.nodes import NodeId, Role
+from farmd.model.cluster.bitmaps import CLOSED
+from farmd.model.cluster.nodes import NodeId, Role
 from tests.support.cluster.process import (
     Filter,
     alone,

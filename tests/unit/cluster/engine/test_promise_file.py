@@ -8,7 +8,7 @@ from farmd.cluster.engine.promise_file import PromiseFile
 from farmd.cluster.engine.settings.engine_config import EngineConfig
 from farmd.cluster.protocol.core import Node
 from farmd.config.farm.values import TIMINGS
-from farmd.model.nodes import BootId
+from farmd.model.cluster.nodes import BootId
 from tests.unit import farms
 
 S = 1_000_000_000

@@ -12,9 +12,9 @@ import pytest
 
 from farmd.cluster.engine.socket_counter import SocketCount, SocketCounter
 from farmd.daemon.network.connections import counter_behind_balancer
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.buckets import BUCKETS
-from farmd.model.rules import NO_RULE, Affinity, Protocol, Rule
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.buckets import BUCKETS
+from farmd.model.network.rules import NO_RULE, Affinity, Protocol, Rule
 from tests.native.buckets import bucket_of
 from tests.support.host.sockets import OTHER, VIP4, VIP6, Service, host_with_vips
 from tests.unit import farms

@@ -27,8 +27,8 @@ from farmd.cluster.protocol.values.messages import Fetch
 from farmd.config.farm.keyring import KeyRing
 from farmd.config.farm.values import Member
 from farmd.findings.catalogue.engine import RESTORED_FROM_SNAPSHOT
-from farmd.model.bitmaps import CLOSED
-from farmd.model.nodes import BootId, NodeId, Role
+from farmd.model.cluster.bitmaps import CLOSED
+from farmd.model.cluster.nodes import BootId, NodeId, Role
 from tests.raising import raises_kind
 from tests.support.cluster.process import Filter, alone, connected, engine_of, until
 from tests.support.cluster.surprises import (

@@ -30,10 +30,10 @@ from farmd.daemon.policy.traffic import traffic_findings
 from farmd.filter import waiting
 from farmd.findings.catalogue.traffic import FILTER_LOST
 from farmd.host.net.routes import KernelWay
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.rules import MAX_VIPS
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import VoterSet
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import VoterSet
+from farmd.model.network.rules import MAX_VIPS
 from tests.support.cluster.process import Filter, alone, before, connected, engine_of, running, until
 from tests.unit import farms
 

@@ -17,7 +17,7 @@ from farmd.cluster.engine.net.receiver import Receiver
 from farmd.cluster.engine.net.wire import HEADER, Dropped, DropReason, Frame, Opened
 from farmd.cluster.protocol.values.messages import ClusterMessage, Fetch, Goodbye, Propose
 from farmd.config.farm.keyring import KeyRing
-from farmd.model.nodes import BootId, MemberState, NodeId
+from farmd.model.cluster.nodes import BootId, MemberState, NodeId
 from tests.support.cluster.wire import (
     RING,
     SECOND,

@@ -18,9 +18,9 @@ from farmd.cluster.protocol.values.messages import ClusterMessage, Heard, Heartb
 from farmd.cluster.protocol.values.requests import Request
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.values import Profile, Timing
-from farmd.model.buckets import NO_OWNERS
-from farmd.model.nodes import BootId, NodeId, Role
-from farmd.model.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet, successor, weights_table
+from farmd.model.cluster.buckets import NO_OWNERS
+from farmd.model.cluster.nodes import BootId, NodeId, Role
+from farmd.model.cluster.view import NO_BALLOT, Ballot, ConfigId, View, VoterSet, successor, weights_table
 
 MS = 1_000_000
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)

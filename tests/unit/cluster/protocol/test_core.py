@@ -25,9 +25,9 @@ from farmd.cluster.protocol.values.messages import (
 from farmd.cluster.protocol.values.requests import Drain, Leave, Ready, RequestId
 from farmd.cluster.protocol.values.settings import Settings
 from farmd.config.farm.values import Profile
-from farmd.model.events import EventType
-from farmd.model.nodes import BootId, MemberState, NodeId, Role
-from farmd.model.view import NO_BALLOT, Departures, successor
+from farmd.model.cluster.nodes import BootId, MemberState, NodeId, Role
+from farmd.model.cluster.view import NO_BALLOT, Departures, successor
+from farmd.model.runtime.events import EventType
 from tests.unit.cluster.protocol.playbook import (
     ALL,
     BOOTS,

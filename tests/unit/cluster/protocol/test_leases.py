@@ -11,8 +11,8 @@ from farmd.cluster.protocol.memory.leases import Lease, Promises
 from farmd.cluster.protocol.memory.peers import Peer
 from farmd.cluster.protocol.values.settings import NEVER_NS
 from farmd.config.farm.values import TIMINGS, Timing
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot, VoterSet
 
 N0, N1, N2 = NodeId(0), NodeId(1), NodeId(2)
 OLD, NEW = Ballot(1, N0, BootId(1)), Ballot(2, N0, BootId(1))

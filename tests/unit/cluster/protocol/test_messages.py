@@ -27,11 +27,11 @@ from farmd.cluster.protocol.values.messages import (
     encode,
 )
 from farmd.cluster.protocol.values.requests import Depart, Drain, Leave, Ready, RequestId, SetWeight
-from farmd.model.buckets import ALL_BUCKETS, BUCKETS, NOBODY
-from farmd.model.nodes import MAX_NODES, BootId, NodeId
-from farmd.model.rules import MAX_GROUPS, MAX_SHARED_GROUPS
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import Ballot, ConfigId, Departures, View, VoterSet
+from farmd.model.cluster.buckets import ALL_BUCKETS, BUCKETS, NOBODY
+from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import Ballot, ConfigId, Departures, View, VoterSet
+from farmd.model.network.rules import MAX_GROUPS, MAX_SHARED_GROUPS
 
 u32 = st.integers(0, 2**32 - 1)
 nodes = st.integers(0, MAX_NODES - 1).map(NodeId)

@@ -16,7 +16,7 @@ from farmd.client import Answer
 from farmd.daemon.admin import drills
 from farmd.daemon.admin.drills import Drills
 from farmd.daemon.api import server
-from farmd.model.callers import ANONYMOUS, Caller
+from farmd.model.runtime.callers import ANONYMOUS, Caller
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd
 from tests.unit.waiting import in_background

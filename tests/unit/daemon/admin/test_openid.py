@@ -30,7 +30,7 @@ from farmd.base.net.httpd import HttpServer
 from farmd.daemon.admin.openid import OpenIdRoutes
 from farmd.daemon.admin.users import AccountsBody
 from farmd.joining import certificates
-from farmd.model.callers import AccessRole
+from farmd.model.runtime.callers import AccessRole
 from tests.unit.console.browsing import Site
 
 SECRET = "known to both"

@@ -10,8 +10,8 @@ from farmd.base.clock import boot_id
 from farmd.daemon.admin.patching import Patching
 from farmd.findings.catalogue import patching as found
 from farmd.host.launch import PlainProcesses
-from farmd.model.callers import AccessRole
 from farmd.model.patching import PatchOrder, PatchRecord
+from farmd.model.runtime.callers import AccessRole
 from farmd.operations.patch_record import RECORD, write_record
 from farmd.operations.record import cancel_file
 from tests.raising import raises_kind

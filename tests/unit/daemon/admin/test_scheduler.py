@@ -17,7 +17,7 @@ import pytest
 from farmd.access.accounts import Account
 from farmd.base.errors import Refused
 from farmd.daemon.admin.scheduler import Scheduler
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from tests.unit.console.browsing import Site, words
 
 CALL = {"method": "POST", "path": "/v1/members/node2/drain", "body": {}}

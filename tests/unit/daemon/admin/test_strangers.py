@@ -39,7 +39,7 @@ from farmd.daemon.modules import routes
 from farmd.daemon.runtime.peers import ClusterNodes
 from farmd.daemon.runtime.routes import ApiRoute
 from farmd.findings.catalogue.accounts import USERS_UNREADABLE
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from tests.raising import raises_kind
 from tests.support.web.access import farm_web
 from tests.unit import farms

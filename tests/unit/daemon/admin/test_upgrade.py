@@ -29,7 +29,7 @@ from farmd.host.launch import SystemdUnits
 from farmd.install import layout
 from farmd.install.layout import Kind
 from farmd.model.answers import ServiceData
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from tests.raising import raises_kind, raises_variant
 from tests.unit.console.browsing import send
 from tests.unit.fake_farmd import FakeFarmd, farm_status

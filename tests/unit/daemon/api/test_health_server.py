@@ -24,9 +24,9 @@ from farmd.daemon.api.health_server import HealthChecks, HealthServer, drop_inhe
 from farmd.daemon.policy.health import Health, ModuleHere, classify, rules_at
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.host.net.listeners import Listener, is_served, listeners
-from farmd.model.bitmaps import CLOSED, Bitmaps
-from farmd.model.nodes import MemberState, NodeId, Role
-from farmd.model.rules import Protocol
+from farmd.model.cluster.bitmaps import CLOSED, Bitmaps
+from farmd.model.cluster.nodes import MemberState, NodeId, Role
+from farmd.model.network.rules import Protocol
 from farmd.modules.machine import ModuleState, Readiness
 from tests.unit import farms
 

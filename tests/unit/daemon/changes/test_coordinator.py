@@ -52,10 +52,10 @@ from farmd.findings.catalogue.operations import REVISION_LATE_BEHIND
 from farmd.findings.catalogue.revisions import NO_NEW_KEY, TOO_FEW_HAVE_REVISION, TOO_FEW_REACHED
 from farmd.joining import farm_text
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.callers import AccessRole, Caller
-from farmd.model.generation import Generation
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot, ConfigId, VoterSet
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot, ConfigId, VoterSet
+from farmd.model.mirror.generation import Generation
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import progress
 from farmd.operations.change import wait_in_force
 from farmd.registers.files import FolderStore

@@ -18,7 +18,7 @@ from farmd.daemon.changes.startup import examine
 from farmd.daemon.changes.warnings import delivery_warnings, paragraphs, services_warnings
 from farmd.findings.catalogue.changes import DELIVERY_NEEDS_BALANCER, NO_SUCH_SERVICE, SERVICE_DROPPED
 from farmd.host import systemd
-from farmd.model.nodes import Role
+from farmd.model.cluster.nodes import Role
 from tests.unit import farms
 
 

@@ -11,7 +11,7 @@ from farmd.config.farm.config_id import agreed_text, with_agreed
 from farmd.config.farm.values import FarmConfig
 from farmd.daemon.changes.cluster_rules import check_members, check_numbers
 from farmd.findings.catalogue.changes import MEMBER_RENUMBERED, NUMBER_TAKEN
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from tests.raising import raises_kind
 from tests.unit import farms
 

@@ -43,7 +43,7 @@ from farmd.findings.catalogue.revisions import (
 )
 from farmd.findings.catalogue.timing import TIMING_SHORTER
 from farmd.findings.catalogue.traffic import TWO_DATABASES
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 from farmd.operations.change import _before_last_change, _refuse_if_taken_back
 from farmd.revisions import folder
 from farmd.revisions.files import ClusterFiles, StoredFile

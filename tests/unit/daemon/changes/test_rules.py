@@ -25,7 +25,7 @@ from farmd.findings.catalogue.changes import (
     SEVERAL_ROLE_CHANGES,
 )
 from farmd.findings.catalogue.revisions import AWAITS_CONFIRMATION, TOO_FEW_REACHED
-from farmd.model.callers import AccessRole, Caller
+from farmd.model.runtime.callers import AccessRole, Caller
 from farmd.operations import change as operation
 from farmd.operations import progress
 from farmd.revisions import folder

@@ -21,8 +21,8 @@ from farmd.findings.catalogue.member_commands import (
     UNSERVED_AFTER_UNDO,
     WEIGHT_HAS_NO_EFFECT,
 )
-from farmd.model.nodes import MemberState, Role
-from farmd.model.view import weights_table
+from farmd.model.cluster.nodes import MemberState, Role
+from farmd.model.cluster.view import weights_table
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.commands import (
     backend_of,

@@ -15,7 +15,7 @@ from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.members import NODE_REMOVED
 from farmd.joining import caller
 from farmd.joining.certificates import make_authority
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from farmd.revisions.files import AUTHORITY
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine

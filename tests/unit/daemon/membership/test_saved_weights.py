@@ -27,8 +27,8 @@ from farmd.daemon.membership.leave import Departure
 from farmd.daemon.membership.saved_weights import SavedWeights
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.findings.catalogue.member_commands import COMMAND_OVERTAKEN
-from farmd.model.nodes import BootId, MemberState, NodeId
-from farmd.model.view import ConfigId, View, weights_table
+from farmd.model.cluster.nodes import BootId, MemberState, NodeId
+from farmd.model.cluster.view import ConfigId, View, weights_table
 from tests.unit import farms
 
 ONE, TWO, THREE = farms.NODES

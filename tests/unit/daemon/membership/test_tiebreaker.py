@@ -21,8 +21,8 @@ from farmd.daemon.membership.tiebreaker import Marks, StoreChange, TiebreakerCon
 from farmd.findings.catalogue.changes import OLD_STORE_NEEDED
 from farmd.findings.catalogue.member_commands import NO_VOTE_FOR_OLD_KEYS
 from farmd.findings.catalogue.registers import CREDENTIALS_MALFORMED, STORE_SILENT
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import ConfigId
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import ConfigId
 from farmd.registers.store import StoredValue, no_answer
 from farmd.revisions.archive import RevisionArchive
 from farmd.revisions.files import FARM_KEY, ClusterFiles

@@ -34,8 +34,8 @@ from farmd.mirror.protocol.requests import Promote
 from farmd.mirror.protocol.source import why_no_resync
 from farmd.mirror.protocol.state import MirrorSettings
 from farmd.mirror.protocol.status import _explain_state, _whom_to_promote
-from farmd.model.agent_status import PromotionAdvice
-from farmd.model.nodes import NodeId, Role
+from farmd.model.cluster.nodes import NodeId, Role
+from farmd.model.mirror.agent_status import PromotionAdvice
 from tests.raising import raises_kind
 from tests.unit.findings.worded import mirror_problems
 

@@ -14,7 +14,7 @@ import pytest
 from farmd.cluster.engine.report import EngineReport
 from farmd.config.module.values import ModuleConfig, ModuleMode, PairConfig
 from farmd.daemon.mirrors import register_monitor
-from farmd.model.nodes import MemberState
+from farmd.model.cluster.nodes import MemberState
 from farmd.registers.voters import VoterConnections
 from tests.unit import farms
 from tests.unit.hurried_loop import HurriedLoop, in_hurried_loop, turn_with_the_loop

@@ -13,7 +13,7 @@ import pytest
 from farmd.config.module.ocf import AgentMetaData
 from farmd.config.module.reader import parse_module
 from farmd.daemon.modules.agents import OcfAgents
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
 from farmd.modules.ocf.calls import AgentEnd
 from tests.unit.hurried_loop import in_hurried_loop
 from tests.unit.waiting import in_background

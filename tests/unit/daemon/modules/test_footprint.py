@@ -24,7 +24,7 @@ from farmd.daemon.modules.footprint import (
 )
 from farmd.host import cgroups, systemd, writes
 from farmd.host.cgroups import ControlGroup
-from farmd.model.rules import Protocol
+from farmd.model.network.rules import Protocol
 from tests.support.host.cgroups import remove_group
 
 

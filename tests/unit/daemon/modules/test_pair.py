@@ -44,11 +44,11 @@ from farmd.findings.catalogue.module_commands import (
 )
 from farmd.findings.catalogue.modules import STANDBY_PORT_TAKEN
 from farmd.host.net.sockets import Connection, SocketState
-from farmd.model.agent_status import PromotionAdvice
-from farmd.model.nodes import NodeId
-from farmd.model.rules import ClientConnection, Protocol
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import weights_table
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import weights_table
+from farmd.model.mirror.agent_status import PromotionAdvice
+from farmd.model.network.rules import ClientConnection, Protocol
 from farmd.modules.machine import ModuleState, Readiness, WaitReason
 from farmd.modules.takeover import PairState, ReplicaRole
 from tests.raising import raises_kind, raises_variant

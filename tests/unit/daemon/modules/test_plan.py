@@ -33,8 +33,8 @@ from farmd.findings.catalogue.module_commands import (
     MIRROR_PORT_CLOSED,
 )
 from farmd.host import datafolders
+from farmd.model.cluster.nodes import Role
 from farmd.model.module_options import ReadyOptions
-from farmd.model.nodes import Role
 from tests.raising import raises_kind, raises_variant
 from tests.unit import farms
 

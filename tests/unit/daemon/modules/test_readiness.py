@@ -25,7 +25,7 @@ from farmd.findings.catalogue.modules import (
     SETTINGS_INVALID,
 )
 from farmd.host import datafolders, systemd
-from farmd.model.rules import Protocol
+from farmd.model.network.rules import Protocol
 from farmd.modules import catalogue
 from farmd.modules.takeover import ReplicaRole
 from tests.raising import raises_kind

@@ -17,8 +17,8 @@ from farmd.cluster.engine.config_store import KeyedConfig
 from farmd.daemon.modules import removed
 from farmd.daemon.runtime.controller import UNTIL_WOKEN
 from farmd.mirror.protocol.record import MirrorRecord, encode_slot
-from farmd.model.generation import Cause, Generation, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import Cause, Generation, HistoryEntry
 from farmd.modules import memory
 from farmd.revisions import folder
 from farmd.revisions.files import AUTHORITY

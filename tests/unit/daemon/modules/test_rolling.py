@@ -17,9 +17,9 @@ from farmd.daemon.policy.snapshot import Snapshot
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.routes import NoBody
 from farmd.findings.catalogue.rolling import ROLL_BUSY, ROLL_LAPSED
-from farmd.model.statuses import StatusCounts
-from farmd.model.traffic import Outcomes
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.measured.statuses import StatusCounts
+from farmd.model.measured.traffic import Outcomes
 from farmd.stories.book import QUIET_MS
 from farmd.stories.sentence import compose
 from tests.raising import raises_kind

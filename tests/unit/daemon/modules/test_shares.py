@@ -21,8 +21,8 @@ from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.daemon.runtime.engine import EngineSupervisor
 from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.weights import OwnWeights, WeightLimit
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import weights_table
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import weights_table
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.hurried_loop import in_hurried_loop

@@ -9,7 +9,7 @@ from farmd.balancing.reports import NodeReport, pack_reports, unpack_reports
 from farmd.balancing.tallies import NO_TALLIES, RecentClients, Symptom, Votes, Window
 from farmd.daemon.network import balancing
 from farmd.daemon.runtime.eligibility import Eligibility
-from farmd.model.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes
+from farmd.model.measured.traffic import DEADLINES_MS, NO_TRAFFIC, GroupSample, Outcomes
 from farmd.stories.book import StoryBook
 from farmd.stories.moments import Moment
 from farmd.stories.sentence import compose

@@ -15,9 +15,9 @@ from farmd.cluster.engine.nat import NatWatch
 from farmd.cluster.engine.socket_counter import SocketCount, SocketCounter
 from farmd.daemon.network.connections import Census, SocketCensus, take_census
 from farmd.filter.hash import bucket_of
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.events import EventType
-from farmd.model.rules import Affinity, ClientConnection
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.network.rules import Affinity, ClientConnection
+from farmd.model.runtime.events import EventType
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.hurried_loop import HurriedLoop

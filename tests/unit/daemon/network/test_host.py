@@ -24,10 +24,10 @@ from farmd.daemon.runtime.engine_client import EngineClient
 from farmd.daemon.runtime.offenders import Offenders
 from farmd.host.frames import reach
 from farmd.host.net.listeners import Listener
-from farmd.model.nodes import MemberState
-from farmd.model.rules import Affinity, Protocol, Rule
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import View, successor
+from farmd.model.cluster.nodes import MemberState
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import View, successor
+from farmd.model.network.rules import Affinity, Protocol, Rule
 from tests.unit import farms
 
 WEB = Rule(1, "web", farms.VIP4, Protocol.TCP, 80, Affinity.CLIENT_IP, 0)

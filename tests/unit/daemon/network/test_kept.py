@@ -11,7 +11,7 @@ import pytest
 from farmd.balancing.leaving import LeaveReason, Trickle, is_at_rest, leave_reason, may_reset
 from farmd.balancing.tallies import Symptom
 from farmd.host.net.socket_activity import activities
-from farmd.model.traffic import ClientWait, SocketActivity
+from farmd.model.measured.traffic import ClientWait, SocketActivity
 
 LOOPBACK = ip_address("127.0.0.83")
 

@@ -13,7 +13,7 @@ import pytest
 from farmd.daemon.network.local_routes import LocalRoutes
 from farmd.host.vips import local_routes
 from farmd.host.vips.local_routes import WayOut
-from farmd.model.rules import Affinity, Group, Protocol, Rule
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.waiting import in_background

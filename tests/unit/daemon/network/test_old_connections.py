@@ -12,8 +12,8 @@ import pytest
 
 from farmd.daemon.network.connections import OldConnections
 from farmd.host.net.sockets import Connection, SocketState
-from farmd.model.bitmaps import Bitmaps
-from farmd.model.rules import ClientConnection
+from farmd.model.cluster.bitmaps import Bitmaps
+from farmd.model.network.rules import ClientConnection
 from tests.unit import farms
 
 

@@ -13,8 +13,8 @@ from farmd.config.farm.values import Delivery
 from farmd.daemon.policy.bgp import routing_findings, to_announce
 from farmd.host.net.listeners import Listener
 from farmd.host.routing_daemons import RoutingDaemon, RoutingState
-from farmd.model.rules import Protocol
-from farmd.model.view import weights_table
+from farmd.model.cluster.view import weights_table
+from farmd.model.network.rules import Protocol
 from tests.unit import farms
 from tests.unit.farms import VIP4, VIP6
 

@@ -13,7 +13,7 @@ from farmd.daemon.policy.probe_findings import ProbeMeanings
 from farmd.daemon.policy.probe_verdict import ROUTERS, ProbeVerdicts, network_subject, port_subject
 from farmd.host.frames.client_probe import Outcome
 from farmd.host.net.listeners import Listener
-from farmd.model.rules import Affinity, Group, Protocol, Rule
+from farmd.model.network.rules import Affinity, Group, Protocol, Rule
 from tests.unit import farms
 
 FLOATING, DATABASE = ip_address("192.0.2.150"), ip_address("192.0.2.151")

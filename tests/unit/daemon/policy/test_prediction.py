@@ -9,9 +9,9 @@ import pytest
 from farmd.cluster.protocol.values.requests import Drain, Ready
 from farmd.daemon.policy.prediction import Prediction, if_each_fails
 from farmd.daemon.policy.snapshot import Snapshot
-from farmd.model.nodes import MemberChange
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import NO_BALLOT, Departures, VoterSet, weights_table
+from farmd.model.cluster.nodes import MemberChange
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import NO_BALLOT, Departures, VoterSet, weights_table
 from tests.support.daemon.commands import backend_of
 from tests.unit import farms
 

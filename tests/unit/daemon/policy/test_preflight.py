@@ -21,9 +21,9 @@ from farmd.findings.catalogue.member_commands import (
     TIEBREAKER_NEEDED,
     WOULD_LOSE_QUORUM,
 )
-from farmd.model.nodes import MemberState, NodeId, Role
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import weights_table
+from farmd.model.cluster.nodes import MemberState, NodeId, Role
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import weights_table
 from tests.raising import raises_kind, raises_variant
 from tests.support.daemon.preflight import (
     FARM,

@@ -14,9 +14,9 @@ from farmd.daemon.policy.explain import _explain_owner
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.daemon.policy.traffic import refusal
 from farmd.model.answers import FarmStatus
-from farmd.model.nodes import NodeId
-from farmd.model.unavailability import Unavailability
-from farmd.model.view import successor, weights_table
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.cluster.view import successor, weights_table
 from tests.health import unhealthy
 from tests.unit import farms
 

@@ -32,9 +32,9 @@ from farmd.findings.catalogue.member_commands import (
     UNSERVED_AFTER_UNDO,
 )
 from farmd.joining import farm_text
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.rules import Group
-from farmd.model.view import Departures, View, weights_table
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import Departures, View, weights_table
+from farmd.model.network.rules import Group
 from farmd.operations.drain import leave_for_shutdown
 from farmd.registers.files import FolderStore
 from tests.raising import raises_kind, raises_variant

@@ -19,8 +19,8 @@ from farmd.cluster.protocol.values.commands import VoterSetStatus
 from farmd.daemon.policy.status import LocalFacts, farm_status
 from farmd.findings.catalogue.operations import VOTERS_LATE
 from farmd.model.answers import FarmStatus
-from farmd.model.nodes import MemberState, NodeId
-from farmd.model.view import VoterSet
+from farmd.model.cluster.nodes import MemberState, NodeId
+from farmd.model.cluster.view import VoterSet
 from tests.health import unhealthy
 from tests.raising import raises_variant
 from tests.unit import farms

@@ -8,7 +8,7 @@ import pytest
 from farmd.daemon.policy.eligibility import MET, decide, unknown, unmet
 from farmd.daemon.runtime.eligibility import Eligibility
 from farmd.findings.catalogue.modules import STANDBY_STOPPED
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
 from tests.unit import farms
 from tests.unit.fake_engine import FakeEngine
 from tests.unit.sources import PACKAGE

@@ -12,8 +12,8 @@ from farmd.mirror.datapath.guard_mounts import BYPASSED
 from farmd.mirror.datapath.replica_state import VERIFY_FINDING
 from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.node.replication.last_verify import LastVerify
-from farmd.model.generation import Cause, Generation, HistoryEntry
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import Cause, Generation, HistoryEntry
 
 LED_BY_ONE = (HistoryEntry(Generation(1, 11), NodeId(1), 0, next(iter(Cause))),)
 FINDING = {"differences": 1, "not_compared": 0, "unreadable_on": 0}

@@ -21,8 +21,8 @@ from farmd.findings.catalogue.directories import REMOVAL_LEAVES_MIXTURE
 from farmd.mirror.datapath.flag_file import FlagFile
 from farmd.mirror.datapath.replica_state import UNTRUSTED, check_removal, has_generation
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord, encode_slot
-from farmd.model.generation import Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import Generation
 from farmd.trees.beneath import open_below, open_regular
 from tests.raising import raises_variant
 

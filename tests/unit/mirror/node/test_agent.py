@@ -82,10 +82,10 @@ from farmd.mirror.protocol.record import MirrorRecord, encode_slot
 from farmd.mirror.protocol.requests import GiveUp, MirrorRequest, Promote, Stop
 from farmd.mirror.protocol.state import MirrorPhase, MirrorSettings
 from farmd.mirror.resync.log_resync import LogResyncResult
-from farmd.model.arbiter import Claim, ClaimReason, Register, RegisterAnswer
-from farmd.model.events import MirrorEventType
-from farmd.model.generation import Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, RegisterAnswer
+from farmd.model.mirror.generation import Generation
+from farmd.model.runtime.events import MirrorEventType
 from farmd.trees.checksum import Difference, DifferenceKind, PassMode
 from tests.raising import raises_variant
 from tests.unit.hurried_loop import in_hurried_loop

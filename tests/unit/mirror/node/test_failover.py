@@ -18,8 +18,8 @@ from farmd.mirror.node.monitors.no_primary import PrimaryMonitor
 from farmd.mirror.protocol.events import PeerSaid
 from farmd.mirror.protocol.messages import Hello, Resigned
 from farmd.mirror.protocol.state import MirrorPhase
-from farmd.model.arbiter import Register
-from farmd.model.generation import Generation
+from farmd.model.mirror.arbiter import Register
+from farmd.model.mirror.generation import Generation
 from tests.raising import raises_variant
 
 CONFIG = MirrorConfig("db", "00" * 16, 1, (Directory("/srv/db"),), "192.0.2.1:7800", "192.0.2.2:7800", "file:/a/db")

@@ -52,10 +52,10 @@ from farmd.mirror.node.local.journal import NodeJournal
 from farmd.mirror.protocol.events import MirrorInput
 from farmd.mirror.protocol.record import SLOT_BYTES, MirrorRecord
 from farmd.mirror.resync.checksum_pass import ChecksumPass
-from farmd.model.arbiter import Claim, ClaimReason, ForeignRegister, Register, RegisterAnswer, encode_register
-from farmd.model.generation import BLANK, Generation
-from farmd.model.nodes import BootId, NodeId
-from farmd.model.view import Ballot
+from farmd.model.cluster.nodes import BootId, NodeId
+from farmd.model.cluster.view import Ballot
+from farmd.model.mirror.arbiter import Claim, ClaimReason, ForeignRegister, Register, RegisterAnswer, encode_register
+from farmd.model.mirror.generation import BLANK, Generation
 from farmd.registers import server
 from farmd.registers.files import FolderStore
 from farmd.registers.majority import Change

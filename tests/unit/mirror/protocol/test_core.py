@@ -79,7 +79,8 @@ from farmd.mirror.protocol.messages import BecomeTarget, Consistent, Done, Hello
 from farmd.mirror.protocol.record import MirrorRecord, decode_slots, encode_slot
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop, VerifyRequest
 from farmd.mirror.protocol.state import MirrorPhase, PeerSync
-from farmd.model.arbiter import (
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.arbiter import (
     Claim,
     ClaimReason,
     Register,
@@ -88,8 +89,7 @@ from farmd.model.arbiter import (
     decide_by_operator,
     own_register_after,
 )
-from farmd.model.generation import BLANK, Cause, Generation, Relation, newer, relation
-from farmd.model.nodes import NodeId
+from farmd.model.mirror.generation import BLANK, Cause, Generation, Relation, newer, relation
 from tests.raising import assert_kind
 from tests.support.mirror.core import (
     G1,

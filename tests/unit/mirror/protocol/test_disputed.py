@@ -18,7 +18,7 @@ from farmd.mirror.protocol.events import (
 )
 from farmd.mirror.protocol.messages import BecomeTarget
 from farmd.mirror.protocol.requests import ResyncRequest
-from farmd.model.generation import BLANK, Generation
+from farmd.model.mirror.generation import BLANK, Generation
 from tests.support.mirror.core import PEER, _primary, _said, _synced
 
 FOUND = ReplicasDisputed(True)

@@ -25,8 +25,8 @@ from farmd.mirror.protocol.events import (
 from farmd.mirror.protocol.messages import Done, TargetReady
 from farmd.mirror.protocol.requests import Accept, Demote, GiveUp, Promote, ResyncRequest, Stop
 from farmd.mirror.protocol.state import FAR_NS, MirrorPhase
-from farmd.model.arbiter import Claim, ClaimReason, Register, decide
-from farmd.model.generation import BLANK, Cause, Generation
+from farmd.model.mirror.arbiter import Claim, ClaimReason, Register, decide
+from farmd.model.mirror.generation import BLANK, Cause, Generation
 from tests.support.mirror.core import (
     G1,
     G2,

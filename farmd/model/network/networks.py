@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from socket import AF_INET, AF_INET6, inet_ntop, inet_pton
 
-from farmd.model.rules import Address, mapped
+from farmd.model.network.rules import Address, mapped
 
 PackedNetwork = bytes
 """The first address in 16 bytes, IPv4 as ::ffff:a.b.c.d, and the length of its prefix in that form."""

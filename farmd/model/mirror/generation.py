@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
 
 MAX_HISTORY = 64
 """How many generations a node remembers. If the peer's generation is older than all of them, that is a split brain."""

@@ -29,8 +29,8 @@ from farmd.filter.meter import TrafficMeter
 from farmd.host import systemd
 from farmd.host.net import sockets
 from farmd.host.net.sockets import Connection
-from farmd.model.events import EventType
-from farmd.model.unavailability import Unavailability
+from farmd.model.cluster.unavailability import Unavailability
+from farmd.model.runtime.events import EventType
 
 _GRACEFUL_SERVERS = frozenset({"nginx", "openresty", "apache2", "httpd", "haproxy", "farm-proxy"})
 """At a reload these finish their requests, close idle connections, and send GOAWAY in HTTP/2."""

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from farmd.model.rules import Affinity
+from farmd.model.network.rules import Affinity
 
 if TYPE_CHECKING:
     from farmd.model.answers import ServiceTrafficData

@@ -17,8 +17,8 @@ import zlib
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.model.generation import BLANK, Generation
-from farmd.model.nodes import NodeId
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.mirror.generation import BLANK, Generation
 
 _FILE = struct.Struct("<8sH6xQQQB7x16s")
 """Magic, version, epoch, tag, moves, holder, the mirror's identity."""

@@ -6,8 +6,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from farmd.model.buckets import ALL_BUCKETS
-from farmd.model.transitions import BEGIN, Transitions
+from farmd.model.cluster.buckets import ALL_BUCKETS
+from farmd.model.runtime.transitions import BEGIN, Transitions
 
 
 class BucketState(Enum):
@@ -43,7 +43,7 @@ BUCKET_TRANSITIONS: Transitions = {
 
 @dataclass(frozen=True, slots=True)
 class Bitmaps:
-    """The bitmaps that the filter reads (see `farmd.model.buckets` for the bit set form).
+    """The bitmaps that the filter reads (see `farmd.model.cluster.buckets` for the bit set form).
 
     `own`: this node accepts the bucket's packets. `held`: the bucket moved to another node, but connections may still
     live here. `fresh`: this node owns the bucket, and another live node may have connections of it. `bereft`: besides,

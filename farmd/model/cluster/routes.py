@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from farmd.model.buckets import BUCKETS, NO_OWNERS, NOBODY
-from farmd.model.nodes import NodeId
-from farmd.model.view import View
+from farmd.model.cluster.buckets import BUCKETS, NO_OWNERS, NOBODY
+from farmd.model.cluster.nodes import NodeId
+from farmd.model.cluster.view import View
 
 MAX_HOLDERS = 7
 """Layers at most: with the way to the owner it makes FARM_HOPS of `ebpf/farm_abi.h`."""

@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from farmd.model.rules import Address, Protocol
+from farmd.model.network.rules import Address, Protocol
 
 
 class PacketKind(StrEnum):

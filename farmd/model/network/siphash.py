@@ -13,7 +13,7 @@ import struct
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 
-from farmd.model.rules import Address, Affinity
+from farmd.model.network.rules import Address, Affinity
 
 _MASK = (1 << 64) - 1
 

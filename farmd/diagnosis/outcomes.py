@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from farmd.diagnosis.serving import Serving
 from farmd.findings.trials import failure_of
-from farmd.model.nodes import SILENT, MemberState, Quorum, Role
+from farmd.model.cluster.nodes import SILENT, MemberState, Quorum, Role
 
 if TYPE_CHECKING:
     from farmd.model.answers import FarmStatus, ModuleData

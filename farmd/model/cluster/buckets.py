@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from itertools import compress, cycle
 
-from farmd.model.nodes import MAX_NODES, NodeId
+from farmd.model.cluster.nodes import MAX_NODES, NodeId
 
 BUCKETS = 4096
 NOBODY = 255

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import TypedDict
 
-from farmd.model.rules import Address, Protocol
+from farmd.model.network.rules import Address, Protocol
 
 MOST_SERVICES = 512
 """In one request."""

@@ -8,8 +8,8 @@ from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, replace
 from typing import NamedTuple, NewType
 
-from farmd.model.buckets import NOBODY, BitmapOf, assign, bitmap_of
-from farmd.model.nodes import MAX_NODES, BootId, NodeId
+from farmd.model.cluster.buckets import NOBODY, BitmapOf, assign, bitmap_of
+from farmd.model.cluster.nodes import MAX_NODES, BootId, NodeId
 
 ConfigId = NewType("ConfigId", int)
 """Which configuration: 64 bits of a digest over all that nodes must agree on in farm.toml, and the hash key."""
@@ -159,7 +159,7 @@ class View:
 
     `weights` and `owners` have one entry a group, in the order of the configuration in force. A weights entry is
     `bytes` of length `MAX_NODES`: byte n is the weight of node n, kept also for nodes that are away, so that they come
-    back as they were. An owners entry is an owner map (see `farmd.model.buckets`). `drained` nodes stay members and own
+    back as they were. An owners entry is an owner map (see `farmd.model.cluster.buckets`). `drained` nodes stay members and own
     nothing, unless all others are away, unavailable or have no weight.
     `unavailable` nodes own nothing in that group: its application does not work there. () if nobody is.
     """

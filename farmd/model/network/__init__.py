@@ -1,0 +1,2 @@
+# SPDX-License-Identifier: Apache-2.0
+"""VIPs, rules, networks and interfaces, and the hash that maps a client to a bucket."""
