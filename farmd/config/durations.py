@@ -35,7 +35,7 @@ def parse_seconds(text: str, unit: str = "s") -> float:
 
 
 def duration_text(duration_s: float) -> str:
-    """Return the duration in the largest unit that makes it a whole number, such as `90s`. The inverse of `parse_seconds`."""
+    """Return the duration in the largest unit that makes it a whole number, such as `90s`."""
     for unit, unit_s in UNITS.items():
         if duration_s >= unit_s and abs(duration_s / unit_s - round(duration_s / unit_s)) < 1e-9:
             return f"{round(duration_s / unit_s)}{unit}"

@@ -59,7 +59,8 @@ class LocalPrograms:
 def attach_fence(program: Program, ifindex: int, pin_dir: Path) -> None:
     """Attach the fence `program` to an interface's egress, replacing an earlier fence. Raises KernelError.
 
-    Before Linux 6.6 the qdisc `ingress` leaves no place for the fence. That is no error here: `interfaces_missing_fence` reports it.
+    Before Linux 6.6 the qdisc `ingress` leaves no place for the fence. That is no error here:
+    `interfaces_missing_fence` reports it.
     """
     if linked_program(_tcx_pin(ifindex, pin_dir), ifindex):
         with FilterLink.get(_tcx_pin(ifindex, pin_dir)) as link:

@@ -45,7 +45,8 @@ def bitmaps_map_id(pins: Path) -> int:
 def put_in_place(pin_dir: Path, number: int) -> None:
     """Replace the active filter with the waiting one, if any. No frame passes unfiltered meanwhile.
 
-    `number`: `bitmaps_map_id` the maps that the caller has filled. Raises KernelError, also if another filter waits now.
+    `number` is the `bitmaps_map_id` of the maps that the caller has filled.
+    Raises KernelError, also if another filter waits now.
     """
     if not folder(pin_dir).is_dir():
         return

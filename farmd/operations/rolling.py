@@ -40,7 +40,9 @@ class RollPace:
 
 
 class Roll:
-    """One rolling operation. `for_each_node` runs it over the nodes; `take_out`, `check` and `give_back` are a node's step."""
+    """One rolling operation. `for_each_node` runs it over the nodes; `take_out`, `check` and `give_back` are
+    a node's step.
+    """
 
     def __init__(self, cluster: Clients, what: str, pace: RollPace, *, inherits: str = "", **subject: Any) -> None:
         """Set up a rolling operation that operators know as `what`.

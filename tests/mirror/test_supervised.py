@@ -154,7 +154,8 @@ def test_a_mirror_names_who_holds_its_port_and_starts_when_the_port_is_free() ->
     with TwoNodes("msp") as nodes:
         _, two = begin(nodes)
         two.kill()
-        take = f"import socket; s = socket.create_server({parse_host_port(load(two.state / 'm').listen)}); print(); input()"
+        address = parse_host_port(load(two.state / "m").listen)
+        take = f"import socket; s = socket.create_server({address}); print(); input()"
         command = ["nsenter", f"--net=/run/netns/{two.netns}", sys.executable, "-uc", take]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as stranger:
             assert stranger.stdout is not None

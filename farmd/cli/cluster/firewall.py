@@ -89,7 +89,8 @@ def _format_report(data: FirewallData) -> str:
         return f"{data['firewall']} has a rule for each port that this node needs."
     if data["opened"]:
         return f"Opened in {data['firewall']}:{_indented(data['closed'])}\n{data['remark']}".rstrip()
-    return f"{data['firewall']} closes:{_indented(data['closed'])}\nWith --open, farmctl runs:{_indented(data['commands'])}"
+    closed, commands = _indented(data["closed"]), _indented(data["commands"])
+    return f"{data['firewall']} closes:{closed}\nWith --open, farmctl runs:{commands}"
 
 
 def _indented(lines: Sequence[str]) -> str:

@@ -95,7 +95,8 @@ def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
     if config.keys:
         place = _peer_keys_path(config, config.keys)
         keys = f" (first copy the folder node-{config.other}, which `farmctl mirror keygen` made, to {place} there)"
-    return f"Next, on node {config.other}{keys}:\n  {_create_command_for_peer(config)}\nOn both nodes:\n  {start}\nThen, {where}"
+    create = _create_command_for_peer(config)
+    return f"Next, on node {config.other}{keys}:\n  {create}\nOn both nodes:\n  {start}\nThen, {where}"
 
 
 def _peer_keys_path(config: MirrorConfig, keys: str) -> str:

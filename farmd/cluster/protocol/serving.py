@@ -228,8 +228,8 @@ def bring_up(state: State, now_ns: int, peer: Peer) -> None:
     """Send `peer` the view or the START that it missed, if this node knows that its view is the current one.
 
     A node that serves alone sends its view only to a peer without a view: with an empty disk that peer could not vote
-    otherwise. A peer that serves `peers_serving_outside` us is invited into the next view instead, because the present view would take
-    all its clients. A node that does not vote leaves other such nodes to the voters.
+    otherwise. A peer in `peers_serving_outside` is invited into the next view instead, because the present view would
+    take all its clients. A node that does not vote leaves other such nodes to the voters.
     """
     if peer.id in state.peers_serving_outside(now_ns) or state.voters.isdisjoint((state.me, peer.id)):
         return

@@ -434,8 +434,9 @@ class ChangeCoordinator:
         return install(self.farm_toml, self.archive, emit, self.reloaded.values())
 
     def _archive_and_install(self, new: Revision, begins: str = "") -> None:
-        """Archive the revision `new`, then install its files. After a power cut in between, `folder.install_newest` does that.
+        """Archive the revision `new`, then install its files.
 
+        After a power cut in between, `folder.install_newest` installs them.
         `begins` names the modules whose new mirrors begin with this node's files, one a line.
         """
         self._archive_revision_zero()

@@ -108,8 +108,8 @@ class RemovedMirrors(Controller):
         if ran_here and not is_stopped and self._is_taken_back(name) and await self._has_the_data(name, remembered):
             with suppress(FarmError):
                 return list(load_any(store.previous_version(self._farm_toml, name)).services)
-        # Forget the module now, or else: 1. `_remove_mirror` stops the agent, which alone can ask the register; 2. farmd is
-        # reloaded, decides again, and starts the application on this server, too.
+        # Forget the module now, or else: 1. `_remove_mirror` stops the agent, which alone can ask the register; 2.
+        # farmd is reloaded, decides again, and starts the application on this server, too.
         memory.forget(self._folder / name)
         return []
 

@@ -78,7 +78,9 @@ def with_saved_virtual_mac(config: FarmConfig, report: Callable[[str], None] = l
 
 
 def save_virtual_mac(config: FarmConfig) -> None:
-    """Write the virtual MAC of `config` to a file in `run_dir`, from which the next farmd's `with_saved_virtual_mac` reads it."""
+    """Write the virtual MAC of `config` to a file in `run_dir`, from which the next farmd's
+    `with_saved_virtual_mac` reads it.
+    """
     with suppress(OSError):  # The next farmd finds out by itself, in three seconds.
         (config.run_dir / _PLACE).write_text(config.virtual_mac.hex())
 

@@ -8,7 +8,8 @@ after a restart, only reads the register.
 
 A denial closes the claim. A grant closes it when the node begins the claimed generation. If the node does not want the
 register when the grant arrives, it begins no generation, and the claim stays open until its next promotion.
-A forced claim is the exception: when it is granted, the node begins the generation whatever its role is (`_on_granted`).
+A forced claim is the exception: when it is granted, the node begins the generation whatever its role is
+(`_on_granted`).
 
 A node also drops its claim without an answer: when the peer's `Hello` shows that the claim is outdated or that the peer
 has taken over, when a resync of this replica ends, and when this replica is given up.

@@ -106,7 +106,8 @@ def restored(state: MirrorState) -> FarmError:
     """Return the refusal of a promotion because this node was restored to an earlier moment, as from a VM snapshot."""
     peer, peer_hello = state.peer_name, state.peer_hello
     step = f"{_promote_peer(state)} instead"
-    back = f"Only if you want to go back to that moment, first run {give_up_command(state)} on {peer}, then promote this node"
+    give_up = give_up_command(state)
+    back = f"Only if you want to go back to that moment, first run {give_up} on {peer}, then promote this node"
     if peer_hello is None:
         step, back = f"Start {peer}{_and_promote_it(state)}", "Only if it is lost for good, promote this node"
     if peer_hello is not None and not peer_hello.consistent:

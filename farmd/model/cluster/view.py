@@ -159,8 +159,8 @@ class View:
 
     `weights` and `owners` have one entry a group, in the order of the configuration in force. A weights entry is
     `bytes` of length `MAX_NODES`: byte n is the weight of node n, kept also for nodes that are away, so that they come
-    back as they were. An owners entry is an owner map (see `farmd.model.cluster.buckets`). `drained` nodes stay members and own
-    nothing, unless all others are away, unavailable or have no weight.
+    back as they were. An owners entry is an owner map (see `farmd.model.cluster.buckets`). `drained` nodes stay members
+    and own nothing, unless all others are away, unavailable or have no weight.
     `unavailable` nodes own nothing in that group: its application does not work there. () if nobody is.
     """
 

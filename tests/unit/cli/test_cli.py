@@ -152,7 +152,8 @@ def test_a_daemon_that_hangs_is_7(tmp_path: Path) -> None:
 def test_a_socket_that_one_may_not_open_is_5() -> None:
     # The first run imports everything while we may still read it.
     script = (
-        "import os, sys; from farmd.cli.main import parse_everyday_command, run; run(['--socket', '/nowhere', 'counters']); "
+        "import os, sys; from farmd.cli.main import parse_everyday_command, run; "
+        "run(['--socket', '/nowhere', 'counters']); "
         "os.setgroups([]); os.setgid(65534); os.setuid(65534); sys.exit(run(sys.argv[1:]))"
     )
     with tempfile.TemporaryDirectory() as folder, serving(Path(folder)) as farm:

@@ -5,7 +5,7 @@ import subprocess
 from types import SimpleNamespace
 from unittest.mock import Mock
 
-from farmd.daemon.modules import trial_stamps
+from farmd.daemon.modules import drill_fingerprints
 
 
 async def run_here(call):
@@ -13,11 +13,11 @@ async def run_here(call):
 
 
 async def test_a_change_in_a_path_of_another_module_calls_for_no_drill(tmp_path, monkeypatch):
-    monkeypatch.setattr(trial_stamps, "run_outside", run_here)
-    monkeypatch.setattr(trial_stamps, "_OF_THE_SERVER", (str(tmp_path),))
+    monkeypatch.setattr(drill_fingerprints, "run_outside", run_here)
+    monkeypatch.setattr(drill_fingerprints, "_OF_THE_SERVER", (str(tmp_path),))
     (nginx := tmp_path / "nginx").mkdir()
     group = SimpleNamespace(command=lambda argv: argv, name="")
-    stamps = trial_stamps.StampReader(Mock(scripts=tmp_path), group, [f"{nginx}/"])
+    stamps = drill_fingerprints.StampReader(Mock(scripts=tmp_path), group, [f"{nginx}/"])
     before = await stamps.of_standby([])
 
     (nginx / "note.conf").write_text("# A comment.\n")
