@@ -223,7 +223,7 @@ def kill(
     node: HostArgument,
     name: NameOption = "lab",
     daemon: Annotated[
-        bool, typer.Option("--daemon", help="Kill only farmd; the engine gives new clients away after 30 s")
+        bool, typer.Option("--daemon", help="Kill only farmd; the engine drains the node after 30 s")
     ] = False,
 ) -> None:
     """Kill a node's farmd and engine with SIGKILL. Its filter must stop by itself when the lease is over."""

@@ -66,7 +66,7 @@ SUBJECTS = {
     "farmd/filter": _PACKETS,
     "farmd/cluster": f"{_MEMBERSHIP} {_PACKETS} {_CHANGES} {_NETWORK}",
     "farmd/proxy": "servers/reference_site servers/proxy servers/proxied_apache servers/proxy_upgrade",
-    "farmd/blocking": "servers/refusing",
+    "farmd/blocking": "servers/refusing lab/blocks",
     "farmd/balancing": _BALANCING,
     "farmd/traffic": f"{_BALANCING} browser/pages",
     "farmd/host": f"{_NETWORK} {_MODULES} lab/balancing servers/transient_units servers/updates",
@@ -77,7 +77,7 @@ SUBJECTS = {
     "farmd/_mirrorfs.pyi": "",
     "farmd/py.typed": "",
     "farmd/mirrord": "mirror/first_release released/*",
-    "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings",
+    "farmd/sandbox": "mirror/trial servers/backups servers/standby_drill servers/wrong_settings servers/containers",
     "farmd/sync": f"{_SHARED_PATHS} sim/joint/*",
     "farmd/registers": (
         "sim/registers sim/store_change sim/joint/* mirror/arbiter lab/votes servers/deciding "

@@ -33,7 +33,7 @@ NODE_FAILS_CLIENTS = error(
 )
 NODE_UNTRIED = NODE_FAILS_CLIENTS.variant(
     text="{server} has given no good answer in {group} since it failed: {cause}",
-    remedy="It has its share again, and its next clients will tell. Those with a kept connection stay on the other "
+    remedy="It has its share again, and its next clients will tell. Keep-alive clients stay on the other "
     "nodes. If you have repaired it, `systemctl restart farmd` there ends the trial without disturbing clients",
 )
 NODE_LONG_UNTRIED = NODE_UNTRIED.variant(severity=Severity.WARNING)

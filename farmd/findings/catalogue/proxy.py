@@ -76,7 +76,7 @@ APPLICATION_UNREACHABLE = error(
 )
 REQUESTS_REPEATED = NODE_FAILS_CLIENTS.variant(
     text="{group} on {server} fails requests that other nodes answer{repeated:?: {repeated} in the last seconds}. "
-    "The proxies repeat a GET, but not a POST{is_out:?; they leave it out, and try it again each minute at the latest}",
+    "The proxies retry a GET, but not a POST{is_out:?; they leave it out, and try it again each minute at the latest}",
     remedy="Read the application's error log on {server}",
     runbook="proxy",
     varying=("repeated", "is_out"),

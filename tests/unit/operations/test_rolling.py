@@ -229,7 +229,7 @@ def test_a_rollback_need_not_mend_a_check_that_failed_before(site):
 
 
 def test_an_edit_is_loaded_last_where_it_was_made_and_is_set_aside_if_it_fails(site, monkeypatch):
-    def sync(_, action, paths):
+    def sync(_, action, paths, **options):
         site.log.append(f"{action} {paths[0]}")
         yield Progress(action, "")
         return []

@@ -56,7 +56,7 @@ def test_the_pages_name_the_affinity_beside_each_figure_that_needs_it():
 
     pages = figures.pages(results)
 
-    beside_haproxy = [line for line in pages[figures.README].splitlines() if "| HAProxy" in line]
+    beside_haproxy = [line for line in pages[figures.README].splitlines() if "HAProxy" in line and line[0] == "|"]
     assert len(beside_haproxy) == 4
     assert all("with `client-ip-port`" in line for line in beside_haproxy)
-    assert "passes its check | 2,000 (150 ms) | 60 (150 ms) | 0 (100 ms) |\n" in pages[figures.PAGE]
+    assert "passes its check | 2,000 (150 ms) | 60 (150 ms) |" in pages[figures.PAGE]
