@@ -6,12 +6,11 @@ A web server builds its redirects from its own scheme and port, which no visitor
 
 from __future__ import annotations
 
-_RULES = """\
-    http-request set-var(txn.host) req.fhdr(host)
+_RULES = r"""    http-request set-var(txn.host) req.fhdr(host)
     http-request set-var(txn.scheme) req.hdr(x-forwarded-proto,1)
     http-request set-var(txn.asked) pathq,bytes(1) if METH_GET
     acl redirects res.fhdr(location) -i -m beg http:// https://
-    http-response set-var(txn.inner) var(txn.host),lower,field(1,:),concat(:{port}) if redirects
+    http-response set-var(txn.inner) var(txn.host),lower,regsub(:\d+$,),concat(:{port}) if redirects
     http-response set-var(txn.page) res.fhdr(location),field(4,/,0) if redirects
     acl to_inner_port res.fhdr(location),field(3,/),lower,strcmp(txn.inner) eq 0
     http-response set-header Location %[res.fhdr(location),field(1,:)]://{public} if redirects to_inner_port
@@ -21,7 +20,6 @@ _RULES = """\
     # A page that sends its own visitors to plain HTTP means it, and would else redirect to itself.
     acl to_same_page var(txn.page),strcmp(txn.asked) eq 0
     http-response set-header Location https://{public} if to_plain_http to_same_site came_secure !to_same_page"""
-"""They have no regular expression: HAProxy compiles one to machine code, which farmd's sandbox forbids its check."""
 
 
 def redirect_rules(application_port: int) -> str:

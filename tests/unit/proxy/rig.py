@@ -146,11 +146,11 @@ class ProxyRig:
         (proxy,) = (await self.proxies._list())["proxies"]
         return next(data for data in proxy["nodes"] if data["node"] == node)
 
-    async def ask(self, method="GET", path="/page", *lines, source="127.0.0.1", port=PORT):
+    async def ask(self, method="GET", path="/page", *lines, source="127.0.0.1", port=PORT, host="shop"):
         context = tls.unchecked() if port == TLS_PORT else None
         reader, writer = await asyncio.open_connection(VIP, port, local_addr=(source, 0), ssl=context)
         with closing(writer):
-            head = (f"{method} {path} HTTP/1.1", "Host: shop", "Connection: close", "Content-Length: 0", *lines)
+            head = (f"{method} {path} HTTP/1.1", f"Host: {host}", "Connection: close", "Content-Length: 0", *lines)
             writer.write(("\r\n".join(head) + "\r\n\r\n").encode())
             first, headers = await read_head(reader)
             body = await reader.readexactly(int(headers.get("content-length", 0)))

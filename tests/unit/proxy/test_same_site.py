@@ -67,6 +67,9 @@ async def test_a_redirect_within_the_site_names_the_public_url_and_others_stay()
         for port, location, public in cases:
             reply = await rig.ask("GET", "/docs", f"Lead-To: {location}", port=port)
             assert reply.headers["location"] == (public or location)
+        for host, name in (("[fd00::1]", "[fd00::1]"), ("[fd00::1]:81", "[fd00::1]"), ("shop:81", "shop")):
+            reply = await rig.ask("GET", "/docs", f"Lead-To: http://{name}:{APPLICATION_PORT}/docs/", host=host)
+            assert reply.headers["location"] == f"http://{host}/docs/"
 
 
 @pytest.mark.parametrize(
