@@ -47,7 +47,8 @@ SYNC_AGENT_DOWN = error(
 SYNC_LOCAL_CHANGE = warning(
     "sync-local-change",
     "{path} was changed on {me} only: {names}{cause:?. It cannot be published: {cause}}",
-    "On {me}, `farmctl sync` publishes that, and `farmctl sync discard` undoes it",
+    "On {me}, `farmctl sync` publishes that, and `farmctl sync discard` undoes it. In a deployed folder, deploy the "
+    "change instead. If a file such as .env belongs to this node, add it to the path's `exclude`",
     runbook=_PAGE,
 )
 SYNC_LOCAL_DELETION = SYNC_LOCAL_CHANGE.variant(severity=Severity.ERROR)
