@@ -91,11 +91,8 @@ def test_each_command_in_the_manual_is_listed_and_has_those_options() -> None:
 def test_no_page_names_a_command_by_an_old_bare_word() -> None:
     """Such as `rekey`, which is `cluster rekey`. `command_lines` sees only what begins with farmctl."""
     commands = typer.main.get_command(build_app()).commands
-    old_words = {name for name, command in commands.items() if command.hidden} - {
-        "ready",
-        "tiebreaker",
-        "promote",
-    }  # Also a state, a term, and an action of OCF agents.
+    old_words = {name for name, command in commands.items() if command.hidden}
+    old_words -= {"ready", "tiebreaker", "promote", "reload"}  # Also a state, a term, and actions of OCF agents.
     for shape in (FarmFile, ModuleFile):
         old_words -= {key for table in (None, *tables_of(shape)) for key in known_keys(table, shape)}
     wrong = []

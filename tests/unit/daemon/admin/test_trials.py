@@ -121,12 +121,12 @@ async def test_a_standby_is_tried_at_first_after_each_change_and_daily(tmp_path,
     stage.settings = "second"
     assert await stage.trials_within(30) == 1
 
-    stage.keeper.configure_mock(standing=(ModuleState.PRIM, Readiness.READY), serving=True)
+    stage.keeper.configure_mock(displayed_state=(ModuleState.PRIM, Readiness.READY), serving=True)
     stage.keeper.subscribe.call_args.args[0]()
     assert await stage.trials_within(600) == 0
     with raises_kind(NOT_A_STANDBY):
         await stage.trial.begin()
-    stage.keeper.configure_mock(standing=STANDBY, serving=False)
+    stage.keeper.configure_mock(displayed_state=STANDBY, serving=False)
     assert await stage.trials_within(60) == 1
 
     assert [await stage.trials_within(hours * HOUR_S) for hours in (23, 2)] == [0, 1]
