@@ -86,7 +86,7 @@ def replace_member(
 
 
 def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False) -> Steps[None]:
-    """Give the cluster new keys."""
+    """Give the cluster new keys. Refuses while a node is away, unless `force` is set."""
     _, others = _member_and_others(cluster, "")
     _refuse_if_nodes_away(others, force)
     _check_web(cluster, _present_names(others))

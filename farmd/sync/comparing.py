@@ -78,5 +78,5 @@ def _change_kind(
 
 
 def _has_contents(version: Manifest, file: ManifestEntry, fd: int) -> bool:
-    """Return whether the open file `fd` has the same blocks as the entry `file` of `version`."""
+    """Return whether the open file `fd` begins with the blocks of `file`. The caller compares the sizes."""
     return all(version.packs.digest_of(os.read(fd, BLOCK_BYTES)) == digest for digest in version.blocks(file))

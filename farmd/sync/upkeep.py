@@ -172,7 +172,7 @@ class SyncUpkeep:
         return (tried_s < live.changed_s or now_s - tried_s > _RETRY_S) and self._node.state_of(tree) == "current"
 
     def _publish(self, due: list[SharedTree], now_s: float) -> None:
-        """Publish the `auto` trees `due`, and record the cause of a failure in each."""
+        """Publish the `auto` trees `due`, and record in each why that has failed, unless a job was running."""
         self._tried_s |= {tree.path: now_s for tree in due}
         try:
             Publication(self._node, SyncRequest([tree.path for tree in due], by="auto"), lambda *_: None).publish()

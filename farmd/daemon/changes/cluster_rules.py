@@ -72,7 +72,8 @@ def check_numbers(before: FarmConfig, after: FarmConfig) -> None:
 def check_restart(config: ClusterConfig, names: Sequence[str], heard: Collection[NodeId]) -> None:
     """Refuse to restart the engines of the nodes `names` if that would lose the quorum because other voters are down.
 
-    If the farm would need them with all voters there, too, waiting would not help.
+    `heard` are the nodes that are up. The restart is allowed if it would lose the quorum even with all voters up,
+    because waiting would not help.
     """
     voters = config.voters
     others = voters - {member.id for member in config.members if member.name in names}

@@ -23,7 +23,8 @@ _FULL = bytes(255 * (digit == ord("1")) for digit in range(256))
 def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
     """Return the layers of one group: maps that name each bucket's first holder, second holder, and so on.
 
-    `claims` are the bitmaps of buckets of which each node may have connections.
+    `claims` are the bitmaps of buckets of which each node may have connections. A bucket's owner in `owners` is no
+    holder of that bucket.
 
     Holders are in the order of `claims`, and those beyond `MAX_HOLDERS` are left out.
     Whole-map operations on integers instead of a loop over buckets: a takeover waits for this.
