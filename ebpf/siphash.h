@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: (GPL-2.0-only OR BSD-2-Clause)
 // SipHash-1-3 (Aumasson and Bernstein, 2012), and the bucket of a client. The same text is compiled for the kernel and
-// for Python; its oracle is farmd/model/network/siphash.py. Words are little-endian, as the machines that we run on are.
+// for Python; its oracle is farmd/model/network/siphash.py. Words are little-endian, as on our machines.
 #ifndef FARM_SIPHASH_H
 #define FARM_SIPHASH_H
 
