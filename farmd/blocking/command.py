@@ -25,7 +25,7 @@ _MOST_LEFT_OUT = 1000
 
 @dataclass(frozen=True, slots=True)
 class BlockBody:
-    """What to block, or to unblock."""
+    """A request to block or unblock networks."""
 
     MOST_BYTES: ClassVar[int] = 16 << 20
     networks: list[str]

@@ -22,7 +22,7 @@ REMEMBERED_NS = 90 * 86400 * 10**9
 
 @dataclass(slots=True)
 class _SourceRecord:
-    """What one source has said about networks."""
+    """The statements of one source about networks."""
 
     newest: dict[PackedNetwork, BlockChange] = field(default_factory=dict)
     held: set[PackedNetwork] = field(default_factory=set)

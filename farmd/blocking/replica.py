@@ -59,7 +59,7 @@ class BlockReplica:
         self.has_new_blocks = False
         """The filter refuses more than before. The replica's owner clears this."""
         self.version = 0
-        """It rises whenever `copy_networks` would return something else."""
+        """A number that rises whenever `copy_networks` would return something else."""
 
     @property
     def count(self) -> int:
