@@ -57,7 +57,9 @@ Accounts = Mapping[str, Account]
 def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret: str | None) -> dict[str, Account]:
     """Return a copy of `accounts` in which the account `name` is added or changed.
 
-    A `role` or `secret` of None keeps the old value. Raises BadRequest, NotFound, Refused.
+    `secret` is the hash of a password or token. A `role` or `secret` of None keeps the old value; a new account needs
+    both. Raises BadRequest, NotFound or Refused: for a bad name, an unknown account, a change between person and
+    program, or if no administrator would be left.
     """
     if not _NAME.fullmatch(name):
         raise NOT_A_USER_NAME.error(text=repr(name))
@@ -74,7 +76,10 @@ def with_account(accounts: Accounts, name: str, role: AccessRole | None, secret:
 
 
 def without_account(accounts: Accounts, name: str) -> dict[str, Account]:
-    """Return a copy of `accounts` in which the account `name` is marked as removed. Raises NotFound, Refused."""
+    """Return a copy of `accounts` in which the account `name` is marked as removed.
+
+    Raises NotFound if there is no such account, and Refused if it is the last administrator.
+    """
     old = accounts.get(name)
     if old is None or not old.is_there:
         raise NO_SUCH_USER.error(name=name)

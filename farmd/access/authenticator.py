@@ -39,12 +39,11 @@ class Authenticator:
         """Whether commands of administrators are taken from this address of the network now."""
 
     def caller(self, authorization: str | None, *, local: str | None) -> tuple[Caller, str]:
-        """Identify the caller from the Authorization header. Also return the digest of the one request it may make.
+        """Identify the caller from the Authorization header, and return it with the digest of the request it may make.
 
-        An empty digest allows any request.
-
-        A caller on the local socket needs no header; `local` is its user name. Raises NotPermitted if the header is
-        invalid.
+        An empty digest allows any request. `local` is the user name of a caller on the local socket, and None for the
+        network. Without a header, a local caller is an administrator and any other is anonymous. Raises NotPermitted if
+        the header is invalid.
         """
         if not authorization:
             return ANONYMOUS if local is None else Caller(local, AccessRole.ADMIN), ""
@@ -86,7 +85,8 @@ class Authenticator:
 
     def renewed(self, text: str) -> str:
         """Return the session `text` sealed anew, with the current time as its last use.
-        NotPermitted if it has ended.
+
+        Raises NotPermitted if the session is invalid or has ended.
         """
         account, session = self.session(text)
         return self._session_text(account, replace(session, seen_s=int(time.time())))
@@ -98,8 +98,10 @@ class Authenticator:
         return passes.session_text(self._ring, account, replace(session, seen_s=int(time.time())), address)
 
     def redeem_ticket(self, ticket: str, address: str) -> tuple[Account, str]:
-        """Exchange a `ticket` for its account and a session text. NotPermitted if invalid, or from
-        another `address`.
+        """Exchange a `ticket`, which continues a login from another node, for its account and a session text.
+
+        `address` is the browser's. Raises NotPermitted if the ticket is invalid, has expired, or was made for another
+        address.
         """
         if self._ring is None or not address:
             raise TICKET_UNCHECKABLE.error()

@@ -94,7 +94,11 @@ def challenge(verifier: str) -> str:
 
 
 async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) -> str:
-    """Return the provider's URL to which the browser is sent to sign in. Raises PeerError if discovery fails."""
+    """Return the provider's URL to which the browser is sent to sign in.
+
+    `verifier` is the browser's PKCE secret, and `redirect` the URL to which the provider sends the browser back.
+    Fetches the provider's discovery document, and raises PeerError if that fails.
+    """
     mark = challenge(verifier)
     query = {"response_type": "code", "scope": "openid profile email", "client_id": provider.client}
     query |= {"redirect_uri": redirect, "state": mark, "nonce": mark}
@@ -106,7 +110,8 @@ async def sign_in_url(provider: OpenIdProvider, verifier: str, redirect: str) ->
 async def person(provider: OpenIdProvider, code: str, verifier: str, redirect: str) -> Person:
     """Exchange the authorization `code` at the provider, and return the person who signed in.
 
-    Raises NotPermitted, PeerError.
+    `verifier` (the PKCE secret) and `redirect` must be those that `sign_in_url` got. Raises NotPermitted if the ID
+    token or the person's name is not acceptable, and PeerError if the provider fails.
     """
     form = {"grant_type": "authorization_code", "code": code, "redirect_uri": redirect, "code_verifier": verifier}
     credentials = f"{quote(provider.client, safe='')}:{quote(provider.secret, safe='')}"

@@ -37,7 +37,8 @@ Ownerships = frozenset[Ownership]
 def account_of(person: Person, known: Ownerships, accounts: Accounts, now_s: int) -> tuple[str, Ownerships]:
     """Return the name of the account that `person` owns, and the ownerships `known` with a first login added.
 
-    Raises NotPermitted if the account of that name belongs to another person.
+    At a first login the account is found by the person's name. If no such account exists, that name is returned all the
+    same and nothing is added. Raises NotPermitted if the account of that name belongs to another person.
     """
     owners: dict[str, str] = {}
     for ownership in sorted(known):

@@ -58,7 +58,11 @@ class FailedLogins:
         self._last = (account, address)
 
     def take_due(self, now_s: float) -> tuple[int, str, str] | None:
-        """Return the count since the last report, and the last account and address; at most once in `REPORT_S`."""
+        """Return the number of wrong passwords since the last report, with the last one's account and address.
+
+        The count then starts anew. Returns None if there was no wrong password, or the last report is less than
+        `REPORT_S` old.
+        """
         if not self._count or now_s < self._quiet_until_s:
             return None
         count, self._count = self._count, 0

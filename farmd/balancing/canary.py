@@ -114,7 +114,11 @@ def _shown_errors(own: Sequence[Votes], others: Sequence[Votes]) -> Symptom:
 
 
 def _summary(own: Votes, others: Votes, voter: str, *, is_conclusive: bool) -> str:
-    """Return the sentence that compares the canary's errors with the others', with a caveat if it proves nothing."""
+    """Return the sentence that compares the canary's errors (`own`) with those of the `others`.
+
+    `voter` is the noun for what was counted, such as "client". A caveat is added if there was too little traffic (not
+    `is_conclusive`), or if the canary's error rate is the higher one.
+    """
     numbers = _comparison(Symptom.ERROR, own, others, voter)
     if not is_conclusive:
         return f"{numbers}: too little traffic to judge the release"
@@ -122,13 +126,19 @@ def _summary(own: Votes, others: Votes, voter: str, *, is_conclusive: bool) -> s
 
 
 def _text(evidence: Evidence, others: Sequence[Votes], voter: str) -> str:
-    """Return the sentence that compares the canary's `evidence` with the `others`' votes on the same symptom."""
+    """Return the sentence that compares the canary's `evidence` with the `others`' votes on the same symptom.
+
+    `voter` is the noun for what was counted, such as "client".
+    """
     symptom = evidence.criterion.symptom
     return _comparison(symptom, evidence.votes, others[symptom], voter)
 
 
 def _comparison(symptom: Symptom, own: Votes, others: Votes, voter: str) -> str:
-    """Return a phrase such as "3 of its 40 clients got errors, against 0 of 90 on the other nodes"."""
+    """Return a phrase such as "3 of its 40 clients got errors, against 0 of 90 on the other nodes".
+
+    `own` counts the canary's clients. `voter` is the singular noun for what was counted, such as "client".
+    """
     own_part = f"{own.bad} of its {own.total} {voter}{'' if own.total == 1 else 's'}{_percent(own)}"
     return f"{own_part} {symptom.text}, against {others.bad} of {others.total}{_percent(others)} on the other nodes"
 

@@ -179,9 +179,9 @@ def _failures(nodes: Sequence[NodeReport], symptom: Symptom) -> int:
 
 
 def _clear_failure(state: ShareState, own: NodeReport) -> ShareState:
-    """Return `state` with its failure marked as over, once most clients get good answers again.
+    """Return `state` with the node's failure marked as over, if most clients in its report `own` get good answers.
 
-    Without clients nothing is known, and the state stays.
+    The state stays for `_TRIAL_S` after the failure, and while too few clients were seen to tell.
     """
     if not state.is_failing or state.symptom is None or own.at_s - state.failed_s < _TRIAL_S:
         return state
@@ -194,7 +194,11 @@ def _clear_failure(state: ShareState, own: NodeReport) -> ShareState:
 def _current_evidence(
     state: ShareState, own: NodeReport, peers: Sequence[NodeReport], *, has_sessions: bool
 ) -> Evidence | None:
-    """Return the evidence that this node now serves its clients worse than its peers; None if there is none."""
+    """Return the evidence that this node now serves its clients worse than its peers; None if there is none.
+
+    `own` is this node's report. With `has_sessions` a move would end clients' sessions, so only failures count and
+    slowness does not.
+    """
     full = [peer.tallies for peer in peers if peer.percent == FULL]
     certainty = RELAPSE if state.percent <= STEPS[1] or (state.ejections and state.percent < FULL) else PROOF
     evidence = find_evidence(own.tallies, full, certainty, only_failures=has_sessions)
@@ -230,9 +234,11 @@ def _find_unmoved(own: NodeReport, peers: Sequence[NodeReport]) -> Evidence | No
 def _confirm(
     state: ShareState, own: NodeReport, evidence: Evidence | None, peers: Sequence[NodeReport], *, has_sessions: bool
 ) -> tuple[ShareState, Evidence | None]:
-    """Return the updated state, and `evidence` if it is confirmed, else None.
+    """Return the updated state, and the `evidence` against this node if it is confirmed, else None.
 
-    Evidence is confirmed once it has lasted, and most peers have reported since it began: they may have the same fault.
+    Evidence is confirmed once it has lasted, and most `peers` have reported since it began: they may have the same
+    fault. The state records when the suspicion began. With `has_sessions` (a move would end clients' sessions), first
+    errors must have lasted `_FAILS_SESSIONS_S`.
     """
     if evidence is None:
         return state if state.suspect_since_s is None else replace(state, suspect_since_s=None), None
@@ -375,7 +381,10 @@ class GroupBalancer:
         return self.is_in_doubt and not awaits_clients
 
     def observe(self, now_s: float, symptoms: Mapping[Symptom, Outcomes], requests: Mapping[Symptom, Votes]) -> None:
-        """Record one sample: the clients' outcomes by symptom, and the `requests` for the symptoms of `COUNTED`."""
+        """Record one sample: the clients' outcomes by symptom, and the counts of failed and total `requests`.
+
+        `requests` is read only for the symptoms of `COUNTED`, and feeds the streaks of failed requests.
+        """
         self._recent.add(now_s, symptoms)
         for symptom, streak in self._streaks.items():
             streak.add_sample(now_s, requests.get(symptom, Votes()))
@@ -390,7 +399,8 @@ class GroupBalancer:
     def report(self, now_s: float, own: int, ceiling: int, *, has_sessions: bool) -> NodeReport:
         """Return this node's report on the group, for its own decision and for the peers.
 
-        `own` is the bitmap of this node's buckets, and `ceiling` its configured weight.
+        `own` is the bitmap of this node's buckets, and `ceiling` its configured weight. `has_sessions` says whether the
+        node has had clients of a rule that keeps each client on one node.
         """
         tallies = self._recent.tallies(own)
         state = self.state
@@ -402,7 +412,10 @@ class GroupBalancer:
         )
 
     def tallies(self, own: int) -> Tallies:
-        """Return how the recent clients in the buckets `own` have fared."""
+        """Return the counts of recent clients by symptom and time window.
+
+        `own` is the bitmap of this node's buckets. Slowness counts only in those buckets, and failures in all.
+        """
         return self._recent.tallies(own)
 
     def decide(self, own: NodeReport, peers: Sequence[NodeReport]) -> None:

@@ -39,7 +39,8 @@ class LeaveReason(StrEnum):
 def leave_reason(failure: Symptom | None, since_late_answer_s: float) -> LeaveReason:
     """Return why a node's clients should leave, given its `failure` symptom (None: the move is planned).
 
-    A node whose late answers still come does not count as hanging.
+    `since_late_answer_s` is the time since the node last gave a late answer. A node whose late answers still come
+    counts as failing, not as hanging.
     """
     if failure is None:
         return LeaveReason.PLANNED
@@ -47,7 +48,11 @@ def leave_reason(failure: Symptom | None, since_late_answer_s: float) -> LeaveRe
 
 
 def may_reset(reason: LeaveReason, socket: SocketActivity, wait: ClientWait) -> bool:
-    """Return whether a keep-alive connection may be reset now, on a node that its clients leave for `reason`."""
+    """Return whether a keep-alive connection may be reset now, on a node that its clients leave for `reason`.
+
+    `wait` says whether the client waits for an answer. A planned move resets nothing, and a roll only connections that
+    have been idle for a while. A failing node also resets those whose request has long had no answer.
+    """
     is_idle = _is_between_requests(socket, wait)
     match reason:
         case LeaveReason.PLANNED:
@@ -69,8 +74,10 @@ class Trickle:
     sent_bytes: int
 
     def may_reset(self, socket: SocketActivity, wait: ClientWait, now_s: float) -> bool:
-        """Return whether the connection has carried almost nothing for `_TRICKLE_S`, and no request
-        of it has waited.
+        """Return whether the connection may be reset: it has carried almost nothing for `_TRICKLE_S`, and is at rest.
+
+        The period starts anew at `now_s` if a request may be waiting (`wait`), or more than `_TRICKLE_BYTES` have been
+        sent.
         """
         if wait is not ClientWait.NONE or socket.sent_bytes - self.sent_bytes > _TRICKLE_BYTES:
             self.since_s, self.sent_bytes = now_s, socket.sent_bytes

@@ -89,7 +89,11 @@ class Evidence:
 def find_evidence(
     own: Tallies, peers: Sequence[Tallies], certainty: Certainty, *, only_failures: bool = False
 ) -> Evidence | None:
-    """Return the gravest way in which `own` is worse than more than half of `peers`; None if there is none."""
+    """Return the gravest way in which a node's tallies `own` are worse than those of most `peers`; else None.
+
+    `certainty` sets how many affected clients and how much significance are needed. With `only_failures`, mere slowness
+    is ignored.
+    """
     for criterion in (candidate for candidate in CRITERIA if candidate.is_failure or not only_failures):
         windows = own[criterion.symptom]
         for window in criterion.windows:
@@ -136,7 +140,10 @@ def failure_in(own: Tallies) -> Symptom | None:
 
 
 def _is_over(windows: Sequence[Votes], window: Window) -> bool:
-    """Return whether the latest clients have fared much better than those of the whole `window`."""
+    """Return whether a symptom has passed: the latest clients fared much better than those of the whole `window`.
+
+    `windows` has one node's votes on that symptom, for each `Window`.
+    """
     fraction = windows[window].fraction
     return any(
         votes.total * fraction >= FEW_CLIENTS / 2 and votes.fraction < fraction / 2 for votes in windows[1:window]
@@ -163,5 +170,5 @@ def _is_worse(own: Votes, peer: Tallies, symptom: Symptom, window: Window, certa
 
 
 def _likelihood(bad: float, total: float) -> float:
-    """Return the log-likelihood of a sample under its own fraction, as the G-test needs it."""
+    """Return the binomial log-likelihood of `bad` out of `total` at the rate `bad / total`, for the G-test."""
     return sum(count * log(count / total) for count in (bad, total - bad) if count > 0)

@@ -57,7 +57,11 @@ def pack_reports(config_id: ConfigId, reports: Mapping[int, NodeReport]) -> byte
 
 
 def unpack_reports(config_id: ConfigId, node: int, at_s: float, packed: bytes) -> dict[int, NodeReport]:
-    """Parse the reports of the peer `node` by group; empty if they are of another format or configuration."""
+    """Parse the bytes `packed` from the peer `node` into its reports by group. The inverse of `pack_reports`.
+
+    `at_s` is when they arrived, by this node's clock. Returns an empty dict if they have another format, or another
+    configuration than `config_id`.
+    """
     if not packed.startswith(_HEAD.pack(_FORMAT, config_id)) or (len(packed) - _HEAD.size) % _GROUP.size:
         return {}
     reports = {}

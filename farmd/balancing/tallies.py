@@ -105,7 +105,8 @@ def symptoms_of(
 ) -> dict[Symptom, Outcomes]:
     """Return the clients' outcomes by symptom, from the filter's `sample`, the access logs and the sockets.
 
-    Symptoms that no client was tested for are left out.
+    `logged` has the errors in the access logs, and `unread` the clients whose connection or data the application has
+    not taken. Symptoms that no client was tested for are left out.
     """
     by_symptom = {Symptom.LOGGED_ERROR: logged, Symptom.UNREAD: unread or Outcomes()}
     if sample is not None:
@@ -144,19 +145,21 @@ class RecentClients:
                 slots[-1][1][symptom] |= outcomes.good | outcomes.bad
 
     def tallies(self, own: int) -> Tallies:
-        """Return the votes by symptom and window. Failures count in all buckets, slowness only in the buckets `own`.
+        """Return the votes of the recent clients, by symptom and time window.
 
-        The queue that stays behind in the others would make a small share look slow. Without any buckets nothing
-        counts: the node is out already, for a reason that has its own end.
+        `own` is the bitmap of this node's buckets. Failures count in all buckets, but slowness only in those: the queue
+        that stays behind in the others would make a small share look slow. Without any buckets nothing counts: the node
+        is out already, for a reason that has its own end.
         """
         if not self._slots[Window.MINUTE]:
             return NO_TALLIES
         return tuple(tuple(self._count(symptom, window, own) for window in self._slots) for symptom in Symptom)
 
     def _with_their_pages(self, now_s: float, symptom: Symptom, bad: int) -> int:
-        """Return the bitmap `bad`, plus the buckets that had the same kind of error within `_PAGE_S`.
+        """Record the bitmap `bad` of buckets with `symptom`, and return it plus those that had it within `_PAGE_S`.
 
-        A good answer so soon after an error belongs to the page that has failed.
+        A good answer so soon after an error belongs to the page that has failed. For a symptom that is no error, `bad`
+        is returned as it is.
         """
         if (errors := self._errors.get(symptom)) is None:
             return bad
@@ -169,7 +172,11 @@ class RecentClients:
         return bad
 
     def _count(self, symptom: Symptom, window: Window, own: int) -> Votes:
-        """Return how many buckets were seen in `window`, and how many of them last had `symptom`."""
+        """Return how many of the buckets seen in `window` last had `symptom`, and how many were seen.
+
+        Slowness counts only in the bitmap `own` of this node's buckets. Errors and hangs count in all buckets, unless
+        `own` is empty.
+        """
         seen = 0
         for _, slot in self._slots[window]:
             seen |= slot[symptom]
