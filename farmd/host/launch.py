@@ -66,9 +66,10 @@ class Launcher(Protocol):
         """Return advice on where an operator finds the log of `program`."""
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """Start the long command `python -m MODULE WORDS`, which writes to `output` and outlives a restart of farmd.
+        """Start the long command `python -m module words` under the name `unit`, so that it outlives farmd.
 
-        Raises KernelError; Refused if the last command of this `unit` still runs.
+        The command writes to the file `output`. Raises KernelError, or Refused if the last command of this `unit` still
+        runs.
         """
 
 
@@ -133,8 +134,9 @@ class PlainProcesses:
         return f"See {program.log or 'the log of farmd'}"
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """Start `python -m MODULE WORDS` as a plain process that logs to `output`. Refused if the
-        last one still runs.
+        """Start `python -m module words` as a plain process that writes to the emptied file `output`.
+
+        Raises Refused if the last process started under the name `unit` still runs.
         """
         if (earlier := self._running.get(unit)) is not None and earlier.poll() is None:
             raise UNIT_STILL_RUNS.error(unit=unit)
@@ -157,7 +159,10 @@ def _begin(program: LastingProcess) -> subprocess.Popen[bytes]:
 
 
 async def reap(pid: int) -> None:
-    """Reap the ending process `pid` if it is a child of this process. farmd has such children after a reload, too."""
+    """Wait up to `_REAP_S` for the child process `pid` to end, and reap it. Do nothing if it is no child.
+
+    farmd has such children after a reload, too.
+    """
     with contextlib.suppress(ChildProcessError):
         for _ in range(_REAP_POLLS):
             if os.waitpid(pid, os.WNOHANG)[0]:  # noqa: ASYNC222 - it does not wait
@@ -198,7 +203,10 @@ class SystemdUnits:
         return f"See `journalctl -u {program.unit}`"
 
     async def detach(self, unit: str, module: str, words: Sequence[str], output: Path) -> None:
-        """Start `python -m MODULE WORDS` in the transient `unit`, without farmd's restrictions, logging to `output`."""
+        """Start `python -m module words` in the transient `unit`, without farmd's restrictions.
+
+        The command writes to the file `output`. Raises FarmError if `unit` still runs, or if systemd-run fails.
+        """
         if (await systemd.show(unit)).runs:
             raise UNIT_STILL_RUNS.error(unit=unit)
         program = [sys.executable, "-I", "-m", module, *words]

@@ -36,7 +36,10 @@ _AROUND = " \t\r\0\xef\xbb\xbf"
 
 
 def parse_line(line: str) -> tuple[bytes, int] | None:
-    """Return the client's packed address and the status of a line in Latin-1; None if it is not understood."""
+    """Parse an access log `line`, decoded as Latin-1, into the client's packed IP address and the HTTP status.
+
+    The common format, HAProxy's and JSON are understood, also behind a syslog header. Returns None for any other line.
+    """
     line = line.strip(_AROUND)
     if header := _SYSLOG.match(line):
         line = line[header.end() :]

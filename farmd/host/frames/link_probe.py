@@ -58,7 +58,11 @@ class LinkProbe:
                 self._wire.send(self._macs.get(host, frame[:6]) + frame[6:])
 
     def read(self) -> tuple[dict[Address, bytes], list[Address]]:
-        """Return the hosts that have answered this node since the last call, with their MACs, and those overheard."""
+        """Read the waiting frames, and return the hosts that have answered this node and the hosts overheard.
+
+        The first part maps each answering host to its MAC, at which the next `ask` reaches it without a broadcast. The
+        second lists the senders of all other frames, such as requests.
+        """
         self._macs = {}
         overheard = []
         for frame in queued(self._wire, _AT_ONCE):

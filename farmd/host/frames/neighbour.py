@@ -50,7 +50,10 @@ def arp_request(mac: bytes, source: IPv4Address | None, target: IPv4Address, sen
 
 
 def announcement(mac: bytes, address: Address, sender: bytes | None = None) -> bytes:
-    """Return a frame that tells all neighbours that `address` is at `mac`. It comes from `sender`, if given."""
+    """Return an ARP or Neighbour Advertisement frame that tells all neighbours that `address` is at `mac`.
+
+    `sender` is the frame's source MAC, if that is not `mac`.
+    """
     if isinstance(address, IPv4Address):
         return arp_request(mac, address, address, sender)  # RFC 5227, 2.3
     return advertisement(mac, address, sender)

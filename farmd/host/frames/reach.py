@@ -97,7 +97,12 @@ class Choice:
         self._rounds: deque[frozenset[MacPair]] = deque(maxlen=_MISSED)
 
     def end_round(self, heard: Collection[MacPair], *, peer_has_lost: bool = False) -> bytes:
-        """Record the frames `heard` since the last call, and return the virtual MAC to use now."""
+        """Record one round of test frames, and return the virtual MAC to use now.
+
+        `heard` has the destination and source MAC of each frame since the last call. The spare MAC is chosen if a peer
+        was heard only there for `_MISSED` rounds, or if `peer_has_lost` says that a peer has lost the usual MAC. The
+        usual MAC is chosen again once all senders are heard there.
+        """
         self._rounds.append(frozenset(heard))
         senders = {sender for _, sender in heard}
         at_usual = {sender for sender in senders if any((self.usual, sender) in pairs for pairs in self._rounds)}
@@ -157,7 +162,11 @@ class Reach:
             self._wires.append((wire, mac))
 
     def poll(self) -> bytes:
-        """Read the peers' frames, send this node's, and return the virtual MAC that the VIPs should be announced at."""
+        """Read the peers' test frames, send this node's, and return the virtual MAC at which to announce the VIPs.
+
+        Each call is one round of the test. It also updates `is_quiet` and `is_lost`, and tightens the sockets' filter
+        during a flood of invalid frames.
+        """
         before, runs = self._siege, self._seals.runs
         heard = {pair for wire, _ in self._wires for pair in self._read(wire)}
         if before and self._siege == before:
@@ -239,7 +248,9 @@ class Seals:
         return len({run for _, run in self._newest})
 
     def frame(self, to: bytes, sender: bytes, *, has_lost: bool = False) -> bytes:
-        """Return the next authenticated test frame from the MAC `sender` to `to`.
+        """Return the next authenticated test frame from the MAC `sender` to the MAC `to`.
+
+        With `has_lost`, the frame tells the peers that this node has lost the usual virtual MAC.
 
         Frames carry a counter, not a time, because clocks may be set back.
         """
@@ -248,7 +259,10 @@ class Seals:
         return body + self._seal(body) + (self._loss(body) if has_lost else bytes(_LOSS_BYTES))
 
     def open(self, frame: bytes) -> MacPair | None:
-        """Verify a test `frame`, and return its destination and source MAC; None if it is forged or replayed."""
+        """Verify a test `frame`, and return its destination and source MAC; None if it is forged or replayed.
+
+        A valid frame is remembered against replays, and adds its sender to `losers` or removes it from there.
+        """
         heard, number = (frame[:6], frame[6:12]), frame[_NUMBER]
         before = self._newest.get((heard, frame[_RUN]), b"")
         if frame[_SEAL] != self._seal(frame[: _NUMBER.stop]) or number <= before:

@@ -34,9 +34,9 @@ _ANSWER_S = 0.5
 
 
 def wake_each(clients: Collection[ClientConnection]) -> None:
-    """Provoke a reset of each of the `clients`' dead connections, and delete the tracking entries that this makes.
+    """Make each of `clients` give up its connection to a dead server, by an ACK that provokes a reset.
 
-    Errors are ignored.
+    A background thread then deletes the connection tracking entries that the ACKs have made. Errors are ignored.
 
     Behind NAT the entry is deleted at once, because the client may connect again at once. A strict firewall then drops
     the client's answer. So such clients get a second ACK, whose entry stays for `_ANSWER_S`.
@@ -58,7 +58,11 @@ def wake_each(clients: Collection[ClientConnection]) -> None:
 
 
 def _follow_up(clients: Collection[ClientConnection], behind_nat: Collection[ClientConnection]) -> None:
-    """Wake the clients `behind_nat` a second time, and after a pause delete the tracking entries of all `clients`."""
+    """Send the clients `behind_nat` a second ACK, wait, and delete the tracking entries of all `clients`.
+
+    A client behind NAT that has connected again meanwhile, and so has bypassed NAT, is reset. This sleeps for up to
+    twice `_ANSWER_S`.
+    """
     if behind_nat:
         time.sleep(_ANSWER_S)
     for connection in behind_nat:
@@ -79,7 +83,11 @@ def _delete_entries(clients: Collection[ClientConnection]) -> set[ClientConnecti
 
 
 def _reset_if_nat_bypassed(clients: Collection[ClientConnection]) -> None:
-    """Reset the clients that have connected again while their entry led them past NAT."""
+    """Reset those of the connections `clients` that have a socket on this host. Errors are ignored.
+
+    These connections belong behind NAT, so a local socket means that a stale tracking entry has led the client past
+    NAT.
+    """
     with suppress(KernelError, OSError):
         local_sockets = sockets.connections({connection.vip for connection in clients})
         sockets.end(

@@ -27,7 +27,11 @@ class KernelChanges:
         self._yes_s = -math.inf
 
     def may_have_happened(self, now_s: float) -> bool:
-        """Return whether the network may have changed since the last call. Every five seconds it is True anyway."""
+        """Return whether this host's links, addresses or routes may have changed since the last call.
+
+        `now_s` is the current time. The result is True at the first call, and at least every five seconds, because the
+        kernel does not report everything.
+        """
         if self._has_news() or now_s - self._yes_s >= _ANYWAY_S:
             self._yes_s = now_s
             return True
@@ -40,7 +44,9 @@ class KernelChanges:
             self._news = None
 
     def _has_news(self) -> bool:
-        """Return whether the kernel has reported a change, or reports may have been missed.
+        """Read the waiting netlink reports, and return whether one tells of a change, or some may have been missed.
+
+        Opens the socket if it is closed, and closes it after a change to discard the remaining reports.
 
         Reports about neighbours count only if the neighbour has failed.
         """

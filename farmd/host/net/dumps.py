@@ -24,7 +24,11 @@ _KIND = 0x3FFF
 
 @contextmanager
 def requested(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[socket.socket]:
-    """Send a netlink request of type `kind`, and yield the blocking socket that gets the answer. Raises OSError."""
+    """Send a netlink request, and yield the blocking socket that gets the answer. Raises OSError.
+
+    `protocol` is the netlink family, such as NETLINK_ROUTE, `kind` the message type, and `question` the body. The
+    default `flags` ask for a dump.
+    """
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, protocol) as link:
         link.setblocking(True)
         link.send(HEADER.pack(HEADER.size + len(question), kind, flags, 1, 0) + question)
@@ -34,7 +38,8 @@ def requested(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_D
 def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) -> Iterator[tuple[bytes, int, int]]:
     """Send a netlink request, and yield (buffer, start, end) for the body of each message of the answer.
 
-    Raises OSError.
+    `protocol` is the netlink family, `kind` the message type, and `question` the body. The default `flags` ask for a
+    dump, and `REQUEST` for a single answer. Raises OSError.
     """
     with requested(protocol, kind, question, flags) as link:
         while True:
@@ -55,7 +60,11 @@ def dump(protocol: int, kind: int, question: bytes, flags: int = _REQUEST_DUMP) 
 
 
 def change(protocol: int, kind: int, message: bytes, flags: int = 0) -> None:
-    """Send a netlink request that changes something, and wait for the kernel's acknowledgement. Raises OSError."""
+    """Send a netlink request that changes something, and wait for the kernel's acknowledgement. Raises OSError.
+
+    `protocol` is the netlink family, `kind` the message type, and `message` the body. `flags` are further NLM_F flags,
+    such as the one to create.
+    """
     list(dump(protocol, kind, message, REQUEST | _ACKNOWLEDGE | flags))
 
 

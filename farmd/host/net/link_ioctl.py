@@ -40,24 +40,33 @@ def number_of(name: str) -> int:
 
 
 def mac_of(name: str, ask: socket.socket) -> bytes:
-    """Return the MAC address of the interface `name`; six zeros if it does not exist."""
+    """Return the MAC address of the interface `name`, by ioctl on the socket `ask`; six zeros if it is missing."""
     return _get(_GET_MAC, "2x6s", name, ask) or bytes(6)
 
 
 def carrier_of(name: str, ask: socket.socket) -> tuple[bool, bool] | None:
-    """Return whether the interface `name` is up, and whether it has a carrier; None if it does not exist."""
+    """Return whether the interface `name` is up, and whether it has a carrier; None if it does not exist.
+
+    `ask` is any socket of the interface's namespace, on which the ioctl is made.
+    """
     flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else (bool(flags & _UP), bool(flags & _RUNNING))
 
 
 def uses_arp(name: str, ask: socket.socket) -> bool | None:
-    """Return whether the interface `name` resolves its neighbours by ARP and NDP; None if it does not exist."""
+    """Return whether the interface `name` resolves its neighbours by ARP and NDP; None if it does not exist.
+
+    `ask` is any socket of the interface's namespace, on which the ioctl is made.
+    """
     flags = _get(_GET_FLAGS, "h", name, ask)
     return None if flags is None else not flags & NO_ARP
 
 
 def _get(request: int, form: str, name: str, ask: socket.socket) -> Any:
-    """Do the ioctl `request` for the interface `name`, and unpack its value by `form`; None if it does not exist."""
+    """Make the ioctl `request` about the interface `name` on the socket `ask`, and return the value.
+
+    `form` is the value's `struct` format. Returns None if the ioctl fails, as for an interface that does not exist.
+    """
     try:
         return struct.unpack_from(form, fcntl.ioctl(ask, request, struct.pack("15s25x", name.encode())), 16)[0]
     except OSError:

@@ -71,7 +71,10 @@ def refused(subject: str, code: int) -> FarmError:
 
 
 def attempt(call: Callable[[], object], expected: set[int]) -> int:
-    """Make a netlink call. Returns 0 if it succeeds, or the kernel's errno if that is one of `expected`."""
+    """Run the pyroute2 `call`, and return 0 if it succeeds, or the kernel's errno if that is in `expected`.
+
+    Any other NetlinkError is raised.
+    """
     from pyroute2.netlink.exceptions import NetlinkError
 
     try:

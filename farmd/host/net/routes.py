@@ -104,11 +104,10 @@ def local_interface(own: Address) -> str:
 
 
 def advertised_s(destination: Address, source: Address) -> float | None:
-    """Return for how many more seconds a router advertisement has promised the route to `destination`.
+    """Return for how many more seconds a router advertisement promises the route from `source` to `destination`.
 
-    The result is None if the route has another origin.
-
-    0 if the kernel knows no end, or the route has just gone. Raises OSError if it cannot ask.
+    The result is None if the route has another origin, and 0 if the kernel knows no end or the route has just gone.
+    Raises OSError if the kernel cannot be asked.
     """
     try:
         data, start, end = _get_route(destination, source, _AS_IN_TABLE)
@@ -124,7 +123,11 @@ def advertised_s(destination: Address, source: Address) -> float | None:
 
 
 def _get_route(destination: Address, source: Address | None, flags: int = 0, index: int = 0) -> tuple[bytes, int, int]:
-    """Ask the kernel for the route to `destination` from `source`, and return its message as (buffer, start, end)."""
+    """Ask the kernel for the route to `destination` from `source`, and return its message as (buffer, start, end).
+
+    `flags` are RTM_F flags, such as `_AS_IN_TABLE`. A non-zero `index` chooses the outgoing interface. Raises OSError,
+    also if there is no route.
+    """
     bits = destination.max_prefixlen
     question = _MESSAGE.pack(_FAMILIES[destination.version], bits, 0 if source is None else bits, 0, 0, flags)
     for kind, address in ((_DESTINATION, destination), (_SOURCE, source)):
@@ -165,9 +168,10 @@ def next_hops(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, in
 
 
 def silent_routers(ends: Iterable[tuple[Address, Address]]) -> list[tuple[Address, str]]:
-    """Return the routers for `ends` whose MAC address the kernel has failed to resolve, each with its interface.
+    """Return the routers whose MAC address the kernel cannot resolve, each with the name of its interface.
 
-    Only `next_hops` count: IPv6 avoids a FAILED one, and would use it again while it is asked.
+    `ends` are pairs of destination and source address. Only the routers that the kernel chooses for them count: IPv6
+    avoids a FAILED one, and would use it again while it is asked. The kernel is told to resolve a FAILED router again.
     """
     silent = []
     for router, index in next_hops(ends):
@@ -194,7 +198,7 @@ def _is_silent(router: Address, index: int) -> bool:
 
 
 def _way_of(data: bytes, start: int, end: int) -> KernelWay:
-    """Classify the route message in `data`: local, to a neighbour, by a router, or other."""
+    """Return where the netlink route message in `data[start:end]` leads: local, neighbour, router or other."""
     *_, kind, _flags = _MESSAGE.unpack_from(data, start)
     if kind != _UNICAST:
         return KernelWay.LOCAL if kind == _LOCAL else KernelWay.OTHER
