@@ -36,7 +36,11 @@ class SignIn:
         ]
 
     async def _login(self, request: Request) -> Response:
-        """Handle `/login`: sign in with the posted password or a ticket, or else show the form."""
+        """Handle `/login`: sign in with the posted password or a `?ticket=`, or else show the sign-in form.
+
+        A ticket comes from another node's console. A password that another site posted is ignored. After signing in,
+        the browser is redirected to the page `?to=`.
+        """
         to = _local_path(request.query_params.get("to", "/"))
         body: dict[str, str] = {}
         if request.method == "POST" and is_same_origin(
@@ -86,7 +90,8 @@ class SignIn:
     async def _start_session(self, request: Request, path: str, body: Mapping[str, str], to: str) -> Response:
         """Post the credentials `body` to the API's `path`, set the session's cookie, and redirect to the page `to`.
 
-        On failure, show the sign-in form with the error.
+        On failure, show the sign-in form with the error. If a ticket fails without being refused, as while farmd
+        restarts, show the error page with status 503 instead, so that the browser tries again.
         """
         try:
             session = (await self._call_api(request, "POST", path, body))["session"]

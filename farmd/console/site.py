@@ -158,8 +158,10 @@ class Console:
         return next(roles, AccessRole.ADMIN)
 
     def _render_page(self, page: Page, visit: Visit, status: int = 200, **more: Any) -> HTMLResponse:
-        """Render `page` with the extra template values `more` as an HTML response, and renew the session's cookie if
-        due.
+        """Render `page` for the user of `visit` as an HTML response with the HTTP status `status`.
+
+        `more` has extra template values, which override those of the page. The response also renews the session's
+        cookie if that is due.
         """
         seen = page.seen
         others = [
@@ -208,7 +210,10 @@ class Console:
     # -- commands ---------------------------------------------------------------------------------------------------
 
     async def _visit_and_form(self, request: Request) -> tuple[Visit, dict[str, str]]:
-        """Return the signed-in user's visit and the posted form of `request`. Raises NotPermitted."""
+        """Return the signed-in user's visit and the fields of the form that `request` posts.
+
+        Raise NotPermitted without a session, or if another site sent the request.
+        """
         return await self._require_visit(request), await form_of(request)
 
     async def _require_visit(self, request: Request) -> Visit:
@@ -223,8 +228,10 @@ class Console:
         return visit
 
     async def _command(self, request: Request) -> Response:
-        """Handle a confirmed command: send or schedule its API calls and redirect, or show its page again with the
-        error.
+        """Handle `POST /order/{what}`: send the API calls of a command that the user confirmed, and redirect.
+
+        If the form asks for "later" and the command allows it, the calls are scheduled instead. If farmd refuses a
+        call, the confirmation page is shown again with the error and status 409.
         """
         visit, form = await self._visit_and_form(request)
         seen = await self._poller.poll(visit)
@@ -398,7 +405,10 @@ class Console:
             )
 
     async def _changed_since(self, visit: Visit, seen: int, now: int) -> list[str]:
-        """Return the changes of the revisions after `seen` up to `now`, as lines of `diff -u`."""
+        """Return the changes of the configuration after revision `seen` up to `now`, as lines of `diff -u`.
+
+        If a revision cannot be fetched, return the lines of the revisions before it.
+        """
         lines: list[str] = []
         with suppress(FarmError):  # The refusal is shown all the same.
             for number in range(seen + 1, now + 1):
@@ -452,7 +462,7 @@ class Console:
                 await asyncio.sleep(_EVERY_S)
 
     async def _live_parts(self, visit: Visit, path: str, query: Mapping[str, str]) -> tuple[float, str]:
-        """Return when the live parts of the page at `path` were rendered, and those parts as JSON.
+        """Return when the self-updating parts of the page at `path` were rendered (monotonic time), and their JSON.
 
         They are rendered once a second for all users with the same role.
         """

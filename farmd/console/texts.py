@@ -49,7 +49,10 @@ def count(key: str, number: int) -> str:
 
 
 def moment(at: str | None, now: str | None = None) -> str:
-    """Format `at` (RFC 3339) as the local time of day, with the date unless it is on the day of `now`; "" for None."""
+    """Format the RFC 3339 time `at` as the local time of day, with the date unless it is on the day of `now`.
+
+    `now` defaults to the present. Return "" if `at` is None or empty.
+    """
     if not at:
         return ""
     then = datetime.fromisoformat(at).astimezone()

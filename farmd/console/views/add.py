@@ -21,7 +21,11 @@ _OPTION = re.compile(r"--(service|port|with|directory|to\b)( (UNIT|NODE|PATH|\d+
 
 
 def unmanaged_services(catalogues: Mapping[str, CatalogueData]) -> list[dict[str, str]]:
-    """List the services on each node that a template fits, and that belong to no module yet."""
+    """List the running services that a template fits and that belong to no module yet.
+
+    `catalogues` has each node's template catalogue, by node name. An entry has the template's `name` and `title`, the
+    systemd `unit` and the `node`.
+    """
     return [
         {"name": name, "title": _title(name, catalogue)[0], "unit": unit, "node": node}
         for node, catalogue in catalogues.items()
@@ -30,7 +34,11 @@ def unmanaged_services(catalogues: Mapping[str, CatalogueData]) -> list[dict[str
 
 
 def templates_by_mode(catalogue: CatalogueData) -> list[dict[str, Any]]:
-    """Group the templates in `catalogue` by their mode, each mode with the cells that illustrate it."""
+    """Group the templates in `catalogue` by module mode (farm, mirror, light), with one dict for each mode.
+
+    A dict has the `mode`, the `cells` (states of three nodes that illustrate the mode), and as `entries` each
+    template's title and remark by name.
+    """
     modes = catalogue.get("modes", {})
     return [
         {
@@ -72,7 +80,11 @@ def package_request(form: Mapping[str, str]) -> dict[str, Any]:
 
 
 def forecast(plan: PlanData) -> list[dict[str, Any]]:
-    """Estimate the phases of a failover of the planned module; empty if the application's start time is unknown."""
+    """Return the estimated phases of a failover of the module in `plan`, as rows for the page's timeline.
+
+    The phases are noticing the failure, moving the clients and starting the application. The list is empty if the
+    application's start time is unknown.
+    """
     start_ms = round(1000 * plan.get("starts_in_seconds", 0))
     parts = ((plan.get("lease_ms", GONE_MS), "add.gone"), (MOVED_MS, "add.moved"), (start_ms, "add.starts"))
     return story.budget([{"ms": ms, "what": say(key)} for ms, key in parts]) if start_ms else []

@@ -16,7 +16,10 @@ _PORTS = re.compile(r"(any|[1-9][0-9]{0,4}(?:-[1-9][0-9]{0,4})?)(?:/(tcp|udp))?"
 
 
 def with_ports(farm_toml: str, vip: str, ports: str, taken: Collection[str] = ()) -> str:
-    """Return `farm_toml` with rules for `ports`. `taken`: names in use elsewhere. Raises FarmError.
+    """Return the text `farm_toml` with a rule added for each of `ports` on `vip`, and the VIP too if it is new.
+
+    `ports` is a typed list such as `80, 53/udp`. New rules and groups avoid the names in `taken`. Raise FarmError if
+    `vip` or `ports` is invalid.
 
     Ports join the group that the VIP has already. A new VIP gets a group of its own: while nothing listens on it, the
     clients of other VIPs must not be affected.

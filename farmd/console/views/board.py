@@ -102,7 +102,10 @@ def _ports(rules: Sequence[RuleData]) -> str:
 
 
 def slabs(seen: Seen, service: Service) -> dict[str, Slab]:
-    """Return the board's cells for `service`: one for each serving member, by name and in their order."""
+    """Return the overview board's cells for `service`: what each node does for it, by node name.
+
+    Witnesses have no cell. While the service is down, a cell that would say "serves" says "fails".
+    """
     cells = {member["name"]: _slab(seen, service, member) for member in seen.nodes}
     for row in seen.rows[service.name].nodes if service.name in seen.rows else ():
         if row.node in cells:
@@ -161,13 +164,20 @@ def _slab(seen: Seen, service: Service, member: MemberData) -> Slab:
 
 
 def _is_light(seen: Seen, module: str) -> bool:
-    """Return whether `module` is a single instance, for which no node knows whether a silent node ran it."""
+    """Return whether any node reports `module` as a single instance (mode "light").
+
+    For such a module, no node knows whether a silent node ran it.
+    """
     modules = (data for status in seen.everybody() for data in status.get("modules", []))
     return any(data["name"] == module and data["mode"] == "light" for data in modules)
 
 
 def _share_slab(member: MemberData, group: str) -> Slab:
-    """Return the cell that shows the share of `member` in `group`, or that it drains or has no clients."""
+    """Return the board's cell with the share of `group`'s clients that the node `member` serves.
+
+    The cell says instead that the node is draining, is drained or has no clients. It is empty if the node is not in the
+    group.
+    """
     left = "" if member["connections"] is None else say("state.left", n=count("connection", member["connections"]))
     if member["state"] == MemberState.DRAINING:
         return Slab("busy", say("state.drains"), left)
@@ -182,8 +192,10 @@ def _share_slab(member: MemberData, group: str) -> Slab:
 
 
 def _module_slab(module: ModuleData, replicas: ReplicaPair | None) -> Slab | None:
-    """Return the cell for a module's state on one node; None if it is healthy and shares its
-    clients with other nodes.
+    """Return the board's cell for the state that one node reports for `module`, such as stopped or primary.
+
+    `replicas` is the module's mirror, or None if it has none. Return None if the module is healthy and shares its
+    clients with other nodes: the caller then shows the node's share.
     """
     state, readiness = module["state"], module["readiness"]
     if state == "STOP":
@@ -222,7 +234,10 @@ def _mirror_slab(mirror: MirrorData, replicas: ReplicaPair) -> Slab:
 
 
 def state_of(member: MemberData, now: str) -> str:
-    """Describe the state of the node `member` in words, with the time since when it holds."""
+    """Describe the state of the node `member` in words, with the time at which that state began.
+
+    `now` is the present in RFC 3339; the date is shown only for another day.
+    """
     at = moment(member["since"], now)
     if member["state"] == MemberState.UP and not at:
         return say("node.up_now")

@@ -34,7 +34,11 @@ class ChartNumbers:
 
 
 def numbers(title: str, ago: str, curves: Iterable[tuple[str, Curve | None]]) -> ChartNumbers | None:
-    """Return the values of the named `curves` as a table, newest first; None if all of the curves are None."""
+    """Return the values of charts as a table, with a column for each of `curves` and the newest row first.
+
+    `curves` has (column name, curve) pairs; those whose curve is None are left out, and if all are, the result is None.
+    `title` names the chart, and `ago` heads the first column, which counts the rows back from now.
+    """
     drawn = [(name, named_curve.values[::-1]) for name, named_curve in curves if named_curve is not None]
     rows = tuple(enumerate(zip_longest(*(values for _, values in drawn))))
     return ChartNumbers(say("chart.numbers", of=title), ago, tuple(name for name, _ in drawn), rows) if drawn else None

@@ -29,7 +29,10 @@ class ReplicaComparison:
 
 
 def comparison(replicas: ReplicaPair) -> ReplicaComparison | None:
-    """Return the progress or result of the primary's latest `verify`; None if none was run since the mirror started."""
+    """Return the progress or result of the latest comparison (`verify` job) of a mirror's two `replicas`.
+
+    Return None if the primary reports no job, or if its latest job is of another kind.
+    """
     report: Mapping[str, Any] = replicas.reports.get(replicas.primary, {})
     job = report.get("job")
     if not job or job["what"] != "verify":

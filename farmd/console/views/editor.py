@@ -26,8 +26,9 @@ class EditorError:
 
 
 def validation_errors(error: FarmError, text: str, module: str = "") -> list[EditorError]:
-    """List the problems in `error`, with their lines in the edited `text`: farm.toml, or the
-    module.toml of `module`.
+    """List the problems in `error` for the editor, each with its line if it lies in the edited `text`.
+
+    `text` is the module.toml of `module`, or farm.toml if `module` is empty.
     """
     problems = [(error.subject, error.cause, error.next_step)]
     if isinstance(error, ConfigError):

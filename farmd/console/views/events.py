@@ -86,9 +86,10 @@ def latest(seen: Seen, limit: int) -> list[EventLine]:
 
 
 def event_lines(seen: Seen, find: str = "", limit: int = 200, only: str = "") -> list[EventLine]:
-    """Return the events of all nodes, newest first. An event that several nodes report becomes one line.
+    """Return the newest `limit` events of all nodes as lines for a page, newest first.
 
-    `find` has words that a line must contain, and `only` names a filter in `KINDS`.
+    An event that several nodes report becomes one line. `find` has words that a line must all contain, and `only` names
+    a filter in `KINDS`, such as "failures".
     """
     events, farms = seen.events, seen.farm_modules
     merged: list[tuple[datetime, list[str], EventData]] = []

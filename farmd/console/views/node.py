@@ -26,7 +26,11 @@ from farmd.model.cluster.nodes import SILENT, MemberState, Role
 
 
 def answers(seen: Seen, member: MemberData) -> list[Statement]:
-    """Return the headline statements of a node's page: whether it serves, what if it fails, and what to do next."""
+    """Return the headline statements of the page of the node `member`, from the cluster's snapshot `seen`.
+
+    They say whether the node serves, what happens if it fails, and what to do next. For a silent node they say that it
+    is gone, who took over its clients, and that it should be switched on.
+    """
     name, words = member["name"], state_of(member, seen.at)
     if member["state"] in SILENT:
         gone = say("nodepage.gone_detail", at=moment(member["since"], seen.at))
@@ -76,7 +80,7 @@ def _taken_over(seen: Seen) -> Statement:
 
 
 def _is_needed(seen: Seen, member: MemberData) -> bool:
-    """Return whether the other nodes would lose their quorum without `member`."""
+    """Return whether the other nodes would lose their quorum without `member`; False if no other is alive."""
     return member["name"] in seen.health.needed_voters and any(other != member for other in seen.living)
 
 
@@ -127,7 +131,11 @@ def _next_step(seen: Seen, member: MemberData) -> Statement:
 
 
 def service_roles(seen: Seen, member: MemberData) -> list[dict[str, Any]]:
-    """List each service that the node `member` takes part in, with its cell and the effect of that node's failure."""
+    """List the services that the node `member` takes part in, for its page.
+
+    Each dict has the `service`, the node's cell on the board (`slab`), and a text on what the node's failure would do
+    to the service (`fails`).
+    """
     name = member["name"]
     return [
         {"service": service, "slab": slab, "fails": failure_outcome_text(seen.health.of(service.name), name)}

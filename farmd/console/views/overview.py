@@ -44,14 +44,17 @@ def tab(seen: Seen, title: str) -> BrowserTab:
 
 
 def answers(seen: Seen) -> list[Statement]:
-    """Return the overview's headline statements: who serves, whether the data are safe, and what to do next."""
+    """Return the overview's headline statements: who serves, whether the data are safe, and what to do next.
+
+    `seen` is the snapshot of the cluster. If it has no members, a single statement says that there is no cluster.
+    """
     if not seen.status["members"]:
         return [Statement("down", "warn", say("overview.no_cluster"), say("overview.no_cluster_detail"))]
     return [_who_serves(seen), _is_data_safe(seen), _what_next(seen)]
 
 
 def titles(seen: Seen, state: ServiceState) -> list[str]:
-    """Return the titles of the services with this verdict."""
+    """Return the titles of the services whose verdict is `state`, such as down or at risk."""
     return [service.title for service in services(seen) if service.name in seen.health.named(state)]
 
 
@@ -62,13 +65,19 @@ def at_risk(seen: Seen, node: str) -> list[str]:
 
 
 def failure_outcome_text(health: ServiceVerdict, node: str) -> str:
-    """Describe what the failure of `node` does to the service `health`; "" if it neither serves it nor is ready to."""
+    """Describe what the failure of `node` would do to the service whose verdict is `health`.
+
+    Return "" if the node neither serves the service nor is ready to.
+    """
     other = next((name for name in health.if_fails if name != node), "")
     return say(f"nodepage.{health.if_fails[node]}", node=other) if node in health.if_fails else ""
 
 
 def _who_serves(seen: Seen) -> Statement:
-    """Return the overview's first statement: whether all services are served, or what is down, stopped or at risk."""
+    """Return the overview's first statement: whether all services are served, or what is down, stopped or at risk.
+
+    The statement also reports a missing quorum, and lost or slow nodes.
+    """
     if seen.living and not any(seen.has_lease(member["name"]) for member in seen.living):
         return without_quorum(seen)
     if down := titles(seen, ServiceState.DOWN):
@@ -107,8 +116,10 @@ def without_quorum(seen: Seen) -> Statement:
 
 
 def _is_data_safe(seen: Seen) -> Statement:
-    """Return the overview's second statement: whether all mirrors are in sync, or without any,
-    whether a node may fail.
+    """Return the overview's second headline statement, which says whether the mirrors' data are safe.
+
+    That is the worst warning about a mirror, or else that all are in sync. For a cluster without mirrors, the statement
+    says whether it would survive a node's failure.
     """
     replicas = [mirror for mirror in replica_pairs(seen) if not mirror.is_new]
     if doubts := [
@@ -231,7 +242,7 @@ def after_a_loss(seen: Seen) -> Statement | None:
 
 
 def _loss_comes_first(seen: Seen) -> bool:
-    """Return whether a node is lost, and no service is down for another reason."""
+    """Return whether a lost node is the most urgent matter: one is lost, and no other problem causes an outage."""
     outages = [cause.problem for cause in seen.causes if cause.impact is Impact.DOWN]
     has_other = seen.has_lease(seen.asked) and any(problem in outages for _, problem in urgent_problems(seen))
     return bool(seen.lost) and not has_other
@@ -314,7 +325,7 @@ def other_problems(seen: Seen) -> list[Statement]:
 
 
 def board(seen: Seen) -> dict[str, object]:
-    """Return the board's data for the template: a column for each node, and a row of cells for each service."""
+    """Return the data of the overview's table: `columns` has each node, and `rows` each service with its cells."""
     columns = [
         {
             "name": member["name"],
