@@ -96,9 +96,9 @@ def module_findings(
 ) -> Iterator[Finding]:
     """Yield the problems and warnings of the module whose status is `module`.
 
-    `is_in_force` says that the cluster uses the module's VIPs and rules as this node's files have them.
-
-    `weighted`: the checks that only shift the node's priority.
+    `is_in_force` says that the cluster uses the module's VIPs and rules as this node's files have them. With
+    `serves_unwell`, a module that does not serve is reported as MODULE_SERVES_UNWELL instead of MODULE_NOT_SERVING.
+    `weighted` names the checks that only shift the node's priority.
     """
     name = module["name"]
     if module.get("paused"):
@@ -115,7 +115,11 @@ def module_findings(
 
 
 def _gravest_finding(module: ModuleData, weighted: Collection[str], *, is_in_force: bool) -> Finding | None:
-    """Return the gravest problem in the status `module`, or None if it has none."""
+    """Return the gravest problem in the status `module`, or None if it has none.
+
+    `weighted` names the checks that only shift the node's priority. `is_in_force` says that the cluster uses the
+    module's VIPs and rules as this node's files have them.
+    """
     name, remedy = module["name"], module.get("way_out", "")
     if module["trouble"]:
         return (MODULE_FAILED_WITH_REMEDY if remedy else MODULE_FAILED)(
@@ -143,7 +147,7 @@ def _gravest_finding(module: ModuleData, weighted: Collection[str], *, is_in_for
 
 
 def _backup_finding(module: ModuleData) -> Finding | None:
-    """Return a finding if the module's backup is held, has failed or is overdue; else None.
+    """Return a finding if the module's backups are suspended, have failed or are overdue; else None.
 
     Only the primary reports it, because the standby may be gone.
     """
@@ -205,7 +209,10 @@ class DecisionLog:
 
 
 def decisions(events: Iterable[EventData]) -> dict[str, list[DecisionData]]:
-    """Extract from `events` the failures, commands and mirror failures of each module, by name, oldest first."""
+    """Extract from `events` the failures, commands and mirror failures of each module, by module name.
+
+    Each list has the module's last `_DECISIONS` entries, oldest first.
+    """
     by_module: defaultdict[str, list[DecisionData]] = defaultdict(list)
     for event in events:
         data, kind = event["data"], event["type"]

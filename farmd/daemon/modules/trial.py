@@ -84,7 +84,10 @@ class StandbyTrial(Controller):
         cluster: FarmConfig,
         emit: EmitWithCause,
     ) -> None:
-        """Load the record of earlier drills from `folder`, the folder of `mirror`, and set up the module's backups."""
+        """Load the record of earlier drills from `folder`, the folder of `mirror`, and set up the module's backups.
+
+        If the module has no backup settings, the state files of earlier backups are deleted.
+        """
         super().__init__()
         config = supervisor.config
         assert config.pair is not None
@@ -138,9 +141,10 @@ class StandbyTrial(Controller):
         )
 
     async def begin(self) -> None:
-        """Start a standby drill on request. Raises FarmError if this node is no ready standby, or one is running.
+        """Ask for a standby drill, which the next step starts.
 
-        It replaces a running automatic drill, which may predate a repair.
+        It replaces a running automatic drill, which may predate a repair. Raises FarmError if this node is no ready
+        standby, the module cannot have a drill, or a drill that somebody asked for is waiting or running.
         """
         name = self._supervisor.config.name
         if self._supervisor.displayed_state != _STANDBY:
@@ -153,7 +157,10 @@ class StandbyTrial(Controller):
         self.wake()
 
     async def known_failure(self) -> str:
-        """Return why the last standby drill failed, if nothing has changed since; else ""."""
+        """Return why the last standby drill failed, if nothing that it depends on has changed since; else "".
+
+        The result is also "" if automatic drills are off, or if comparing the fingerprints takes longer than `_ASK_S`.
+        """
         with suppress(TimeoutError):
             async with asyncio.timeout(_ASK_S):
                 record = self._record
@@ -201,11 +208,13 @@ class StandbyTrial(Controller):
             await self._submit_job(replace(bare_job(self._supervisor), backup=backup))
 
     def _is_free(self) -> bool:
-        """Return whether this node is a ready standby whose application is not being updated."""
+        """Return whether this node is a ready standby whose application is not being updated, and so may drill."""
         return self._supervisor.displayed_state == _STANDBY and not self._supervisor.placement.is_updated()
 
     def _follow_role(self) -> None:
-        """Stop a drill before the real application starts, which needs the memory and may look for its processes.
+        """Stop a running drill when the real application starts on this node.
+
+        The application needs the memory, and may look for its processes. The supervisor calls this at each change.
 
         Also records when the real application serves on this node.
         """
@@ -222,9 +231,10 @@ class StandbyTrial(Controller):
             os.write(pipe, b"\n")
 
     async def _is_due(self) -> bool:
-        """Return whether an automatic drill should start now: at its time of day, or because the record calls for one.
+        """Return whether an automatic drill should start now: at its time of day, or by the earlier drills' results.
 
-        That may take new fingerprints. No drill is due while another module's drill runs.
+        This may take new fingerprints and save them. No drill is due unless this node is a ready standby, nor while
+        another module's drill runs.
         """
         now_s = time.monotonic()
         if not self._is_free():
@@ -280,9 +290,10 @@ class StandbyTrial(Controller):
         return self._record.trying.get(_DATA_STAMP) == str(True)
 
     async def _request_drill(self, backup: BackupJob | None) -> None:
-        """Record the start of a standby drill and hand its job, with `backup`, to the drill's process.
+        """Record the start of a standby drill, and write its job into the file that the drill's process reads.
 
-        If the job cannot be worked out, the drill ends with that error.
+        `backup` is a backup to make from the same clone, or None. If the job cannot be worked out, the drill ends with
+        that error.
         """
         record = replace(self._record, makes_backup=False, is_drill=True)
         self._save_record(replace(record, began_s=time.time(), is_automatic=not self._is_asked))
@@ -302,7 +313,10 @@ class StandbyTrial(Controller):
             await self._submit_job(replace(job, backup=backup))
 
     async def _submit_job(self, job: SandboxJob) -> None:
-        """Write `job` into the file from which the drill's process reads it."""
+        """Mark the drill or backup `job` as running, and write it into the file that the drill's process reads.
+
+        If the file cannot be written, the job is recorded as aborted.
+        """
         self._is_running = True
         is_automatic = self._record.is_automatic or not job.is_drill
         self._save_record(
@@ -314,8 +328,10 @@ class StandbyTrial(Controller):
             await self._record_outcome(STANDBY_TEST_ABORTED.error(cause=reason_and_file(error)), time.time())
 
     async def _run_to_end(self) -> None:
-        """Start the drill's process, wait for its result, and record it. After a kill, a start only
-        removes the clone.
+        """Start the drill's process, wait for its result, and record that.
+
+        The drill is stopped if the real application starts, an update begins, or a requested drill replaces it. If the
+        process dies, nothing is recorded yet: the next call starts it again, and it then only removes the clone.
         """
         try:
             if self._has_pending_job():
@@ -342,7 +358,10 @@ class StandbyTrial(Controller):
         return any((self._folder / name).exists() for name in (TRIAL_WANTED, TRIAL_RUNNING))
 
     def _read_result(self) -> tuple[TrialOutcome | FarmError, float]:
-        """Return the outcome or error that the drill's process has left, and the time at which it ended."""
+        """Return the outcome or error that the drill's process has left, and the Unix time at which it ended.
+
+        If the result file is missing or unreadable, returns STANDBY_TEST_INTERRUPTED and the current time.
+        """
         with suppress(OSError, ValueError, KeyError):
             file = self._folder / TRIAL_RESULT
             outcome = answer_or_error(json.loads(file.read_text()))
@@ -350,7 +369,11 @@ class StandbyTrial(Controller):
         return STANDBY_TEST_INTERRUPTED.error(), time.time()
 
     async def _record_outcome(self, outcome: TrialOutcome | FarmError, ended_s: float) -> None:
-        """Record the `outcome` of a drill or backup that ended at `ended_s`, and log it if it is news."""
+        """Save the `outcome` of a drill or backup that ended at the Unix time `ended_s`.
+
+        A drill that passed emits an event. So does one that did not, except that an automatic drill reports only a new
+        failure.
+        """
         if self._record.makes_backup and self.backups:
             # The drills' rest does not grow with the backup's time.
             began_s = self._record.began_s + self.backups.conclude(outcome if isinstance(outcome, FarmError) else None)
@@ -384,7 +407,7 @@ class StandbyTrial(Controller):
             self._emit_about(FAILED, record.text, f"it {record.text}", event_data)
 
     def _save_record(self, record: TrialRecord) -> None:
-        """Make `record` the record of drills, and save it if it has changed."""
+        """Replace the stored results of this module's drills with `record`, writing the file only if they differ."""
         if record != self._record:
             self._record = record
             self._file.try_write(record)

@@ -40,7 +40,8 @@ def bare_job(supervisor: ModuleSupervisor) -> SandboxJob:
 async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxJob:
     """Return the sandbox job of a module's standby drill: its own script, or its services and a query.
 
-    Raises NO_STANDBY_TEST if the module cannot have a drill, and other FarmErrors or OSError.
+    `reached` maps a VIP to the local address at which the application is reached. Raises NO_STANDBY_TEST if the module
+    cannot have a drill, and other FarmErrors or OSError.
     """
     config = supervisor.config
     scripts = supervisor.scripts
@@ -60,7 +61,8 @@ async def job_of(supervisor: ModuleSupervisor, reached: Callable[[str], str]) ->
 async def _application(supervisor: ModuleSupervisor, reached: Callable[[str], str]) -> SandboxApplication:
     """Return the units, ports and checks with which the sandbox runs the module's application.
 
-    Raises FarmError if the module has no services, or they run containers or virtual machines.
+    `reached` maps a VIP to the local address at which the application is reached. Raises FarmError if the module has no
+    services, systemd is absent, or the services run containers or virtual machines.
     """
     config = supervisor.config
     about = {"module": config.name, "script": config.scripts / WHOLE_SCRIPT}
@@ -126,7 +128,7 @@ def _programs(units: Sequence[str]) -> list[str]:
 
 
 def _for_sandbox(unit: _Properties, present: Sequence[str]) -> SandboxUnit:
-    """Return the files of `unit` and its dependencies for the sandbox, keeping only those on the units `present`."""
+    """Return the unit files of `unit` for the sandbox, with only its dependencies on the units named in `present`."""
     dependencies = {key: tuple(name for name in unit[key] if name in present) for key in _DEPENDENCIES}
     return SandboxUnit((*unit["FragmentPath"], *unit["DropInPaths"]), dependencies)
 

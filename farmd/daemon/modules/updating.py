@@ -35,7 +35,7 @@ class ApplicationUpdate:
         return bool(self.manager_pid or package_update.manager(self._folder))
 
     async def follow(self) -> None:
-        """Notice the beginning of an update, and take the application back at its end."""
+        """Poll for a package update: emit an event when one begins, and resume managing the application at its end."""
         if pid := package_update.manager(self._folder):
             if not self.manager_pid:
                 self._emit("module.update_begun", "is left to the package manager, which updates it")
@@ -45,8 +45,10 @@ class ApplicationUpdate:
                 await self._take_back()
 
     async def _take_back(self) -> None:
-        """Resume managing the application after an update: stop stray services, and tell the
-        supervisor if it is down.
+        """Resume managing the application after a package update, and emit an event about that.
+
+        If the application should not run on this node, services that the package started are stopped. The supervisor
+        learns whether the update has left the application stopped.
         """
         supervisor = self._supervisor
         if not supervisor.machine.runs:
@@ -61,9 +63,10 @@ class ApplicationUpdate:
         supervisor.after_update(is_stopped=is_stopped)
 
     async def refuse_move(self, standby: InstallationData | None, peer: str) -> None:
-        """Raise Refused if the module should be updated in place, instead of being switched over to `peer` unasked.
+        """Raise Refused if the module must be updated in place, instead of being switched over to `peer` first.
 
-        `standby` describes the installation on `peer`; None if it is unknown.
+        That is so if its checks are paused, its takeover is manual, or `peer` is being updated or has older packages.
+        `standby` describes the installation on `peer`; None, for unknown, also refuses.
         """
         config = self._supervisor.config
         if self._supervisor.is_paused:

@@ -124,7 +124,11 @@ class AddressConflicts(Controller):
                 await self._report_rivals(self._foreign_claims(vip_claims))
 
     async def step(self) -> StepResult:
-        """Ask the network which hosts have the VIPs, and report those that are not nodes of the cluster."""
+        """Ask the network which hosts have the VIPs, and report those that are not nodes of the cluster.
+
+        Also renews the nftables rules that close the VIPs on other interfaces. Does nothing in a cluster without a
+        filter.
+        """
         if not self.config.filters:
             return StepResult()
         config, again_at_s = self.config, monotonic() + _RIVALS_S
@@ -142,7 +146,10 @@ class AddressConflicts(Controller):
         return StepResult(again_s=max(again_at_s - monotonic(), 0.0))
 
     def _defend(self, stolen: Iterable[claims.AddressClaim]) -> None:
-        """Announce this node's own addresses again, because the claims `stolen` take its packets, heartbeats too."""
+        """Announce again each of this node's own addresses that another host has claimed in `stolen`.
+
+        Such a claim takes this node's packets, heartbeats too. A new claim also emits an event.
+        """
         for claim in sorted(stolen, key=str):
             if self.seen.see(claim):
                 self._emit("address.claimed", self.finding(claim).text)
@@ -166,7 +173,11 @@ class AddressConflicts(Controller):
         return {claim for claim in heard if claim[1] != other} | {claim for claim in ripe if claim[1] == other}
 
     async def _report_rivals(self, rival_claims: set[claims.AddressClaim]) -> None:
-        """Record each of `rival_claims` as a problem, and emit an event for those that are new."""
+        """Record each of `rival_claims` as a problem, and emit an event for those that are new.
+
+        Claims for the virtual MAC in use are skipped. Nothing is recorded while the engine does not answer, or goes by
+        another configuration.
+        """
         with suppress(FarmError):
             # Name no rivals if a view has just put another configuration in force: its delivery may differ.
             if rival_claims and self._engine.goes_by_our_config(await self._engine.report()):

@@ -132,15 +132,15 @@ class LoadBalancing(Controller):
         return self._unbalanced[group].tallies(ALL_BUCKETS)
 
     def logged_requests(self) -> Counter[str]:
-        """Return the clients' requests that the access logs have shown so far, by the name of their group."""
+        """Return the number of client requests that the access logs have shown so far, by group name."""
         return self._sampler.logged()[0]
 
     def logged_errors(self) -> Counter[str]:
-        """Return the errors among `logged_requests`."""
+        """Return the number of failed client requests that the access logs have shown so far, by group name."""
         return self._sampler.logged()[1]
 
     def is_lowered(self, group: int) -> bool:
-        """Return whether this node takes less than its weight because of what its clients get."""
+        """Return whether this node takes less than its weight in `group`, because its clients fare badly here."""
         return group in self._groups and self._groups[group].state.percent < FULL
 
     def leave_reason(self, group: int) -> LeaveReason:
@@ -155,7 +155,10 @@ class LoadBalancing(Controller):
         return leave_reason(symptom, boot_ns() / 1e9 - self._sampler.late_answer_s[group])
 
     def forget(self, groups: Collection[int]) -> None:
-        """Reset the balancing of `groups` to their whole share, because their history was another release's."""
+        """Have the next step discard the measurements of `groups`, and give this node its full share in them again.
+
+        This is for measurements that were made with another release of the application.
+        """
         self._restarted.update(groups)
 
     async def run(self) -> None:
@@ -165,7 +168,7 @@ class LoadBalancing(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """Sample how this node's clients fare, and compare that with the peers if it is due."""
+        """Sample how this node's clients fare and, when due, compare that with the peers and adjust its shares."""
         now_s = boot_ns() / 1e9
         if self._is_stale:
             self._is_stale = False
@@ -223,9 +226,10 @@ class LoadBalancing(Controller):
         return any(balancer.is_alert for balancer in self._groups.values())
 
     async def _compare_with_peers(self, now_s: float, view: View, *, is_alert: bool) -> None:
-        """Send this node's reports to the peers, and decide on its shares from theirs.
+        """Send this node's traffic reports to the peers, and decide on its shares from theirs.
 
-        Only the groups that have clients, or weight to take back, are included.
+        Only the groups that have clients, or weight to take back, are included, or all if a peer has asked. `is_alert`
+        asks the peers to send their reports at once.
         """
         has_many_requests = self._requests >= _BUSY_REQUESTS * (now_s - self._exchanged_s)
         is_asked = self._is_asked
@@ -276,8 +280,10 @@ class LoadBalancing(Controller):
         self._apply_share(group, before, _describe_change(before, balancer.state))
 
     def _apply_share(self, group: int, before: ShareState, cause: str) -> None:
-        """Apply and log the share of `group` that its balancer wants, if that differs from
-        `before`. `cause` says why.
+        """Apply and log this node's share of `group` as its balancer wants it, if the percentage differs from `before`.
+
+        The share limits the node's weight; at 0 % the group becomes unavailable on this node. `cause` is the reason in
+        words.
         """
         state = self._groups[group].state
         if state.percent == before.percent:
@@ -331,7 +337,10 @@ class LoadBalancing(Controller):
 def _peers(
     view: View, group: int, heard: Mapping[NodeId, Mapping[int, NodeReport]], config: FarmConfig
 ) -> list[NodeReport]:
-    """Return the reports of the peers that serve the group or have shed it. A silent one has no recent clients."""
+    """Return the traffic reports of the peers that serve `group`, or have lowered their own share in it.
+
+    `heard` has the received reports, by node and group. A peer without one gets a report with no clients.
+    """
     peers = []
     for node in view.members - {config.me.id}:
         weight = view.weight(group, node)

@@ -74,9 +74,11 @@ class BgpAnnouncer(Controller):
         return StepResult()
 
     async def _end_stranded(self, withdrawn: Collection[Address], announced: Collection[Address]) -> None:
-        """Reset the connections to VIPs that a drain has `withdrawn`, once the routers have converged.
+        """Reset outside clients' connections to the VIPs that a drain has withdrawn, once routers have converged.
 
-        Without a filter nobody passes their packets on, so a drain would wait for them in vain.
+        `withdrawn` are the VIPs withdrawn just now; a call at least `_CONVERGED_S` later resets their connections,
+        unless they are `announced` again. Without a filter nobody passes their packets on, so a drain would wait for
+        them in vain.
         """
         now_s = monotonic()
         since_s = self._stranded_s | dict.fromkeys(withdrawn, now_s)

@@ -106,8 +106,9 @@ class ClientBlocks(Controller):
         )
 
     async def _exchange(self) -> bool:
-        """Fetch changes from the peers that are due, and notify those that lack ours. Return whether all live ones
-        answered.
+        """Fetch the block list's changes from the peers that are due, and notify those that lack this node's.
+
+        Returns whether only peers that send no heartbeats are still due.
         """
         now_s = asyncio.get_running_loop().time()
         if self._nodes.others and now_s >= self._round_s:
@@ -138,13 +139,13 @@ class ClientBlocks(Controller):
                 return
 
     async def _try_fetch(self, peer: str) -> None:
-        """Fetch the block list's changes from `peer`. After a failure, the peer stays due."""
+        """Fetch the block list's changes from `peer`. A failure is ignored, and a later step tries again."""
         with suppress(FarmError):
             await self._fetch(peer)
             self._unasked.discard(peer)
 
     async def _notify_peer(self, peer: str) -> None:
-        """Notify `peer` that the block list has changed, so that it fetches it. After a failure, the peer stays due."""
+        """Notify `peer` that the block list has changed, so that it fetches it. A later step repeats a failed call."""
         self._untold.discard(peer)
         try:
             await self._nodes.call(peer, "POST", "/v1/blocks/news", {"node": self._config.me.name}, within_s=_PEER_S)

@@ -22,7 +22,8 @@ _WANTED = WantedPackets(frozenset({Verdict.PASS}), rate=2000)
 def busiest_clients(config: FarmConfig, sockets: ClientSockets) -> list[BusyClientData]:
     """Sample the accepted packets for `SAMPLE_S`, and return the clients with their rates, the busiest first.
 
-    Raises FarmError while a trace runs.
+    The busiest is the one with the most unanswered requests in `sockets`, then with the most packets. Raises FarmError
+    while a trace runs.
     """
     samples: list[Sample] = []
     with Tap(config.pin_dir, _WANTED) as tap:

@@ -56,7 +56,10 @@ class ClientSockets:
         self._routes: tuple[float, Callable[[Address], bool]] | None = None
 
     def sockets(self, groups: Collection[int], *, only_unread: bool = False) -> list[ClientSocket]:
-        """Return the sockets that the application has with outside clients of `groups`. See `activities`."""
+        """Return the TCP sockets that the application has with outside clients of `groups`.
+
+        `only_unread` limits them to the sockets with received data that the application has not read.
+        """
         client_sockets = []
         book = self._book(groups)
         for connection, activity in activities(self._vips(groups), only_unread=only_unread).items():
@@ -67,7 +70,7 @@ class ClientSockets:
         return client_sockets
 
     def count(self, groups: Collection[int]) -> int:
-        """Return how many connections of these groups there are, with those that NAT passes on."""
+        """Return how many TCP connections outside clients of `groups` have, including those that NAT passes on."""
         return len(self.sockets(groups)) + len(self._passed_on(groups))
 
     def waiting(self) -> Counter[tuple[Address, int]]:
