@@ -58,9 +58,9 @@ class DrainProgress:
         return self.state == MemberState.DRAINED
 
     def is_news(self, last: DrainProgress | None) -> bool:
-        """Return whether this progress is worth printing after `last`.
+        """Return whether this progress is worth printing after `last`, the progress that was printed before, if any.
 
-        A count of connections must have fallen by over 10%, because counts fluctuate.
+        A new state always is. A count of connections must have fallen by over 10%, because counts fluctuate.
         """
         if last is None or last.connections is None or self.connections is None or self.state != last.state:
             return self != last
@@ -83,7 +83,11 @@ class DrainProgress:
 def drain_node(
     cluster: Clients, node: str, *, force: bool, reason: str | None, waits: bool, timeout_s: float | None
 ) -> Steps[None]:
-    """Drain `node`. With `waits`, wait until it has no connections and other nodes serve its groups."""
+    """Drain `node`. With `waits`, wait until it has no connections and other nodes serve its groups.
+
+    `force` overrides farmd's refusals, and skips the wait for the groups. `reason` is recorded with the drain. Raises
+    FarmError if the drain does not begin, is called off, or outlasts `timeout_s` (None: no limit).
+    """
     client = cluster.client()
     groups = _served_groups(client, by=node) if waits and not force else set()
     answer = client.drain(node, force=force, reason=reason)
@@ -109,7 +113,11 @@ def drain_node(
 
 
 def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, groups: set[str]) -> Steps[None]:
-    """Wait until `node` has no connections, and the `groups` that it served are served again."""
+    """Yield a drain's progress until `node` has no connections, and the `groups` that it served are served again.
+
+    Raises FarmError if that takes more than `limit_s`, if the drain is called off, or if the node is lost meanwhile.
+    For a node that was away from the start, it only reports that.
+    """
     began_s = time.monotonic()
     first: DrainProgress | None = None
     shown: DrainProgress | None = None
@@ -148,7 +156,11 @@ def _follow_drain(cluster: Clients, client: Client, node: str, limit_s: float, g
 
 
 def _require_drain_continues(now: DrainProgress, *, has_begun: bool) -> None:
-    """Raise FarmError if the drain was called off, or if this node no longer hears the drained node."""
+    """Raise FarmError if the drain was called off, or if this node no longer hears the drained node.
+
+    `now` is the latest poll. `has_begun` says that an earlier poll saw the node draining; only then does UP mean called
+    off.
+    """
     node = now.node
     if has_begun and now.state == MemberState.UP:
         raise DRAIN_ENDED.error(node=node)
@@ -164,7 +176,10 @@ def _drain_timeout_error(node: str, last: DrainProgress | None, limit_s: float) 
 
 
 def _report_absent_node(first: DrainProgress, last: DrainProgress) -> Steps[None]:
-    """Report that a drained node is out of the cluster. Raises FarmError if it was lost during the drain."""
+    """Report that a drained node is out of the cluster. Raises FarmError if it was lost during the drain.
+
+    `first` and `last` are the first and the latest poll of the drain.
+    """
     if first.state not in AWAY:
         raise DRAIN_NODE_LOST.error(node=last.node, state=last.state)
     text = f"{last.node} is not in the cluster ({last.state}); it stays drained when it comes back"
@@ -185,7 +200,7 @@ def _cut_connection_events(cluster: Clients, node: str, waited_s: float) -> list
 
 
 def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) -> Steps[None]:
-    """Wait until all `groups` are served again. Raises TimedOut.
+    """Wait up to `within_s` until some node serves each of `groups`, which the drained `node` served. Raises TimedOut.
 
     A person who reads "drained" may switch the node off, so its databases must have moved by then.
     """
@@ -198,7 +213,11 @@ def _wait_moved(client: Client, node: str, groups: set[str], within_s: float) ->
 
 
 def leave_farm(cluster: Clients, *, force: bool, within_s: int, wait_s: float = math.inf) -> Steps[None]:
-    """Have the node leave the cluster, cutting connections still open after `within_s`. Wait `wait_s` at most."""
+    """Have the node of `cluster` leave the cluster, cutting connections that are still open after `within_s`.
+
+    `force` overrides farmd's refusals. Waits at most `wait_s` for the leave to end, and not at all if that is 0. A node
+    that has left already is no error.
+    """
     client = cluster.client()
     seen = max((event["id"] for event in client.events(after=-1).data["events"]), default=0)
     try:
@@ -242,9 +261,10 @@ def leave_for_shutdown(cluster: Clients, within_s: int) -> Steps[None]:
 
 
 def _follow_leave(client: Client, seen: int, within_s: float) -> Steps[None]:
-    """Yield the node's connection counts until it has left. `seen` is the id of the last event before the command.
+    """Yield the node's connection counts until it has left the cluster, for `within_s` at most.
 
-    Raises Refused if the node stays, and TimedOut if farmd does not say that it has left: its engine may still serve.
+    `seen` is the id of the last event before the command. Raises Refused if the node stays, and TimedOut if farmd does
+    not say that it has left: its engine may still serve.
     """
     last: DrainProgress | None = None
     has_begun, answered_s = False, time.monotonic()
@@ -290,7 +310,10 @@ def _served_groups(client: Client, by: str = "") -> set[str]:
 
 
 def _fetch_drain_progress(client: Client, node: str) -> DrainProgress | None:
-    """Return how far the drain of `node` is, or None if farmd does not answer: it may restart during a drain."""
+    """Return how far the drain of `node` is, or None if farmd does not answer: it may restart during a drain.
+
+    Raises FarmError if `node` is no longer a member.
+    """
     try:
         members = client.status().data["members"]
     except (DaemonUnreachable, TimedOut):

@@ -101,7 +101,10 @@ class _Beginning:
 
 
 def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> VipSurvey:
-    """Return a survey of the floating VIPs that the cluster has taken over."""
+    """Return a `VipSurvey` that can test the floating VIPs of the modules imported from keepalived.
+
+    It covers the modules of the import in `wanted.folder` whose take-over has finished, according to `config`.
+    """
     names = read_import(wanted.folder).modules
     now = reader.load(config)
     modules = [
@@ -111,7 +114,11 @@ def floating_survey(cluster: Clients, config: Path, wanted: TakeOverOptions) -> 
 
 
 def take_over(cluster: Clients, config: Path, wanted: TakeOverOptions, operator: Operator) -> Steps[str]:
-    """Put the imported modules in keepalived's place, and return a summary. A second run resumes the first."""
+    """Move the VIPs from keepalived to the modules imported into `wanted.folder`, and return a summary.
+
+    `operator` must agree first. keepalived is then stopped; after a failure or Ctrl-C it gets the VIPs back, and the
+    error is raised. A second run resumes a run that was killed.
+    """
     record = read_import(wanted.folder)
     modules = [review(wanted.folder / name, lambda _: None) for name in record.modules]
     if record.lost and not wanted.force:
@@ -193,7 +200,11 @@ class _TakeOver:
         return self._beginning.has_directors
 
     def find_keepalived(self) -> Steps[list[str]]:
-        """Return the servers on which keepalived will be stopped. Changes nothing."""
+        """Return the servers on which keepalived will be stopped, or `["the directors"]` if they are outside the
+        cluster.
+
+        Changes nothing on the servers. A resumed take-over loads its saved survey instead of asking the nodes.
+        """
         if self._has_stopped:
             with suppress(OSError, ValueError, TypeError, KeyError):
                 self._beginning = from_json(_Beginning, json.loads(self._notes.read_text()))
@@ -204,8 +215,9 @@ class _TakeOver:
         return self._nodes or ["the directors"]
 
     def _find_directors(self) -> Steps[_Beginning]:
-        """Find out whether the LVS directors are outside the cluster. Raises FarmError for a layout
-        that cannot work.
+        """Find out whether the LVS directors are outside the cluster, and return that as the take-over's first facts.
+
+        Also remembers which nodes hold a VIP. Raises FarmError for a layout that cannot be taken over.
         """
         surveys = yield from self._farm_survey.ask()
         for node, data in surveys.items():
@@ -224,7 +236,11 @@ class _TakeOver:
         return _Beginning(has_directors=bool(outside))
 
     def take_vips(self) -> Steps[dict[str, str]]:
-        """Move the VIPs from keepalived to the modules, and return the node or nodes that serve each module."""
+        """Move the VIPs from keepalived to the modules, and return the node or nodes that serve each module, by module.
+
+        Adds the modules to the cluster and stops keepalived. Raises FarmError if a module is not served, or a port no
+        longer answers; the caller must then call `give_vips_back`.
+        """
         if not self._has_stopped:
             yield Progress("follow", "adding the modules without their VIPs")
             yield from self._apply([_without_vips(module) for module in self._modules])
@@ -292,7 +308,9 @@ class _TakeOver:
                     yield Progress("give-back", text, values={"services": lost}, kind="warning")
 
     def _beside_keepalived(self) -> list[ModuleConfig]:
-        """Return the modules as they may run beside keepalived: floating ones without hooks, farms without VIPs."""
+        """Return the modules as they may run beside keepalived: without hooks, and those with
+        shared VIPs without VIPs.
+        """
         return [*map(_for_take_over, self._floating), *map(_without_vips, self._farms)]
 
     def _farms_have_vips(self) -> bool:
@@ -380,7 +398,10 @@ class _TakeOver:
         return (self._config.absolute().parent / MODULES / name).is_dir()
 
     def _order_switch_module(self, node: str, verb: str) -> Steps[None]:
-        """Give `verb` to the helper module on `node` and wait: `start` stops keepalived, and `stop` starts it again."""
+        """Send the command `verb` to the helper module on `node`, and wait. Raises FarmError if it fails or times out.
+
+        `start` stops keepalived, and `stop` starts keepalived again.
+        """
         client, failure = self._cluster.on(node).client(), ""
 
         def has_accepted() -> bool:
@@ -408,9 +429,10 @@ class _TakeOver:
         return {node: self._cluster.on(node).client().module(module.name).data for node in nodes}
 
     def _wait_for_owners(self, step: str) -> Steps[dict[str, str]]:
-        """Wait until each module is served, and return its serving nodes by module name.
+        """Wait until each imported module is served, and return its serving nodes as text, by module name.
 
-        A floating module's owner counts only when its checks have answered. `step` is the advice in a timeout's error.
+        A floating module's owner counts only when its checks have answered. After a timeout it raises FarmError, with
+        `step` as the advice.
         """
         owners: dict[str, str] = {}
         statuses: dict[str, ModuleData] = {}
@@ -468,20 +490,29 @@ def _is_in_take_over(module: ModuleConfig) -> bool:
 
 
 def _for_take_over(module: ModuleConfig, action: ModuleAction = ModuleAction.NONE) -> ModuleConfig:
-    """Return `module` without hooks and failback, and with a check for whether keepalived has its VIP locally."""
+    """Return `module` without hooks and failback, and with a check for whether keepalived has its VIP locally.
+
+    `action` is what the module does while that check fails.
+    """
     command = f"ip -o address show to {module.vips[0]} | grep -qv '^1: lo '"
     holds = ModuleCheck(CheckKind.COMMAND, _HOLDS, command, CheckPhase.BEFORE, action, 1.0, 5.0, fall=1)
     return replace(module, hooks=(), failback=False, failback_delay_s=0.0, checks=(*module.checks, holds))
 
 
 def _serving_node(seen: Mapping[str, ModuleData]) -> str:
-    """Return a node that serves the module and whose checks have all answered, from the statuses `seen`; else ""."""
+    """Return a node that serves a module and whose checks have all answered, or "" if there is none.
+
+    `seen` has the module's status on each node, by node name.
+    """
     serving = (node for node, data in seen.items() if data["serving"])
     return next((node for node in serving if all(check["state"] != "init" for check in seen[node]["checks"])), "")
 
 
 def _keepalived_master(seen: Mapping[str, ModuleData]) -> str:
-    """Return the node on which keepalived has the module's VIP, from the statuses `seen`; "" if there is none."""
+    """Return the node on which keepalived has a module's VIP, or "" if there is none.
+
+    `seen` has the module's status on each node, by node name.
+    """
     checks = ((node, check) for node, data in seen.items() for check in data["checks"])
     return next(
         (node for node, check in checks if check["resource"].endswith(f".{_HOLDS}") and check["state"] == "up"), ""
@@ -489,7 +520,10 @@ def _keepalived_master(seen: Mapping[str, ModuleData]) -> str:
 
 
 def _unserved_error(module: ModuleConfig, seen: Mapping[str, ModuleData], step: str) -> FarmError:
-    """Return the error for a `module` that no node serves, with each node's reason and `step` as the remedy."""
+    """Return the error for a `module` that no node serves, with each node's reason and `step` as the remedy.
+
+    `seen` has the module's status on each node, by node name.
+    """
     causes = "; ".join(
         f"on {node}, {data['waits_for'] or data['trouble'] or data['state']}" for node, data in seen.items()
     )

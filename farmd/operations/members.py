@@ -72,7 +72,11 @@ def remove_member(cluster: Clients, node: str, *, force: bool = False, alone: bo
 def replace_member(
     cluster: Clients, node: str, *, force: bool = False, alone: bool = False
 ) -> Steps[Answer[dict[str, Any]]]:
-    """Replace the keys that the lost `node` knows. Returns the invitation for the server that takes its place."""
+    """Give the cluster new keys, which the lost `node` lacks, and return the invitation for its replacement.
+
+    Raises Refused if `node` is not lost. `force`: even if other nodes are away, and do not get the keys. `alone`: even
+    without quorum.
+    """
     member, others = _member_and_others(cluster, node)
     if member["state"] not in SILENT:
         raise NODE_NOT_LOST.error(node=node, state=member["state"])
@@ -86,7 +90,10 @@ def replace_member(
 
 
 def rekey_cluster(cluster: Clients, *, force: bool = False, alone: bool = False) -> Steps[None]:
-    """Give the cluster new keys. Refuses while a node is away, unless `force` is set."""
+    """Give the cluster new keys. Refuses while a node is away, unless `force` is set.
+
+    With `alone`, the keys change even without quorum.
+    """
     _, others = _member_and_others(cluster, "")
     _refuse_if_nodes_away(others, force)
     _check_web(cluster, _present_names(others))
@@ -103,9 +110,9 @@ def warn_of_missing_vote(cluster: Clients) -> Steps[None]:
 
 
 def _remove_from_configuration(cluster: Clients, member: MemberData, *, alone: bool) -> Steps[None]:
-    """Remove `member` from the configuration, and undrain it if that is refused.
+    """Commit a configuration without `member`. If that is refused, undrain the node, if it was drained for this.
 
-    `member` is the node's status from before the drain.
+    `member` is the node's status from before the drain. `alone` commits even without quorum. Errors are raised again.
     """
     node, was_drained_for_it = member["name"], member["state"] == MemberState.UP and member["role"] != Role.WITNESS
     try:
@@ -122,7 +129,7 @@ def _remove_from_configuration(cluster: Clients, member: MemberData, *, alone: b
 
 
 def _lacks_lease(cluster: Clients) -> bool:
-    """Return whether this node is one that serves clients, and has no valid lease."""
+    """Return whether the local node is one that serves clients (no witness), and has no valid lease."""
     status = cluster.client().status().data
     return not status["lease"]["valid"] and any(
         member["self"] and member["role"] == Role.NODE for member in status["members"]
@@ -149,7 +156,7 @@ def _advise_rerun(node: str) -> Iterator[None]:
 
 
 def _member_and_others(cluster: Clients, node: str) -> tuple[MemberData, Sequence[MemberData]]:
-    """Return the status of the member `node`, and of all members except `node` and this one.
+    """Return the status of the member `node`, and the statuses of all members except `node` and the local node.
 
     If `node` is "", the first value is the first member. Raises FarmError if `node` is no member.
     """
@@ -227,8 +234,9 @@ def _wait_state(cluster: Clients, node: str, states: Collection[str], within_s: 
 def _rekey(cluster: Clients, others: Sequence[MemberData], **how: Any) -> Steps[None]:
     """Replace the cluster's keys in three revisions: add the new keys, use them, drop the old keys.
 
-    Before each step, the previous revision must be in force on all servers that are not away. That includes the
-    first step, because the previous revision may be a step of an interrupted call.
+    `others` are the other members that stay, and `how` is passed to `commit`. Before each step, the previous revision
+    must be in force on all servers that are not away. That includes the first step, because the previous revision may
+    be a step of an interrupted call.
     """
     # The only server left may still need the removed server's vote. With new keys it could no longer get that vote.
     if not others and not wait_until(lambda: cluster.client().configuration().data["is_settled"], _EVERYWHERE_S):

@@ -39,7 +39,8 @@ _CHANGE_S = 600.0
 def change_mirror(cluster: Clients, config: Path, name: str, wanted: MirrorOptions, operator: Operator) -> Steps[None]:
     """Change the mirror of module `name` as `wanted`: edit its files, put them in force, and have this node follow.
 
-    With nothing `wanted`, it carries out what the files say already.
+    `operator` must agree to a restart of the application or a new standby. With nothing `wanted`, it carries out what
+    the files say already. Raises FarmError if the change fails or the application does not start.
     """
     refuse_other_edits(cluster, config, name)
     plan = _plan(cluster, name, wanted, operator)
@@ -104,7 +105,10 @@ def _refuse_own_directory(wanted: MirrorOptions) -> None:
 
 
 def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator, *, asks: bool) -> Steps[None]:
-    """Show the plan for a mirror's change, and with `asks` have the operator confirm it. Raises if they decline."""
+    """Show the `plan` for a change of module `name`'s mirror, and with `asks` have the operator confirm it.
+
+    Raises if they decline. A plan that sets aside data on the node `standby` is refused under `--yes`.
+    """
     if (loses := plan["loses"]) and operator.yes:
         raise CHANGE_REPLACES_DATA.error(module=name, cause=loses, standby=standby)
     for remark in plan["notes"]:
@@ -115,9 +119,10 @@ def _propose(plan: MirrorChangePlan, name: str, standby: str, operator: Operator
 
 @contextmanager
 def _kept_from_taking_over(cluster: Clients, name: str, leaves: str) -> Iterator[None]:
-    """Stop the module on the standby that `leaves`, if any; after an error, start it there again.
+    """Stop module `name` on the outgoing standby before the block; start it there again if the block fails.
 
-    Else: 1. the primary dies while the change spreads; 2. the standby takes over, and commits; 3. it ends its mirror.
+    `leaves` is that standby's name, or "" if the standby stays. Without the stop: 1. the primary dies while the change
+    spreads; 2. the standby takes over, and commits; 3. it ends its mirror.
     """
     standby_client, was_wanted = cluster.on(leaves).client(), False
     try:

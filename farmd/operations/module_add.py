@@ -159,9 +159,10 @@ def _add_from_template(cluster: Clients, config: Path, new: NewModule, name: str
 
 
 def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: Operator) -> Affinity | None:
-    """Return the affinity for the rules of `plan`, or None to keep the template's.
+    """Return the affinity for the rules of a planned module, or None to keep the template's.
 
-    The operator is asked only if neither the command, the existing module nor farm.toml decides.
+    `plan` is the text of the planned module.toml, and `current` is the module's folder, which may not exist yet. The
+    operator is asked only if neither the command, the existing module nor farm.toml decides.
     """
     if tables(plan).get("mode", ModuleMode.FARM) != ModuleMode.FARM:
         if new.affinity:
@@ -185,7 +186,11 @@ def _affinity(config: Path, current: Path, plan: str, new: NewModule, operator: 
 
 @contextmanager
 def _drafted(current: Path, plan: str, new: NewModule) -> Iterator[Path]:
-    """Yield a temporary folder with the planned module. It has all files and settings of the module in `current`."""
+    """Yield a temporary folder with the planned module, whose module.toml is the text `plan`.
+
+    If the module's folder `current` exists, the draft is a copy of it, extended by `plan` and the options of `new`.
+    Raises FarmError if `current` is a package.
+    """
     if is_package(current):
         raise MODULE_EXISTS.error(module=current.name)
     if current.is_dir():
@@ -235,7 +240,10 @@ def _plan(cluster: Clients, name: str, module: str, wanted: ReadyOptions) -> Pla
 
 
 def _propose(plan: PlanData, wanted: ReadyOptions, operator: Operator, ask: str = "Add this module") -> Steps[None]:
-    """Show the plan for a module, and ask the operator the question `ask`. Raises if they decline."""
+    """Show the `plan` for a module, and ask the operator the question `ask`. Raises if they decline.
+
+    `--yes` skips the question, but then a plan that sets aside data on the other node is refused.
+    """
     loses = plan.get("loses", "")
     if loses and operator.yes:
         raise PLAN_LOSES_FILES.error(peer=wanted.other, cause=loses)

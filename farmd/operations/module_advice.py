@@ -21,8 +21,9 @@ def advice_after_removal(
 ) -> str:
     """Return the advice that ends `module remove`: how to run the application without farmd, and where its data are.
 
-    `replica` is the status of its mirror on `me`, and `was` is that replica's role just before the stop. Raises Refused
-    if the other replica may be newer, and is not connected: after the removal nothing would know which replica counts.
+    `stopped_on` names the nodes on which it was stopped. `replica` is the status of its mirror on the node `me`, and
+    `was` is that replica's role just before the stop. Raises Refused if the other replica may be newer, and is not
+    connected: after the removal nothing would know which replica counts.
     """
     how = "enable --now" if module["mode"] == "mirror" else "start"
     start = f"systemctl {how} {' '.join(module['services'])}"

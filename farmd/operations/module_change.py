@@ -83,9 +83,10 @@ def module_done(text: str, module: ModuleData | None = None) -> Progress:
 
 
 def wait_for_module(cluster: Clients, name: str, *, is_removed: bool, patient: bool) -> Steps[ModuleData | None]:
-    """Wait until farmd lists the module, or with `is_removed` no longer does. Returns the module as last seen.
+    """Wait until farmd lists module `name`, or with `is_removed` no longer does. A timeout is no error.
 
-    With `patient`, also wait until the module is ready, has failed, or waits for something. A timeout is no error.
+    With `patient`, also wait until the module is ready, has failed, or waits for something. Returns the module's status
+    as last seen, or None if it is not listed.
     """
     client = cluster.client()
     data: ModuleData | None = None
@@ -142,13 +143,16 @@ def refuse_other_edits(cluster: Clients, config: Path, module: str) -> None:
 
 
 def _is_elsewhere(file: Path, config: Path, module: str) -> bool:
-    """Return whether `file` is farm.toml, or belongs to another module than `module`."""
+    """Return whether `file` is farm.toml (named like `config`), or belongs to another module than `module`."""
     names = [name for folder, name in pairwise(file.parts) if folder == "modules"]
     return file.name == config.name or bool(names and module not in names)
 
 
 def is_managed(config: Path) -> bool:
-    """Return whether the cluster's nodes take commands from each other, as they do after `farmctl init`."""
+    """Return whether the cluster's nodes take commands from each other, as they do after `farmctl init`.
+
+    The sign is the cluster's certificate authority beside `config`, the path of farm.toml.
+    """
     from farmd.revisions.files import AUTHORITY
 
     return (config.parent / AUTHORITY).exists()
