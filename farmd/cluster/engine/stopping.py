@@ -38,6 +38,10 @@ class GentleStop:
         request: Callable[[Request], None],
         has_daemon: Callable[[], bool],
     ) -> None:
+        """Prepare the graceful stop of the node `me`.
+
+        `request` submits a request to the cluster, and `has_daemon` returns whether farmd is connected.
+        """
         self._node, self._me, self._configs = node, me, configs
         self._request, self._has_daemon = request, has_daemon
         self._began_ns: int | None = None

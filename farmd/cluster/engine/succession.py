@@ -31,10 +31,11 @@ _AGAIN_S = 0.05
 
 
 async def hand_over(export_state: Callable[[], Handover | None], path: str) -> Message:
-    """Start a successor engine, give it the state once it is ready, and exit. Raises FarmError if it fails to load.
+    """Start a successor engine, give it this engine's state once it is ready, and exit the process.
 
-    `export_state`: halts this engine, returns its handover and closes its sockets; None: not now. `path`: where the
-    successor finds its modules (PYTHONPATH).
+    `export_state` halts this engine, closes its sockets and returns the state; while it returns None, it is called
+    again. `path` is the successor's PYTHONPATH. Never returns: raises FarmError if the handover is not ready within
+    `LOAD_S`, and this engine then serves on.
     """
     ours, theirs = socket.socketpair()
     ours.setblocking(False)
@@ -61,7 +62,11 @@ async def hand_over(export_state: Callable[[], Handover | None], path: str) -> M
 
 
 def _spawn_successor(to_ancestor: socket.socket, path: str) -> subprocess.Popen[bytes]:
-    """Start this program again as a successor engine, which gets the socket `to_ancestor` and PYTHONPATH `path`."""
+    """Start this program again as a successor engine, and return its process.
+
+    The successor inherits the socket `to_ancestor`, and gets `path` as its PYTHONPATH. Raises FarmError if it cannot be
+    started.
+    """
     argv = sys.orig_argv[: sys.orig_argv.index(OPTION) if OPTION in sys.orig_argv else None]
     fd = to_ancestor.fileno()
     try:

@@ -86,7 +86,11 @@ class Unattended:
         emit: Callable[[Event], None],
         controls: FilterControls = _NO_FILTER,
     ) -> None:
-        """Prepare the watch. `server` is the engine's socket for the daemon, and knows whether one is connected."""
+        """Prepare the watch for the daemon of the node `me`; `watch` starts it.
+
+        `server` is the engine's socket for the daemon, and knows whether one is connected. `leave` makes the node leave
+        the cluster, `emit` logs an event, and `controls` inspects the filter and its NAT connections.
+        """
         self._server = server
         self._node, self._me, self._configs = node, me, configs
         self._mark_unavailable = mark_unavailable
@@ -143,9 +147,10 @@ class Unattended:
         self._poll_again()  # At once, or a VIP might vanish before the engine has ever seen it.
 
     def watch(self) -> None:
-        """Restart the wait for the daemon's next call, and end the deputy process.
+        """Restart the wait for the daemon's next call, and end the deputy process that stands in for the daemon.
 
-        The daemon has `GRACE_S` to call, or `HANG_S` if it is connected.
+        Unless the daemon calls within `GRACE_S`, or `HANG_S` if it is connected, this node is drained. The first call
+        also starts the periodic checks of VIPs and filter.
         """
         if self._silence is not None:
             self._silence.cancel()
@@ -156,7 +161,7 @@ class Unattended:
             self._poll_again()
 
     def _deputize(self) -> None:
-        """Start the deputy process because the daemon is silent, and schedule the check for whether it hangs."""
+        """Start the process that stands in for the silent daemon, and schedule the check for a daemon that hangs."""
         self._deputy.begin()
         self._is_alone = True
         self._silence = asyncio.get_running_loop().call_later(HANG_S * self._slack - DEPUTY_S, self._check_daemon_hang)
@@ -187,7 +192,10 @@ class Unattended:
         self._steps_aside = steps_aside
 
     def _check_vips(self) -> None:
-        """Check that the next batch of VIPs is still on this host. Without a daemon, a lost VIP drains the node."""
+        """Check that the next batch of VIPs is still on this host, and drain the node if one is gone without a daemon.
+
+        While a daemon is there, only counts the polls at which a VIP is missing, for `lacks_vip`.
+        """
         config = self._configs.get(self._node.view.config_id)
         served = {rule.vip for rule in config.rules} if config else set()  # A daemon that starts removes retired VIPs.
         asked = list(islice(self._vips, _MOST_ASKED))
@@ -203,7 +211,10 @@ class Unattended:
         self._missed = self._missed + 1 if not self._is_alone and lost and lost - places().keys() else 0
 
     def _compare_macs(self) -> None:
-        """Drain this node if an interface's MAC address has changed while there is no daemon."""
+        """Drain this node if an interface's MAC address has changed while there is no daemon.
+
+        While a daemon is connected, records the addresses for that comparison.
+        """
         macs = own_macs(self._places)
         if self._server.is_called:
             self._macs = macs
@@ -228,7 +239,8 @@ class Unattended:
     def _drain_unattended(self, besides: str = "", cause: str = "farmd does not run here, or hangs") -> None:
         """Mark all groups unavailable so that other nodes take new clients, and schedule this node's leave.
 
-        `cause` and `besides` make up the text of the event. Does nothing if the node is drained already.
+        Logs an event whose text begins with `cause`, directly followed by `besides`. Does nothing if the groups are
+        marked already.
         """
         if not self._given_away:
             text = f"{cause}{besides}: this node takes no new clients that others can serve"
@@ -245,10 +257,11 @@ class Unattended:
             self._farewell = asyncio.get_running_loop().call_later(FAREWELL_S, self._leave_if_spared)
 
     def record_daemon_call(self, call: EngineCall[Any] | None) -> None:
-        """Record that the daemon has made `call` and so is alive, and take the clients back unless the filter is lost.
+        """Record that the daemon is alive because it has made `call`, and undo a drain that its absence has caused.
 
-        `withdraw` does not count: daemon after daemon may send it at its start and then fail, because this host or
-        farm.toml is not right.
+        If the filter was replaced and waits for a new engine, drains the node instead. Also stores the BGP renewal or
+        the undo deadline that `call` carries. `WithdrawOffer` does not count: daemon after daemon may send it at its
+        start and then fail, because this host or farm.toml is not right.
         """
         if isinstance(call, WithdrawOffer):
             return
@@ -267,7 +280,7 @@ class Unattended:
             self._farewell.cancel()
 
     def _mark_all_groups(self, there: bool) -> None:
-        """Set or clear, as `there` says, the unavailability UNATTENDED for all groups."""
+        """Mark all groups as unavailable for lack of a daemon if `there` is true; otherwise clear that mark."""
         # systemd starts a daemon again that has failed. So one that stays away was most likely stopped by a person.
         is_commanded = not self._server.is_called
         for group in range(len(self._node.status(boot_ns()).bitmaps)):
@@ -284,7 +297,7 @@ def has_data(view: View, me: NodeId, configs: Mapping[ConfigId, EngineConfig]) -
 
 
 def is_spared(status: NodeStatus) -> bool:
-    """Return whether the nodes that have a daemon are a quorum. This node reports UNATTENDED, so it does not count."""
+    """Return whether the cluster can do without this node: the live peers that have a daemon are a quorum."""
     attended = {
         peer.node
         for peer in status.peers

@@ -31,9 +31,10 @@ _OLD_WORD_NS = 2_000_000_000
 
 
 def step(state: State, now_ns: int, inbox: Inbox) -> None:
-    """Begin, continue or stop serving alone, depending on the peer's silence and on the tiebreaker or gateway.
+    """Begin, continue or stop serving without the peer, by its silence and by the tiebreaker or gateway.
 
-    A node that serves alone carries out requests, and puts a new configuration in force, without its peer.
+    A node that serves alone carries out the requests in `inbox`, and puts a new configuration in force, without its
+    peer. Does nothing unless the configuration allows serving alone.
     """
     if not state.settings.may_be_alone or not state.is_node:
         return
@@ -67,10 +68,11 @@ def next_ns(state: State) -> int:
 
 
 def record_gateway_answer(state: State, now_ns: int, reachable: bool, asked_ns: int, *, is_flooded: bool) -> None:
-    """Record whether the gateway has answered the probe that was sent at `asked_ns`.
+    """Record whether the gateway has answered (`reachable`) the probe that was sent at `asked_ns`.
 
-    `is_flooded`: a flood of forged datagrams makes this node deaf to a peer that it has not heard lately. If this node
-    was away, its peer's silence then proves nothing, and it must not begin to serve alone.
+    `is_flooded` says that forged datagrams make this node deaf to a peer that it has not heard lately. If this node has
+    also been without a lease for a while, the gateway is recorded as unreachable: the peer's silence then proves
+    nothing, and this node must not begin to serve alone.
     """
     if state.lease.deadline_ns > now_ns:
         state.seen_leased_ns = now_ns
@@ -168,7 +170,10 @@ def lost_ns(state: State) -> int:
 
 
 def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
-    """Make and start a view with this node as its only member, so that it serves all buckets."""
+    """Make and start a view with this node as its only member, so that it serves all buckets.
+
+    The view takes its weights, drains and departures from `view_intent`. Also announces the VIPs and renews the lease.
+    """
     ballot = Ballot(max(state.top_counter, state.view.ballot.counter) + 1, state.me, state.boot)
     members = frozenset({state.me})
     config_id = _config_id(state)
@@ -188,7 +193,10 @@ def _serve_all(state: State, now_ns: int, view_intent: ViewIntent) -> None:
 
 
 def extend_lease(state: State, now_ns: int) -> None:
-    """Renew the lease of a node that serves alone. It rests on no promise, and ends with the tiebreaker's vote."""
+    """Renew the lease if this node serves alone and still may; otherwise do nothing.
+
+    Such a lease rests on no promise, and ends no later than the tiebreaker's vote.
+    """
     if state.alone and _may_serve_alone(state, now_ns):
         until_ns = now_ns + state.settings.timing.lease_ns
         state.lease.self_made(min(until_ns, state.vote_until_ns) if state.settings.tiebreaker else until_ns)

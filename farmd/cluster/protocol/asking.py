@@ -75,7 +75,7 @@ def _is_answered(key: RequestId, last: RequestId | None) -> bool:
 
 
 def _is_from_current_engine(state: State, key: RequestId) -> bool:
-    """Return whether the engine that sent the request `key` has adopted this node's view.
+    """Return whether the request `key` comes from this engine, or from a peer's engine that is in the same view.
 
     If so, the request is not a late message of an earlier engine of that node.
     """
@@ -97,9 +97,9 @@ def _is_configured(state: State, ask: Ask) -> bool:
 
 
 def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> ViewIntent:
-    """Apply the requests `asks` to `view` in order, and return the intent for the next view.
+    """Apply the requests `asks` to `view` in order, and return the drains, weights and departures of the next view.
 
-    `answered` has the last request of each node that `view` has carried out.
+    `answered` has, for each node, the id of its last request that `view` has carried out.
     """
     drained, waiting = set(view.drained_by_command), set(view.departures.waiting)
     leaving: set[NodeId] = set()
@@ -133,10 +133,12 @@ def fold(view: View, answered: tuple[RequestId, ...], asks: Sequence[Ask]) -> Vi
 def _spare_the_last(
     view: View, tables: Iterable[bytes], undrained: frozenset[NodeId], to_drain: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """Return `to_drain`, but spare one node for each group that no member would serve otherwise.
+    """Return the departing nodes `to_drain` without those that must stay because a group has no other server.
 
-    Prefer a node that is not drained yet. A group in which only one node has a weight needs no such care: that node
-    serves it even when drained (`View`), and the drain makes the application move.
+    `tables` has each group's weights by node, and `undrained` the members that neither leave nor are drained by
+    command. One node per group is spared, preferably one that `view` has not drained yet. A group in which only one
+    node has a weight needs no such care: that node serves it even when drained (`View`), and the drain makes the
+    application move.
     """
     for table in tables:
         able = {node for node in undrained if table[node]}
@@ -152,7 +154,7 @@ class Inbox:
         self._asks: dict[RequestId, tuple[int, Ask]] = {}
 
     def put(self, now_ns: int, ask: Ask) -> None:
-        """Add a request. A repeated request keeps its place, and its lifetime starts over."""
+        """Add the request `ask`, and drop expired ones. A repeated request keeps its place, and lives longer."""
         self._asks = {key: entry for key, entry in self._asks.items() if now_ns - entry[0] <= _INBOX_LIFE_NS}
         self._asks[ask.id] = (now_ns, ask)
 
@@ -173,7 +175,10 @@ class Inbox:
         return fold(view, state.answered, [ask for ask in self._due(state) if _is_configured(state, ask)])
 
     def _due(self, state: State) -> Iterator[Ask]:
-        """Yield the requests whose turn it is, in the order of their arrival; those of one node by their numbers."""
+        """Yield the requests that no view has carried out yet, and that wait for no earlier request of their node.
+
+        They come in the order of their arrival; those of one node by their numbers.
+        """
         last = _by_node(state.answered)
         queues: dict[NodeId, list[RequestId]] = {}
         for key in sorted(self._asks, reverse=True):
@@ -225,7 +230,7 @@ def _has_proposer(state: State, now_ns: int) -> bool:
 
 
 def _is_done(state: State, ask: Ask) -> bool:
-    """Return whether the adopted view, which has started, has carried out this node's request `ask`."""
+    """Return whether the adopted view has carried out this node's request `ask`. That view must have started."""
     if isinstance(ask.request, Leave):  # A node that is not a member needs no view to leave.
         return carried_out(state.view, state.me, ask.request)
     return _is_answered(ask.id, _by_node(state.answered).get(state.me)) and _is_configured(state, ask)
@@ -239,7 +244,11 @@ class Asker:
         self._number = 0
 
     def want(self, state: State, now_ns: int, request: Request, *, is_lasting: bool) -> None:
-        """Queue `request` to be sent until a view carries it out, and drop the earlier requests that it replaces."""
+        """Queue `request` to be sent until a view carries it out, and drop the earlier requests that it replaces.
+
+        The request expires after some seconds. With `is_lasting`, time in which no node can change the view does not
+        count.
+        """
         vouch(state, now_ns, request)
         self._wanted = {
             key: pending for key, pending in self._wanted.items() if not _supersedes(request, pending.ask.request)
@@ -250,8 +259,9 @@ class Asker:
         self._wanted[key] = _Wanted(Ask(key, request), now_ns, now_ns + life_ns, 0, now_ns, is_lasting)
 
     def step(self, state: State, now_ns: int, inbox: Inbox) -> None:
-        """Report the pending requests that a view has carried out, give up those that are too old,
-        and resend the rest.
+        """Report this node's requests that a view has carried out, give up expired ones, and resend the rest when due.
+
+        A voter also puts the requests that it sends into its own `inbox`.
         """
         for key, wanted in list(self._wanted.items()):
             request = wanted.ask.request
@@ -287,7 +297,11 @@ class Asker:
                 self._ask(state, now_ns, wanted, inbox)
 
     def _ask(self, state: State, now_ns: int, wanted: _Wanted, inbox: Inbox) -> None:
-        """Send a pending request to the lowest voter that may propose; from the third attempt on, to all nodes."""
+        """Send the pending request `wanted` to the lowest live peer that may propose, unless this node ranks before it.
+
+        From the third attempt on, or without such a peer, sends it to all nodes. A voter also puts it into its own
+        `inbox`.
+        """
         number = wanted.ask.id.number
         ask = replace(wanted.ask, after=max((key.number for key in self._wanted if key.number < number), default=0))
         if state.voting:

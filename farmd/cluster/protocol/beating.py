@@ -58,16 +58,21 @@ def send_regular(state: State, now_ns: int, *, is_extra: bool = False) -> None:
 
 
 def send_again(state: State, now_ns: int, last_full: Heartbeat, heard: tuple[Peer, ...]) -> None:
-    """Send the last full heartbeat again with new numbers: a fast path of `send_regular`.
+    """Queue a `Repeat` of the heartbeat `last_full` with new sequence numbers: a fast path of `send_regular`.
 
-    The caller must know that nothing has changed, and that this node supports all peers in `heard`.
+    `heard` has the peers that `last_full` lists, in its order. The caller must know that nothing has changed, and that
+    this node supports all of them.
     """
     _advance_seq(state, now_ns)
     _repeat(state, last_full, tuple([peer.supported_seq for peer in heard]))
 
 
 def hears_spared(state: State, now_ns: int) -> bool:
-    """Return whether every peer that gets fewer heartbeats (is spared) was heard lately, by voters and directly."""
+    """Return whether every spared peer was heard lately, both by the voters and now and then directly.
+
+    Two nodes that do not vote spare each other: they exchange only occasional heartbeats. First updates when each such
+    peer was last heard, from the voters' heartbeats.
+    """
     spared = state.pace.spared
     _hear_by_voters(state, now_ns, spared)
     heard_ns, direct_ns = now_ns - state.contact_ns, _turns_ago_ns(state, now_ns)
@@ -76,7 +81,7 @@ def hears_spared(state: State, now_ns: int) -> bool:
 
 
 def overdue_ns(state: State) -> int:
-    """Return the age at which a heartbeat's echo is overdue. Without a loss, an echo takes at most two intervals.
+    """Return the age in ns at which a heartbeat's echo is overdue. Without a loss, it takes at most two intervals.
 
     A lease of more than five heartbeats can wait longer. With a short heartbeat it has to: otherwise every timer that
     is late by a few milliseconds would begin a detour, and a node on a detour never rests.
@@ -139,7 +144,11 @@ def _says_the_same(new: Heartbeat, old: Heartbeat) -> bool:
 
 
 def _repeat(state: State, last_full: Heartbeat, heard_seqs: tuple[int, ...], *, is_extra: bool = False) -> None:
-    """Queue a `Repeat` of the last full heartbeat. After a few repeats, only one spared peer at a time gets it."""
+    """Queue a short `Repeat` of the heartbeat `last_full`, with the sequence numbers `heard_seqs` of its heard peers.
+
+    After a few repeats, only one at a time of the peers that need just occasional heartbeats gets it. `is_extra` marks
+    an additional heartbeat that makes up for losses.
+    """
     pace = state.pace
     pace.repeats += 1
     without = pace.spared if pace.repeats >= _NEWS_REPEATS else frozenset()
@@ -153,12 +162,14 @@ def _repeat(state: State, last_full: Heartbeat, heard_seqs: tuple[int, ...], *, 
 
 
 def _is_sparing(state: State, now_ns: int) -> bool:
-    """Return whether this node serves under a lease and does not vote, so that it may skip heartbeats to its like."""
+    """Return whether this node serves under a lease and does not vote, so that it may send such
+    peers few heartbeats.
+    """
     return state.opened and state.lease.deadline_ns > now_ns and state.me not in state.voters
 
 
 def _turns_ago_ns(state: State, now_ns: int) -> int:
-    """Return the oldest time at which a spared peer may last have been heard directly and still be spared."""
+    """Return the time since which a non-voting peer must have been heard directly to keep getting few heartbeats."""
     return now_ns - _TURNS * len(state.peers) * state.heartbeat_ns
 
 
@@ -175,9 +186,9 @@ def _spared(state: State, now_ns: int) -> frozenset[NodeId]:
 
 
 def _hear_by_voters(state: State, now_ns: int, spared: frozenset[NodeId]) -> None:
-    """Count each peer in `spared` as heard if a voter's heartbeat names a newer heartbeat of that peer.
+    """Count each non-voting peer in `spared` as heard if a voter reports a newer heartbeat of that peer.
 
-    Usually one voter names them all.
+    Such peers send this node only occasional heartbeats. Usually one voter names them all.
     """
     if not spared:
         return

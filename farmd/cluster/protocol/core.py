@@ -121,9 +121,14 @@ class Node:
     ) -> None:
         """Start the protocol for one run of an engine, with the boot id `boot`.
 
-        - `voter_set`: the last `Remember` on the disk.
-        - `older`: the configuration that was last in force, if farm.toml is newer.
-        - `handover`: the state of the engine that this engine replaces.
+        - `bitmap_of`: computes the bitmap of the buckets that a node owns.
+
+        - `voter_set`: the voter set that was last written to the disk.
+
+        - `older`: the configuration that was last in force, if farm.toml (`settings`) is newer.
+
+        - `handover`: the state of the engine that this engine replaces. Without it, the filter is closed first.
+
         - `promised_until_ns`: when the promises of earlier engines end.
         """
         self._state = state = State(settings, boot, now_ns, bitmap_of, voter_set)
@@ -205,7 +210,10 @@ class Node:
         return self._take_commands()
 
     def _tick(self, now_ns: int) -> list[Command]:
-        """Run all timed work (lease expiry, requests, heartbeat, election) without the shortcut for a resting node."""
+        """Run all timed work (lease expiry, requests, heartbeat, election), and return the commands to carry out.
+
+        Unlike `tick`, takes no shortcut for a node at which nothing has changed.
+        """
         state = self._state
         state.pace.rest = None
         if state.halted:
@@ -232,7 +240,10 @@ class Node:
 
     @property
     def may_doze(self) -> bool:
-        """Whether routine messages may wait until the next event. They must be received before it, with their times."""
+        """Whether routine heartbeats may stay in the socket until the engine next wakes.
+
+        They must then be passed to `receive` before any other event, with their times of arrival.
+        """
         return may_doze(self._state, self._next_beat_ns)
 
     def next_wakeup_ns(self) -> int:
@@ -273,23 +284,32 @@ class Node:
         return self._tick(now_ns)
 
     def forget_held(self, now_ns: int, group: int, buckets: int) -> list[Command]:
-        """Release the held `buckets` (a bitmap) of `group`, in which the daemon saw no connection left."""
+        """Stop holding `buckets` (a bitmap) of `group` for their old connections, and return the commands.
+
+        The daemon has seen that no connection is left in them.
+        """
         self._state.pace.rest = None
         drop_held(self._state, group, buckets)
         return self._take_commands()
 
     def offer(self, now_ns: int, *known: Settings) -> list[Command]:
-        """Tell the node that it can use the configurations `known` from now on. The first is its farm.toml's."""
+        """Tell the node that it can use the configurations `known` from now on, and return the commands.
+
+        The first of them is that of its farm.toml.
+        """
         offer(self._state, now_ns, known)
         return self._tick(now_ns)
 
     def withdraw(self, now_ns: int) -> list[Command]:
-        """Restrict the node to the configuration that its filter uses now, until the next `offer`."""
+        """Restrict the node to the configuration that its filter uses now, until the next `offer`;
+        return the commands.
+        """
         withdraw(self._state, now_ns)
         return self._tick(now_ns)
 
     def remembered(self, now_ns: int, voter_set: VoterSet) -> list[Command]:
-        """Tell the node that `voter_set` is durably on its disk, and resume a proposal that waited for that.
+        """Record that `voter_set` is durably on the disk, resume a proposal that waited for it, and return the
+        commands.
 
         This follows a `Remember`, or an administrator's decision to give the other voters up.
         """
@@ -304,23 +324,28 @@ class Node:
         return self._take_commands()
 
     def report_connections(self, established: int, held: int) -> None:
-        """Store this node's connection counts, which the next heartbeat carries to every node's status."""
+        """Store this node's connection counts, which the next heartbeat carries to every node's status.
+
+        `established` counts all its connections, and `held` those in buckets that have moved to another node.
+        """
         state = self._state
         if (state.established, state.held, state.counted) != (established, held, True):
             state.established, state.held, state.counted, state.pace.rest = established, held, True, None
 
     def gateway(self, now_ns: int, reachable: bool, asked_ns: int = FAR_NS, is_flooded: bool = False) -> list[Command]:
-        """Record whether the gateway has answered the probe of `asked_ns`, for the profile `available`.
+        """Record whether the gateway has answered the probe sent at `asked_ns`, and return the commands.
 
-        Without `asked_ns` the answer never ages. For `is_flooded` see `alone.record_gateway_answer`.
+        The profile `available` serves alone by this answer. Without `asked_ns` the answer never ages. `is_flooded` says
+        that forged datagrams may hide the peer; see `alone.record_gateway_answer`.
         """
         alone.record_gateway_answer(self._state, now_ns, reachable, asked_ns, is_flooded=is_flooded)
         return self._tick(now_ns)
 
     def vote(self, now_ns: int, until_ns: int, store: str = "") -> list[Command]:
-        """Record that this node has the vote of the tiebreaker `store` until `until_ns`; 0 means no longer.
+        """Record that this node has the vote of the tiebreaker `store` until `until_ns`, and return the commands.
 
-        An empty `store` means the one in force. The vote of any other store does not count.
+        An `until_ns` of 0 ends the vote. An empty `store` means the one in force; any other store's vote counts as
+        none. A vote that was granted before a pause of this machine ends earlier by that pause.
         """
         state = self._state
         if until_ns - GRANT_NS <= state.paused_at_ns:
@@ -329,7 +354,10 @@ class Node:
         return self._tick(now_ns)
 
     def service(self, now_ns: int, usable: bool, deaf: bool = False) -> list[Command]:
-        """Record whether clients can reach this node (`usable`), and whether only other networks bring heartbeats."""
+        """Record whether clients can reach this node (`usable`), tell the peers of a change, and return the commands.
+
+        `deaf` says that heartbeats arrive only on other networks than the clients'.
+        """
         self._state.deaf = deaf
         if self._state.unfit != (not usable):
             self._state.unfit, self._state.unfit_since_ns = not usable, now_ns
@@ -339,9 +367,10 @@ class Node:
     def mark_unavailable(
         self, now_ns: int, group: int, cause: Unavailability, count: int, *, is_commanded: bool = False
     ) -> list[Command]:
-        """Record that this node cannot serve `count` rules of `group` for `cause`, and tell the peers. 0 clears it.
+        """Record that this node cannot serve `count` rules of `group` for `cause`, and return the commands.
 
-        See `Fitness.change`.
+        A `count` of 0 clears the cause. The peers are told at once. `is_commanded` says that a person has caused the
+        change, so that it does not count as flapping (`Fitness.change`).
         """
         mark_unavailable(self._state, now_ns, group, cause, count, is_commanded=is_commanded)
         beat(self._state, now_ns)
@@ -366,9 +395,10 @@ class Node:
         return self._state.fitness.last_resort
 
     def stalled(self, now_ns: int, for_ns: int) -> list[Command]:
-        """Handle a stall in which this process did not run for `for_ns`: peers are not blamed for that silence.
+        """Handle a stall in which this process did not run for `for_ns`, and return the commands.
 
-        The caller has already dropped the datagrams that waited in its sockets (rule 8).
+        Peers are not blamed for that silence, and a long stall is logged. The caller has already dropped the datagrams
+        that waited in its sockets (rule 8).
         """
         state = self._state
         if for_ns > state.settings.timing.lease_ns // 2:
@@ -380,7 +410,10 @@ class Node:
         return self._tick(now_ns)
 
     def paused(self, now_ns: int, for_ns: int) -> list[Command]:
-        """Handle a pause of this machine and its clock: the lease and the tiebreaker's vote end `for_ns` earlier."""
+        """Handle a pause of this machine and its clock that lasted `for_ns`, and return the commands.
+
+        The lease and the tiebreaker's vote end that much earlier. A long pause is logged.
+        """
         state = self._state
         state.lease.set_back(for_ns)
         if state.written_deadline_ns:
@@ -428,7 +461,8 @@ class Node:
     def _on_heartbeat(self, now_ns: int, arrived_ns: int, peer: Peer, message: Repeat) -> None:
         """Process a heartbeat of `peer`: record it, renew the lease by its echo, and promise to support the peer.
 
-        A peer whose view is behind is brought up to date.
+        A full heartbeat comes wrapped in a `Repeat`, too. One that is outdated is ignored. A peer whose view is behind
+        is brought up to date.
         """
         state, heartbeat, before = self._state, message.of, peer.last
         if heartbeat is not before or arrived_ns - peer.heard_ns > state.contact_ns:
@@ -468,7 +502,11 @@ class Node:
             check_settled(state, now_ns)
 
     def _on_propose(self, now_ns: int, sender: NodeId, proposal: Propose) -> None:
-        """Handle a proposed view: adopt it, first write its voter set to the disk, promise again, or refuse it."""
+        """Handle the view that `sender` proposes: adopt it if it is newer and acceptable, or else refuse it as a voter.
+
+        A view with a new voter set waits until that set is on the disk. A repeated proposal of the adopted view is
+        promised again.
+        """
         state = self._state
         ballot = proposal.view.ballot
         state.record_ballot(ballot)
