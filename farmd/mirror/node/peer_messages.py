@@ -25,7 +25,7 @@ class AnnouncedConnection(Declared):
     IS_STRICT = True
 
     def encode(self) -> Message:
-        """Return the message. All kinds go to one handler."""
+        """Serialize this announcement for the peer. All kinds share the message name "announce", and so one handler."""
         return {MESSAGE_NAME: ANNOUNCE} | super().encode()
 
 

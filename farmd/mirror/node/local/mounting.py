@@ -37,6 +37,7 @@ class Mounting:
     """Serves the mirror's directories as one file system, from `mount` to `unmount`."""
 
     def __init__(self, send: Callable[[calls.WorkerEvent], None]) -> None:
+        """Start with nothing mounted. `send` delivers an event of this child process to the agent."""
         self._send = send
         self._mounted: LogManager | None = None
         self._sending = Background("a resync", send)
@@ -124,7 +125,10 @@ class Mounting:
         return {}
 
     def _mount(self, settings: MountSettings, log: calls.JournalSettings, stall_ms: int) -> None:
-        """Mount the FUSE file system, and start its activity log. Raises ValueError if one is mounted already."""
+        """Mount the FUSE file system, and start its activity log. Raises ValueError if one is mounted already.
+
+        `stall_ms` is how long the peer may hold up a program's write before the data path drops the peer.
+        """
         if self._mounted is not None:
             raise ValueError("a directory is mounted already")
         self._excluded = settings.excluded
@@ -152,20 +156,19 @@ class Mounting:
         self._send(calls.WorkerEvent.FAMILY[event.kind](event.code, event.text))
 
     def _go_alone(self, *, unless_attached: bool) -> None:
-        """Let changes return without the peer. With `unless_attached`, do nothing between an attach and `detach`.
+        """Let writes return without waiting for the peer.
 
-        Do nothing even if the attached stream has been lost since.
-        Otherwise: 1. a resync attaches its stream, which is lost at once;
-        2. the arbiter's grant arrives, and changes return alone; 3. the agent has not heard of the loss yet, and
-        notifies the peer that its replica is in sync (the message `Done`); 4. the peer may be promoted without those
-        changes.
+        With `unless_attached`, do nothing if a stream was attached since the last `detach`, even if that stream has
+        been lost. Otherwise: 1. a resync attaches its stream, which is lost at once; 2. the arbiter's grant arrives,
+        and changes return alone; 3. the agent has not heard of the loss yet, and notifies the peer that its replica is
+        in sync (the message `Done`); 4. the peer may be promoted without those changes.
         """
         with self._attaching:
             if not (unless_attached and self._was_attached):
                 self._fs.go_alone()
 
     def _change_log(self, command: calls.ChangeLog) -> bool:
-        """Apply the changes that `command` asks of the activity log. Return whether the log now says "everything"."""
+        """Update the activity log as `command` asks. Return whether the next resync must compare all files."""
         with self._log_manager.changing() as log:
             if command.mark_everything:
                 log.mark_everything()
@@ -208,7 +211,11 @@ class Mounting:
             self._send(calls.CheckpointFailed(str(error)))
 
     def _run_resync(self, command: calls.SendResync, sock: socket.socket, stream: int) -> calls.WorkerEvent:
-        """Send a resync from the activity log over `sock`, and return the event that reports its success or failure."""
+        """Send a resync from the activity log over `sock`, and return the event that reports its success or failure.
+
+        `stream` is the descriptor of the connection that carries later changes. It is handed to the data path at the
+        end of the resync, and this method closes its own copy.
+        """
         tls = command.tls or {}
         keys = Keys(Path(tls["certificate"]).parent) if tls else None
         try:
@@ -224,7 +231,11 @@ class Mounting:
             self._link = None
 
     def _send_log(self, command: calls.SendResync, link: FrameSocket, stream: int) -> LogResyncResult:
-        """Send the peer what the log names, and attach the stream. Raises OSError, ValueError, FarmError."""
+        """Send the changes that the activity log lists over `link`, and return the resync's result.
+
+        At the end, the descriptor `stream` is handed to the data path to carry all later changes. Raises OSError,
+        ValueError or FarmError, also if the resync was aborted or a changed file is unreadable.
+        """
         self._raise_if_ended()
         if hides_unreadable(self._root, *self._log_manager.named()):  # A full comparison names the bad files.
             raise CHANGED_FILE_UNREADABLE.error()
@@ -234,7 +245,7 @@ class Mounting:
         self._find_names()
 
         def attach() -> None:
-            """Hand the stream to the data path, unless the resync was aborted."""
+            """Hand the replication stream to the data path. Raises RESYNC_ENDED if the resync was aborted."""
             self._find_names()
             with self._attaching:
                 self._raise_if_ended()

@@ -52,7 +52,11 @@ class OwnFiles:
     """Remembers which files are this node's own. Call the methods only in the agent's event loop."""
 
     def __init__(self, config: MirrorConfig, folder: Path, record: MirrorRecord | None) -> None:
-        """Load which files are this node's own. `record` is the node's record at the agent's start."""
+        """Load which files were written outside the mirror, and find the folders of earlier set-aside copies.
+
+        `folder` holds the mirror's state. `record` is the node's mirror record at the agent's start; with None, all
+        files count as written outside the mirror.
+        """
         self._config, self._folder, self._file = config, folder, FlagFile(folder / "own-files")
         stored: dict[str, int | None] = {}
         if record is not None:
@@ -83,8 +87,10 @@ class OwnFiles:
         return [str(place) for place in self._places if os.path.lexists(place)]
 
     def note_stray_writes(self, record_written_ns: int) -> None:
-        """Treat files changed since about `record_written_ns` as this node's own: programs may have bypassed the
-        mirror.
+        """Mark recently changed files to be set aside before a resync: programs may have bypassed the mirror.
+
+        This covers files changed since ten seconds before `record_written_ns`, the time at which the node last wrote
+        its mirror record.
         """
         since_ns = max(record_written_ns - _NOTICED_WITHIN_NS, _ALL + 1)
         for directory, before_ns in self._since_ns.items():
@@ -93,14 +99,17 @@ class OwnFiles:
         self._save()
 
     def forget(self) -> None:
-        """Stop treating any file as this node's own: a promotion made them the mirror's, or a person gave them up."""
+        """Clear the marks on all files that were to be set aside before a resync.
+
+        Call this when a promotion has made those files the mirror's, or a person has given them up.
+        """
         self.finding = None
         if any(since_ns is not None for since_ns in self._since_ns.values()):
             self._since_ns = dict.fromkeys(self._since_ns)
             self._save()
 
     async def set_aside(self, within_s: float) -> str:
-        """Copy this node's own files aside. Return "" if a resync may begin, or else the reason why not.
+        """Copy aside the files written outside the mirror. Return "" if a resync may begin, or else the reason why not.
 
         After `within_s` the method returns, and the copying goes on for the next call.
         """
@@ -113,7 +122,10 @@ class OwnFiles:
         return str(self.finding or "it first sets its own files aside")
 
     async def _copy_all(self) -> None:
-        """Copy the own files of each directory aside. On an error, stop and set `finding`."""
+        """Copy aside each directory's files that were written outside the mirror, and call `on_set_aside`.
+
+        On an error, stop and set `finding`.
+        """
         for directory in self._config.directories:
             if (since_ns := self._since_ns[directory]) is None:
                 continue
@@ -136,7 +148,7 @@ class OwnFiles:
         self.finding = None
 
     def _save(self) -> None:
-        """Store for each directory since when its files count as own. Errors are ignored."""
+        """Store for each directory the time after which changed files must be set aside. Write errors are ignored."""
         detail = json.dumps({_key(directory): since_ns for directory, since_ns in self._since_ns.items()}).encode()
         with suppress(OSError):  # A bad disk must not keep the mirror from serving.
             if detail != self._file.detail:
@@ -149,7 +161,11 @@ def _key(directory: Directory) -> str:
 
 
 def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | None:
-    """Copy the own files in `replica`, durably. Returns where they are; None if there are none. Raises OSError."""
+    """Durably copy the files of `replica` that changed since `since_ns` into a new folder beside `directory`.
+
+    Return that folder, or None if there is no such file. If `since_ns` is 0, the whole replica is copied. Raises
+    OSError, also for lack of room.
+    """
     unfinished = beside(directory, _UNFINISHED)
     with without_links(replica) as source:
         files = {path: status for path, status in walk(source) if not stat.S_ISDIR(status.st_mode)}
@@ -176,14 +192,21 @@ def _copy_aside(directory: Directory, replica: Path, since_ns: int) -> Path | No
 
 
 def _is_own(directory: Directory, path: str, about: os.stat_result, since_ns: int) -> bool:
-    """Return whether the file `path` must be set aside: it has changed since `since_ns`, and is not excluded."""
+    """Return whether the file `path` must be set aside: it has changed since `since_ns`, and is not excluded.
+
+    `about` is the file's status. If `since_ns` is 0, every file counts as changed; only then does a mirror's image file
+    count.
+    """
     if since_ns != _ALL and (about.st_ctime_ns < since_ns or (directory.image_bytes and path == IMAGE_FILE)):
         return False
     return not excludes(directory.exclude, os.fsencode(path))  # No resync touches those.
 
 
 def _check_room(place: Path, shown: Path, needed_bytes: int) -> None:
-    """Raise OSError if the files would take over half of the free space. The resync and other programs need room."""
+    """Raise OSError if `needed_bytes` is over half of the free space at `place`. The error names the path `shown`.
+
+    The resync and other programs need the other half.
+    """
     disk = os.statvfs(place)
     if 2 * needed_bytes > (free_bytes := disk.f_bavail * disk.f_frsize):
         raise OSError(f"their {in_bytes(needed_bytes)} are over half of the {in_bytes(free_bytes)} free in {shown}")

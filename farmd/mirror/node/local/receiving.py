@@ -46,6 +46,7 @@ class Receiving:
     """Runs this node's end of passes, resyncs and the stream: at most one of each kind at a time."""
 
     def __init__(self, send: Callable[[calls.WorkerEvent], None]) -> None:
+        """Start with no work running. `send` delivers an event of this child process to the agent."""
         self._send = send
         self._passing = Background("a pass", send)
         self._resyncing = Background("a resync", send)
@@ -83,7 +84,7 @@ class Receiving:
         return {}
 
     def stop(self) -> None:
-        """Abort the running pass, resync and stream, and wait until none of them writes any more."""
+        """Abort the running checksum comparison, resync and replication stream, and wait until none of them writes."""
         if self._checksum_pass is not None:
             self._checksum_pass.stop()
         if (connection := self._resync) is not None:
@@ -95,7 +96,9 @@ class Receiving:
             work.wait()
 
     def _use_undo_log(self, command: calls.UseUndoLog, file: int) -> None:
-        """Start saving the old state of one replicated directory in the undo log `file`."""
+        """Start saving the old state of the directory that `command` names in the undo log with the
+        descriptor `file`.
+        """
         # A link cannot lead from one mount to another, so the attic must be opened through the replica's own.
         attic = None
         if command.attic:
@@ -107,7 +110,7 @@ class Receiving:
     # ---- passes ----
 
     def _begin_pass(self, command: calls.ReceivePass, fds: list[int]) -> None:
-        """Start the target's side of a checksum pass in a thread, on the socket `fds[0]`."""
+        """Start this node's side of a checksum comparison or copy in a thread, on the peer's socket `fds[0]`."""
         target = command.target
         names = tuple(self._names.pop(target.token, ()))
         options = Options(
@@ -131,7 +134,11 @@ class Receiving:
     def _run_pass(
         self, checksum_pass: ChecksumPass, sock: socket.socket, target: calls.TargetSettings
     ) -> calls.PassEnded:
-        """Run `checksum_pass` as the target, send the agent its differences, and return the event for its end."""
+        """Run the receiving side of the comparison `checksum_pass` on `sock`, and return the event with its outcome.
+
+        Progress and the differences found are sent to the agent. An error is put into the returned event, and not
+        raised.
+        """
         done = threading.Event()
         reporter = threading.Thread(target=self._report_progress, args=(checksum_pass, target.token, done))
         reporter.start()
@@ -148,14 +155,17 @@ class Receiving:
             reporter.join()
 
     def _report_progress(self, checksum_pass: ChecksumPass, token: int, done: threading.Event) -> None:
-        """Send the agent the counters of `checksum_pass` twice a second, until `done` is set."""
+        """Send the agent the counters of `checksum_pass` twice a second, until `done` is set.
+
+        `token` tells the agent which comparison the counters belong to.
+        """
         while not done.wait(_PROGRESS_S):
             self._send(calls.PassCounted(token, asdict(checksum_pass.progress())))
 
     # ---- a resync from the log ----
 
     def _receive_resync(self, command: calls.ReceiveResync, fds: list[int]) -> None:
-        """Start receiving a resync in a thread. `fds` are its socket, and a file with this node's own differences."""
+        """Start receiving a resync in a thread. `fds` are its socket, and a JSON file of this node's logged changes."""
         with os.fdopen(os.dup(fds[1]), "rb") as file:
             differences = json.load(file)
         connection = socket.socket(fileno=os.dup(fds[0]))
@@ -165,7 +175,10 @@ class Receiving:
     def _run_resync(
         self, connection: socket.socket, differences: Message, command: calls.ReceiveResync
     ) -> calls.PassEnded:
-        """Apply a resync from the primary's activity log, and return the event that reports its end or error."""
+        """Apply a resync from the primary's activity log, and return the event that reports its end or error.
+
+        `differences` lists what this node's own activity log says has changed. `connection` is closed at the end.
+        """
         target = command.target
         try:
             with (
@@ -203,7 +216,10 @@ class Receiving:
 
 
 def _drop_record_before_resync(path: str) -> None:
-    """Durably empty the file at `path` that holds the record from before the resync: the replica is about to change."""
+    """Durably empty the file at `path`, if it exists, because a resync is about to change the replica.
+
+    The file holds the replica's mirror record from before the resync, which then no longer describes the replica.
+    """
     with contextlib.suppress(FileNotFoundError), scoped(os.open(path, os.O_WRONLY | os.O_TRUNC | os.O_CLOEXEC)) as fd:
         os.fsync(fd)
 

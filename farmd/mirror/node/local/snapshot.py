@@ -82,7 +82,7 @@ class ReplicaSnapshot:
 
     @property
     def record(self) -> MirrorRecord | None:
-        """The record that belongs to the snapshot; None if there is none, or the last check found damage."""
+        """The mirror record that describes the snapshot's data; None without a snapshot, or if it was found damaged."""
         return None if self._is_damaged else read_record(self._path)
 
     @property
@@ -106,13 +106,19 @@ class ReplicaSnapshot:
                 replace_file(self.before, encode_slot(record, 0))
 
     def remove_old_record(self) -> None:
-        """Remove the file `before`: the replica has a new record. Durable on return."""
+        """Durably delete the saved mirror record from before a resync, if any. Call when the
+        replica has a new record.
+        """
         if os.path.lexists(self.before):
             self.before.unlink()
             sync_folder(self.before.parent)
 
     def remove_leftovers(self, *, is_consistent: bool = False) -> None:
-        """Remove what a crash has left of a half-made or half-removed snapshot. Call at the agent's start."""
+        """Remove what a crash has left of a half-made or half-removed snapshot. Call at the agent's start.
+
+        If the replica `is_consistent`, even a complete snapshot is removed, with the mirror record from before the
+        resync. The files are deleted in the background.
+        """
         if is_consistent:
             self.remove_old_record()
             self._files.give_up()
@@ -120,11 +126,11 @@ class ReplicaSnapshot:
             self._queue_work(self._remove)
 
     def record_written(self, record: MirrorRecord, replaced: MirrorRecord | None = None, at_s: int = 0) -> None:
-        """Update the snapshot after the agent has written `record` over `replaced`: remove it if the replica is
-        consistent.
+        """Make or remove the snapshot as needed, after the agent has replaced the mirror record `replaced` by `record`.
 
-        If a consistent replica was given up, make its snapshot now: only `replaced` still describes that replica.
-        `at_s`: see `make`.
+        If `record` is consistent, the snapshot is removed, unless a resync waits for it. If a blank record replaces a
+        consistent one, a snapshot is made now: only `replaced` still describes that replica. `at_s` is the Unix time
+        from which that replica lacks writes.
         """
         if record.is_blank and replaced is not None and replaced.consistent:
             self._is_given_up = True
@@ -142,11 +148,13 @@ class ReplicaSnapshot:
         self._awaited, self._is_given_up = None, False
 
     async def make(self, record: MirrorRecord | None, at_s: int = 0) -> bool:
-        """Make a snapshot of the replica that `record` describes. None: the replica is not consistent, so make none.
+        """Make a snapshot of the replica that `record` describes, and return whether the resync may begin.
 
-        The replica lacks what was written since `at_s`, in seconds since 1970.
-        Returns whether the resync may begin. False: the snapshot is still being made. The result is also True if no
-        snapshot can be made, because the resync is more important.
+        If `record` is None, the replica is not consistent, and no new snapshot is made. `at_s` is the Unix time from
+        which the replica lacks writes. A snapshot that has recently made a resync fail is given up.
+
+        False means that the snapshot is still being made after two seconds. The result is True even if no snapshot can
+        be made, because the resync is more important.
         """
         if record is not None:
             self.save_record_before_resync(record)
@@ -165,8 +173,10 @@ class ReplicaSnapshot:
         return True
 
     async def protect(self, child: ChildProcess, root: int) -> None:
-        """Hand the undo logs to `child` before it changes the replica `root`. After a FarmError it
-        must change nothing.
+        """Hand the snapshot's undo logs to the receiving process `child`, before it changes the replica.
+
+        `root` is a descriptor of the replica. Does nothing if there are no logs, or `child` has them already. If this
+        raises FarmError, `child` must change nothing.
         """
         if child is self._child or not self._files.has_logs:
             return
@@ -187,7 +197,10 @@ class ReplicaSnapshot:
         self._child = child
 
     async def check_room(self, expected_bytes: int | None) -> None:
-        """Warn if a resync of `expected_bytes` may not fit into the undo logs. None means that anything may differ."""
+        """Set `at_risk` and call `on_at_risk` if a resync of `expected_bytes` may not fit into the undo logs.
+
+        None means that anything may differ. Does nothing without undo logs, or if `at_risk` is set already.
+        """
         if self._files.has_logs and not self.at_risk:
             with suppress(OSError):
                 self.at_risk = await asyncio.to_thread(self._lack_of_room, expected_bytes)
@@ -206,13 +219,19 @@ class ReplicaSnapshot:
             await asyncio.wait({self._queue_work(self._check)})
 
     def note_failure(self, cause: str) -> None:
-        """Record that a resync failed because of the snapshot or a full disk, so that the next one runs without it."""
+        """Record that a resync failed because of the snapshot or a full disk, so that the next runs without a snapshot.
+
+        `cause` is for the status. The failure counts for two minutes, and only if a snapshot exists.
+        """
         if self._path.exists():
             self._failure = cause
             self._failure_ends_s = time.monotonic() + _FAILURE_COUNTS_S
 
     async def restore(self) -> MirrorRecord | None:
-        """Restore the copy from its snapshot. Returns the snapshot's record, or None. Raises FarmError."""
+        """Roll the replica back to its snapshot, and return the snapshot's mirror record. Raises FarmError.
+
+        Without a usable snapshot, change nothing and return None.
+        """
         record = self.record
         if record is not None:
             await asyncio.shield(self._queue_work(self._restore))
@@ -254,7 +273,10 @@ class ReplicaSnapshot:
         return ", ".join(map(str, self._files.places))
 
     def _make(self, record: MirrorRecord, at_s: int) -> None:
-        """Replace the snapshot by a new one of the replica that `record` describes. A failure is noted in `lost`."""
+        """Replace the snapshot by a new one of the replica that `record` describes. A failure is noted in `lost`.
+
+        `at_s` is the Unix time from which the replica lacks writes.
+        """
         self._remove()
         self._child = None  # Its logs are the old ones.
         try:
@@ -266,7 +288,10 @@ class ReplicaSnapshot:
             self.lost = f"no snapshot of this replica could be made in {self._places_text} ({reason_and_file(error)})"
 
     def _lack_of_room(self, expected_bytes: int | None) -> str:
-        """Return a warning if an undo log has less room than the resync may overwrite; otherwise ""."""
+        """Return a warning if an undo log has less room than the resync may overwrite; otherwise "".
+
+        The resync may overwrite `expected_bytes`, or the whole directory if that is None.
+        """
         with self._files.logs(os.O_RDONLY) as logs:
             for log, place in zip(logs, self._files.places, strict=True):
                 room = room_bytes(log.file)
@@ -328,9 +353,10 @@ class ReplicaSnapshot:
 
 
 def _size_if_above(directory: int, limit_bytes: int) -> int:
-    """Return an upper bound of the bytes in `directory`: its file system's usage, or a measurement if above the limit.
+    """Return an upper bound of the bytes stored below the descriptor `directory`.
 
-    The measurement is abandoned after half a second.
+    The bound is the usage of the whole file system. Only if that exceeds `limit_bytes` are the files added up for a
+    closer figure, which is abandoned after half a second.
     """
     disk = os.fstatvfs(directory)
     used_bytes = (disk.f_blocks - disk.f_bfree) * disk.f_frsize

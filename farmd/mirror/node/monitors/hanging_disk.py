@@ -30,7 +30,10 @@ class DiskWaits:
         """Seconds waited, by thread name, id and count of context switches. So a thread that wakes up starts at 0."""
 
     def poll(self, threads: list[dict[str, str]]) -> None:
-        """Add a second to the wait of each of `threads` that still sleeps on a disk. Call this method once a second."""
+        """Add a second to the wait of each of `threads` that still sleeps on a disk. Call this method once a second.
+
+        Each thread is given as the fields of its status file in /proc. Threads that have woken up are forgotten.
+        """
         waiting = (thread for thread in threads if thread["State"].startswith("D"))
         waits = ((thread["Name"], thread["Pid"], thread["voluntary_ctxt_switches"]) for thread in waiting)
         self._waited_s = {wait: self._waited_s.get(wait, -1) + 1 for wait in waits}
@@ -41,7 +44,11 @@ class DiskWaits:
 
 
 async def watch_for_hanging_disk(agent: Agent) -> None:
-    """Keep `agent.hanging_disk` and `agent.primary.is_stuck` up to date, and notify the core."""
+    """Check every second, for ever, whether threads of the primary's data path are stuck on a disk.
+
+    Sets `agent.hanging_disk` and `agent.primary.is_stuck`, and posts `DiskHangs` to the state machine during a hang and
+    once at its end.
+    """
     waits, primary = DiskWaits(), agent.primary
     while True:
         await asyncio.sleep(1)
@@ -57,7 +64,9 @@ async def watch_for_hanging_disk(agent: Agent) -> None:
 
 
 async def watch_for_hanging_receiver(agent: Agent) -> None:
-    """Keep `agent.receiver_hang` up to date, for the status of both nodes.
+    """Check every second, for ever, whether the standby's receiving process is stuck on a disk.
+
+    Sets `agent.receiver_hang`, for the status of both nodes.
 
     The core cannot report this hang: once the primary has gone on alone, the agent's loop waits for the receiving
     process to end (`SecondarySide.stop`). So `FailoverCheck` notifies the peer.
@@ -72,7 +81,7 @@ async def watch_for_hanging_receiver(agent: Agent) -> None:
 
 
 def _describe_hang(agent: Agent, stuck: set[str], limit_s: float) -> str:
-    """Return the sentence that says which disk hangs, judged by the names of the `stuck` threads."""
+    """Return the sentence that says which disk has hung for over `limit_s`, judged by the `stuck` threads' names."""
     places = list(agent.config.paths)
     if stuck != {FUSE_THREAD_NAME}:  # The other threads sync the replica, or write the activity log.
         places.append(agent.folder)

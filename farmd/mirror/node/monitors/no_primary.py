@@ -27,7 +27,11 @@ class PrimaryMonitor:
         """The part of the event's text that says what became of the primary. It is kept until the phase is WAITING."""
 
     def observe(self, event: MirrorInput | None) -> None:
-        """Track whether the peer is still primary. Call this method after the state machine has handled `event`."""
+        """Track whether the peer is still primary, and publish the event `no-primary` when it has stopped or stays
+        away.
+
+        Call this method after the state machine has handled `event`.
+        """
         message = event.message if isinstance(event, PeerSaid) else None
         if self._agent.core.phase is MirrorPhase.PRIMARY:
             self._had_primary, self._news = False, ""
@@ -46,7 +50,10 @@ class PrimaryMonitor:
             self._report("was primary, and cannot be reached: if it is down,")
 
     def _report(self, news: str) -> None:
-        """Publish `no-primary` with the text `news` if the peer was primary; delay that until this node is WAITING."""
+        """Publish `no-primary` if the peer was primary, but not before this node's phase is WAITING.
+
+        `news` is the part of the event's text that says what became of the peer.
+        """
         self._news = news if self._had_primary else ""
         if self._news and self._agent.core.phase is MirrorPhase.WAITING:
             self._had_primary, self._news = False, ""

@@ -33,7 +33,10 @@ class OldApplication:
         return self._peer.control is not None and self._said_in_session == self._peer.session
 
     def on_mirror_event(self, event: MirrorEventType) -> None:
-        """Set `might_run` at a promotion, and tell the peer when a resync starts, since one precedes every handover."""
+        """Note at a promotion that this node's application may run, and send the peer that flag when a resync starts.
+
+        A resync precedes every handover. Other events are ignored.
+        """
         if event is MirrorEventType.PRIMARY:
             self.might_run = True
         elif event is MirrorEventType.RESYNC_STARTED:

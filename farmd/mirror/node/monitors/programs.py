@@ -20,7 +20,8 @@ _NAMING_S = 10.0
 def who_uses(config: MirrorConfig, folder: Path, image: Image | None, until_s: float) -> str:
     """Return a sentence such as "/srv is in use by sh (pid 7)", or "" if nothing uses the mounted directories.
 
-    Raises TimedOut after `until_s` (of `time.monotonic`).
+    `folder` holds the mirror's state, and `image` is its file system image, if it has one. Raises TimedOut after
+    `until_s` (of `time.monotonic`).
     """
     point = fuse_point(folder)
     for path in config.paths:
@@ -36,7 +37,8 @@ def who_uses(config: MirrorConfig, folder: Path, image: Image | None, until_s: f
 def who_is_cut_off(config: MirrorConfig, folder: Path, image: Image | None) -> str:
     """Return a sentence that names the programs which a forced unmount will cut off, or "" if there are none.
 
-    If the search takes over ten seconds, the sentence has no names.
+    `folder` holds the mirror's state, and `image` is its file system image, if it has one. If the search takes over ten
+    seconds, the sentence has no names.
     """
     try:
         return who_uses(config, folder, image, time.monotonic() + _NAMING_S)

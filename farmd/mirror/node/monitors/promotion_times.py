@@ -39,8 +39,9 @@ class PromotionTimes:
             self._request, self._began, self._parts = request, time.perf_counter(), {}
 
     def end(self, request: MirrorRequest, error: FarmError | None) -> None:
-        """Stop the clock for `request`, and keep the times in `last` if it was a promotion that
-        ended without `error`.
+        """Stop timing the promotion that `request` began. Any other request is ignored.
+
+        The times are kept in `last` only if there is no `error`, and the promotion has mounted the directory.
         """
         if request is self._request:
             total = (time.perf_counter() - self._began) * 1000
@@ -50,7 +51,11 @@ class PromotionTimes:
 
     @contextmanager
     def part(self, command: type) -> Iterator[None]:
-        """Add the time spent in the block to the part of the running promotion that `command` belongs to."""
+        """Time the `with` block as a part of the running promotion, such as "mount" or "arbiter".
+
+        `command` is the class of the state machine's command that the block carries out. Nothing is counted outside a
+        promotion, or for a class that is not in `PARTS`.
+        """
         name, began = PARTS.get(command), time.perf_counter()
         try:
             yield

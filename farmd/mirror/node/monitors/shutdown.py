@@ -64,14 +64,17 @@ def _jobs() -> dict[str, bool]:
 
 
 def keep_last_events(folder: Path, unheard: Iterable[Message]) -> None:
-    """Save the events about this primary's end that farmd has not heard. At a shutdown farmd ends before the agent."""
+    """Save the `cut-off` and `resigned` events among `unheard` in `folder`, for the next agent to give to farmd.
+
+    At a shutdown farmd ends before the agent, so it has not received them. Write errors are ignored.
+    """
     if kept := [event for event in unheard if event["type"] in _KEPT]:
         with suppress(OSError):  # They are in the log, too.
             (folder / _LAST_EVENTS).write_text(json.dumps(kept))
 
 
 def take_last_events(folder: Path) -> list[Message]:
-    """Return the events that the previous agent has saved, and delete their file."""
+    """Return the events that the previous agent saved in `folder`, and delete their file. Empty if none can be read."""
     with suppress(OSError, ValueError):
         text = (folder / _LAST_EVENTS).read_text()
         (folder / _LAST_EVENTS).unlink()

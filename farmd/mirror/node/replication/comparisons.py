@@ -60,8 +60,10 @@ class Comparisons:
         submit: Callable[[MirrorRequest, float], Awaitable[None]],
         epoch: Callable[[], int],
     ) -> None:
-        """Set up comparisons. `tasks` end with the connection to the peer; `submit` gives the state
-        machine a request.
+        """Start with no comparison running.
+
+        `post` gives the state machine an event, and `submit` gives it a request with a timeout in seconds. `tasks` end
+        with the connection to the peer. `epoch` returns the current epoch, for a new replication stream after a repair.
         """
         self._resync, self._primary, self._post = resync, primary, post
         self._tasks, self._submit, self._epoch = tasks, submit, epoch
@@ -73,9 +75,11 @@ class Comparisons:
         verify."""
 
     async def begin(self, what: PassMode, timeout_s: float, *, connected: bool, repair: bool = False) -> Job:
-        """Start a comparison. A verify begins when the core has allowed it.
+        """Start a diff or a verify (`what`) of both replicas in the background, and return its job.
 
-        Raises PeerError without a peer, and Refused if a comparison or resync runs, or this node may not verify.
+        A verify first waits up to `timeout_s` for the state machine's consent; with `repair` it also overwrites what
+        differs on the peer. Raises PeerError if the peer is not `connected`, and Refused if a comparison or resync
+        runs, or this node may not verify.
         """
         if not connected:
             raise PEER_NOT_CONNECTED.error(command=what.name.lower())
@@ -106,12 +110,18 @@ class Comparisons:
                 job.result["failure"] = error_data(error)
 
     def on_peer_lost(self) -> None:
-        """Fail the running job. The job's task cannot do that: the task may be cancelled before it starts."""
+        """Mark the running comparison, if any, as failed because the peer was lost.
+
+        The job's task cannot do that: the task may be cancelled before it starts.
+        """
         if self.job is not None and self.job.state == "running":
             self.job.state, self.job.result = "failed", {"error": "the peer was lost"}
 
     def verify(self, command: do.Verify) -> None:
-        """Start the verify that `begin` asked for: the core has allowed it. Does nothing after `begin` timed out."""
+        """Start the verify that `begin` asked for, now that the state machine allows it with `command`.
+
+        Does nothing if `begin` has timed out meanwhile.
+        """
         job, self._requested = self._requested, None
         if job is not None:
             job.state, job.result = "running", {}  # The request may have waited while a connection was lost.
@@ -125,14 +135,15 @@ class Comparisons:
         return self._outcome(counters, findings) | {"estimate_s": estimate_s}
 
     def _estimate_s(self, counters: dict[str, int], took_s: float) -> float:
-        """Return how many seconds a resync would take, at the speeds that the diff has measured."""
+        """Return how many seconds a resync would take, from the `counters` of a diff that took `took_s` seconds."""
         probe_s, limit = counters["probe_ns"] / 1e9, self._resync.ceiling_bytes_s
         seconds_per_byte = max(probe_s / PROBE_BYTES, 1 / limit if limit else 0.0)
         return round(max(took_s - probe_s, 0.0) + counters["bytes_differing"] * seconds_per_byte, 3)
 
     async def _verify(self, command: do.Verify) -> dict[str, Any]:
-        """Verify, and if asked repair, the peer's replica. Save the finding, tell the state machine, and return the
-        report.
+        """Compare the peer's replica with this node's, repair it if `command` says so, and return the report.
+
+        The result is saved and posted to the state machine. If a repair is interrupted, a resync is requested.
         """
         epoch = self._epoch()
         self._repair_is_open = False
@@ -151,10 +162,12 @@ class Comparisons:
         return result
 
     async def _find_differences(self, epoch: int, *, repair: bool) -> tuple[dict[str, int], list[Difference]]:
-        """Compare while both replicas are in use. Returns counters and the names that really differ.
+        """Compare the replicas while they are in use. Return the counters and the confirmed differences.
 
         A file that is being written differs for a moment. So names that differ are compared again while changes are
-        frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal.
+        frozen and the peer has applied all earlier ones. With `repair`, that second comparison also makes them equal,
+        and restarts the replication stream under `epoch`. On TimedOut or TooManyFindings, the unconfirmed findings are
+        saved before the error is raised.
         """
         began_ns, findings = time.time_ns(), list[Difference]()
         try:
@@ -171,10 +184,11 @@ class Comparisons:
         return counters, list(dict.fromkeys(findings))  # a new directory is found twice: by name and by contents
 
     async def _note_unfinished(self, findings: list[Difference], began_ns: int) -> None:
-        """Save the findings of a verify that has timed out or found too much. No second comparison has confirmed them.
+        """Save the unconfirmed `findings` of a verify that began at `began_ns`, and timed out or found too much.
 
-        A finding counts as a difference if its file has not changed lately. The others count as not compared: perhaps
-        they were just being written, so they must not prevent a failover.
+        A finding counts as a difference if its file has not changed since a minute before the verify. The others count
+        as not compared: perhaps they were just being written, so they must not prevent a failover. Nothing is saved if
+        an earlier verify's differences are still on record.
         """
         root, since_ns = self._resync.root, began_ns - _SURELY_APPLIED_NS
         differences = await asyncio.to_thread(
@@ -189,7 +203,11 @@ class Comparisons:
             self._save_result(differences, len(findings) - differences, has_disk_errors=bool(disk_errors(findings)))
 
     def _save_result(self, differences: int, not_compared: int, *, has_disk_errors: bool) -> None:
-        """Save a verify's counts. If anything is in doubt, delete the memos so that the next pass skips no file."""
+        """Save a verify's counts of differing and of uncompared names, and send them to the peer.
+
+        `has_disk_errors` says that this node's disk could not read some files. If a count is not 0, the caches of files
+        known to be equal are deleted, so that the next comparison skips no file.
+        """
         self._resync.last_verify.record_result(differences, not_compared, has_disk_errors=has_disk_errors)
         if differences or not_compared:
             # The checksum engine's *memo* lists the files that a comparison may skip while they are unchanged.
@@ -201,7 +219,11 @@ class Comparisons:
     async def _recheck_with_retries(
         self, epoch: int, findings: list[Difference], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
-        """Compare the names in `findings` again while changes are frozen, with up to three tries on a timeout."""
+        """Compare the names in `findings` again while changes are frozen. Return the counters and the differences.
+
+        With `repair`, differing files are copied to the peer, and the replication stream restarts under `epoch`. A
+        timeout is retried, up to three tries in all, unless a repair has begun.
+        """
         names = paths_to_recheck(findings, self._resync.root)
         for attempt in range(1, _RECHECK_TRIES):
             try:
@@ -223,9 +245,10 @@ class Comparisons:
     async def _recheck(
         self, epoch: int, names: tuple[bytes, ...], *, repair: bool
     ) -> tuple[dict[str, int], list[Difference]]:
-        """Compare `names` again with changes frozen, and with `repair` copy them. Return counters and differences.
+        """Compare the paths `names` again while changes are frozen. Return the counters and the differences.
 
-        Raises VERIFY_INCONCLUSIVE if that takes longer than `freeze_s`.
+        With `repair`, differing files are copied to the peer, and the replication stream then restarts under `epoch`.
+        Raises VERIFY_INCONCLUSIVE if all this takes longer than `freeze_s`.
         """
         resync, primary, freeze_s = self._resync, self._primary, self._resync.config.freeze_s
         try:

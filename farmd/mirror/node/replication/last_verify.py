@@ -26,6 +26,7 @@ class LastVerify:
     """The finding of the last verify on either node."""
 
     def __init__(self, config: MirrorConfig, peer: MirrorPeer, folder: Path) -> None:
+        """Load the last verify's result from the state `folder`, and handle the results that `peer` sends."""
         self._config, self._peer, self._flag = config, peer, FlagFile(folder / VERIFY_FINDING)
         self.on_finding: Callable[[bool], None] = lambda _: None
         """Called whenever a finding is saved: with True if the replicas differ, else with False."""
@@ -41,9 +42,10 @@ class LastVerify:
         peer.handlers |= VerifyFinding.handled_by(self._on_peer_finding)
 
     def record_result(self, differences: int = 0, not_compared: int = 0, *, has_disk_errors: bool = False) -> None:
-        """Save what a verify has found, even if it is unfinished, and notify the peer.
+        """Save a verify's counts of differing and of uncompared names, even if it is unfinished, and notify the peer.
 
-        A call without arguments says that the replicas are equal.
+        `has_disk_errors` says that this node's disk could not read some files. A call without arguments says that the
+        replicas are equal. A failure to save is only logged.
         """
         self.differences, self._not_compared, self._is_damaged = differences, not_compared, False
         self._unreadable_on = self._config.node if has_disk_errors else 0
@@ -54,12 +56,15 @@ class LastVerify:
             _log.warning("what the last verify found cannot be written to %s: %s", self._flag.path, reason(error))
 
     def remind_peer(self) -> None:
-        """Send the peer the finding again, if there is one. The peer may have missed it, or failed to write it."""
+        """Send the peer the last verify's result again, if it is readable and has differing or uncompared names.
+
+        The peer may have missed the result, or failed to write it.
+        """
         if (self.differences or self._not_compared) and not self._is_damaged:
             self._peer.send_message(self._message())
 
     def _on_peer_finding(self, message: VerifyFinding) -> None:
-        """Save the primary's finding. If that fails, disconnect: after a restart this node would not know the finding.
+        """Save the verify result that the primary has sent. If that fails, disconnect: a restart would lose the result.
 
         The primary then goes on alone, so this replica does not count as in sync.
         """
@@ -70,7 +75,11 @@ class LastVerify:
             self._peer.drop(f"what the last verify found cannot be written to {self._flag.path}: {reason(error)}")
 
     def _save(self) -> None:
-        """Write the finding to its flag file, or clear the flag if the replicas are equal. Raises OSError."""
+        """Call `on_finding`, then write the verify result to its flag file, or clear the flag if the replicas are
+        equal.
+
+        Raises OSError.
+        """
         self.on_finding(self.differences > 0)
         if self.differences or self._not_compared:
             self._flag.set(json.dumps(self._message()).encode())
@@ -78,11 +87,11 @@ class LastVerify:
             self._flag.clear()
 
     def _message(self) -> Message:
-        """Return the finding encoded as a message, for the peer and for the flag file."""
+        """Return the last verify's counts encoded as a message, for the peer and for the flag file."""
         return VerifyFinding(self.differences, self._not_compared, self._unreadable_on).encode()
 
     def _adopt(self, message: VerifyFinding) -> None:
-        """Take over the counts of `message` as the current finding."""
+        """Replace the last verify's result in memory by the counts in `message`."""
         self.differences, self._not_compared = message.differences, message.not_compared
         self._unreadable_on, self._is_damaged = message.unreadable_on, False
 
@@ -101,15 +110,17 @@ class LastVerify:
         return self._favours_replica_of(self._config.node, history)
 
     def _favours_replica_of(self, node: int, history: History) -> bool:
-        """Return whether the replicas differ, `node` began the newest generation, and its disk
-        could read everything.
+        """Return whether the last verify found differences, and the replica of `node` is the one to trust.
+
+        It is trusted if `node` was primary last according to `history`, and its disk could read everything.
         """
         return self.differences > 0 and self._unreadable_on != node and bool(history) and history[-1].node == node
 
     def in_words(self, *, in_sync: bool) -> str:
-        """Return the last verify's finding as a sentence for the status, or "" if there is none.
+        """Return the last verify's result as a sentence for the status, or "" if it found nothing wrong.
 
-        Advice is added only if `in_sync`. The advice names verify and swap, which are refused otherwise.
+        Advice is added only if the replicas count as `in_sync`: it names verify and switchover, which are refused
+        otherwise.
         """
         if not (self.differences or self._not_compared):
             return ""

@@ -68,6 +68,10 @@ class PrimarySide:
         peer: MirrorPeer,
         journal: NodeJournal,
     ) -> None:
+        """Start with nothing mounted. `folder` holds the mirror's state.
+
+        `take_child` provides the child process for a mount, and `post` gives the state machine an event.
+        """
         self._config, self._folder, self._journal = config, folder, journal
         self._root, self._image = files.root, files.image
         self._tls = files.keys.for_data_path(config.other) if files.keys else None
@@ -112,7 +116,7 @@ class PrimarySide:
         return self._abandoned is not None and not self._abandoned.is_reaped
 
     async def mount(self) -> None:
-        """Mount the directory for applications. Raises FarmError."""
+        """Start the data path's process, and mount the mirror's directories for applications. Raises FarmError."""
         child = await self._take_child()
         child.on_event = lambda event: self._on_event(child, event)
         # This exceeds the sum of all normal waits: for the peer's disk, for the arbiter, and for a resync's freeze.
@@ -152,7 +156,11 @@ class PrimarySide:
                 raise
 
     async def set_gate(self, gate: AckGate) -> None:
-        """Set whether writes may return without the peer."""
+        """Set whether writes may return without the peer (ALONE), must wait for the peer, or must fail (CLOSED).
+
+        CLOSED also ends the replication stream, or the whole data path if that is stuck or already unmounted. A failure
+        of the data path is posted as `LocalFailure`, and not raised.
+        """
         self._gate = gate
         try:
             if gate is AckGate.CLOSED and self.is_stuck:
@@ -179,11 +187,13 @@ class PrimarySide:
         await self._do_if_mounted(calls.SetAckMode(mode))
 
     async def detach(self) -> None:
-        """End the stream to a lost peer. I/O is then suspended until the core decides."""
+        """End the replication stream to a lost peer. I/O is then suspended until the state machine decides how to go
+        on.
+        """
         await self._do_if_running(calls.DetachStream())
 
     async def go_on_alone(self) -> None:
-        """Let writes return without the lost peer, if the state machine has opened the gate for that."""
+        """Let writes return without the lost peer, but only if `set_gate` has allowed that with `AckGate.ALONE`."""
         if self._gate is AckGate.ALONE:
             await self._do_if_mounted(calls.AckAlone())
 
@@ -199,7 +209,11 @@ class PrimarySide:
             await self._end_data_path()
 
     async def stop_when_idle(self, warn: Callable[[], Awaitable[None]]) -> None:
-        """Unmount when no file is open. After `idle_wait_s`, call `warn` and unmount anyway. Posts ServingEnded."""
+        """Unmount as soon as no file is open, and post `ServingEnded`. The data path keeps running for a last
+        checkpoint.
+
+        After `idle_wait_s`, await `warn` and unmount by force. If even that fails, post `LocalFailure` instead.
+        """
         self._unmounting = True
         end = time.monotonic() + self.idle_wait_s
         while (child := self._child) is not None and self._mounted:
@@ -218,7 +232,11 @@ class PrimarySide:
         self._post(ServingEnded())
 
     async def watch(self, publish: Callable[[PublishEvent], None]) -> None:
-        """Check the guard mounts and a primary's directories every second, and mount again what was unmounted."""
+        """Check the guard mounts and a primary's directories every second, and mount again what was unmounted.
+
+        Runs for ever. `publish` gets an event for each directory that is mounted again. An error is posted as
+        `LocalFailure`.
+        """
         while True:
             await asyncio.sleep(_POLL_S)
             try:
@@ -233,10 +251,9 @@ class PrimarySide:
     async def keep_guarded(self) -> None:
         """Put missing guard mounts back. Raises Refused if a directory has moved, or is used below its guard mount.
 
-        After a guard mount was missing, this node accepts no connection until nothing uses the backing directory.
-        Otherwise:
-        1. a resync compares everything and ends; 2. a program goes on writing there, while both replicas count as
-           equal.
+        If a guard mount was missing, the next resync must compare all files, and `ReplicaTouched` is posted. This node
+        then accepts no connection until nothing uses the backing directory. Otherwise: 1. a resync compares everything
+        and ends; 2. a program goes on writing there, while both replicas count as equal.
         """
         await self.refuse_if_moved()
         self._unguarded.update(map(str, guard_mounts.guard_again(self._config, self._folder)))
@@ -259,7 +276,10 @@ class PrimarySide:
         self._must_check_backing, self._peer.barred = False, ""
 
     async def refuse_if_moved(self) -> None:
-        """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection."""
+        """Raise Refused if a directory is not at its path. This node then steps down, and accepts no connection.
+
+        Once the path is right again, a call removes leftover mounts and allows connections again.
+        """
         try:
             guard_mounts.refuse_if_moved(self._config, self._folder)
         except Refused as error:
@@ -277,7 +297,10 @@ class PrimarySide:
         self._is_moved = False
 
     async def _mount_again(self) -> list[str]:
-        """Mount missing directories again and return their paths. Raises FarmError."""
+        """Mount again the primary's directories that somebody has unmounted, and return their paths.
+
+        Does nothing unless this node serves. Raises FarmError, for example if the FUSE mount itself is gone.
+        """
         if self._child is None or not self._mounted or self._unmounting or self._is_moved:
             return []
         gone = [
@@ -294,7 +317,10 @@ class PrimarySide:
         return [directory.path for directory in gone]
 
     async def checkpoint(self, session: int) -> None:
-        """Sync both replicas and post CheckpointEnded, or drop the peer if the sync fails."""
+        """Flush both replicas to disk, and post `CheckpointEnded` for the peer connection numbered `session`.
+
+        If the flush fails, disconnect the peer instead. Does nothing if no data path runs.
+        """
         if self._child is None:
             return
         try:
@@ -306,7 +332,7 @@ class PrimarySide:
             self._peer.drop(f"the last checkpoint failed: {error.cause}")
 
     async def may_forget(self, number: int) -> None:
-        """Let the activity log forget what the sync with this number has brought to both disks."""
+        """Let the activity log drop the changes that the disk sync numbered `number` has made durable on both nodes."""
         # Even if nothing is mounted: a resigning primary's checkpoint follows the unmount.
         await self._do_if_running(calls.ForgetSynced(number=number))
 
@@ -333,7 +359,7 @@ class PrimarySide:
         await self._do_if_mounted(calls.ThawChanges())
 
     async def await_acks(self) -> None:
-        """Wait until the peer has applied every change. Raises TimeoutError."""
+        """Wait until the peer has applied every change. Raises TimeoutError after the mirror's `freeze_s`."""
         try:
             await calls.AwaitAcks(timeout_ms=int(self._config.freeze_s * 1000)).send(self._data_path().do)
         except KernelError as error:
@@ -344,7 +370,7 @@ class PrimarySide:
         await self._do_if_mounted(calls.ChangeLog(received_is_synced=True))
 
     async def mark_everything(self) -> None:
-        """Let the activity log say "everything": the next resync must compare all of both replicas."""
+        """Record that the activity log is incomplete, so that the next resync compares all files of both replicas."""
         if self._mounted:
             # The flag MUST_COMPARE_ALL says "everything" until the journal does. Without it: 1. the data path dies
             # before it has written the journal; 2. the next resync trusts a log that lacks differences.
@@ -357,19 +383,24 @@ class PrimarySide:
             self._journal.mark_everything()
 
     async def set_repairing(self, *, begins: bool) -> None:
-        """Durably set MUST_COMPARE_ALL when a repair of the peer's replica `begins`, and clear it
-        when the repair ends.
+        """Durably set the flag that makes the next resync compare all files if `begins`; otherwise clear that flag.
+
+        Call this before and after a repair of the peer's replica, which may be interrupted.
         """
         await asyncio.to_thread(self._journal.set_must_compare_all if begins else self._journal.clear_must_compare_all)
 
     async def must_compare_everything(self) -> bool:
-        """Return whether the activity log says only "everything", so that both replicas must be compared."""
+        """Return whether the activity log cannot list the changes, so that a resync must compare all files."""
         return await calls.ChangeLog().send(self._data_path().do)
 
     async def resync_from_log(
         self, link: socket.socket, stream: socket.socket, token: int, epoch: int, rate_bytes_s: int
     ) -> LogResyncResult:
-        """Send the peer what the activity log names, then attach the stream. Raises MustCompareAll, FarmError."""
+        """Send the peer the changes that the activity log lists over `link`, and return the resync's result.
+
+        Afterwards `stream` carries all new changes, identified by `token` and `epoch`. `rate_bytes_s` limits the
+        resync; 0: no limit. Raises MustCompareAll if the log does not suffice, or another FarmError.
+        """
         child = self._data_path()
         command = calls.SendResync(token, epoch, rate_bytes_s, self._config.freeze_s, self._tls)
         ended = self._resync_end = asyncio.Future[LogResyncResult]()
@@ -387,11 +418,17 @@ class PrimarySide:
         await self._do_if_mounted(calls.PaceResync(rate_bytes_s=rate_bytes_s))
 
     async def attach(self, sock: socket.socket, token: int, epoch: int) -> None:
-        """Send every change from now on to the peer at the other end of `sock`."""
+        """Send every change from now on to the peer at the other end of `sock`.
+
+        `token` and `epoch` identify this replication stream, as announced to the peer.
+        """
         await calls.AttachStream(token, epoch, self._tls).send(self._data_path().do, sock.fileno())
 
     async def end_stream(self) -> None:
-        """End the stream, while changes are frozen and the peer has all of them. The caller attaches a new one."""
+        """End the replication stream, so that the caller can attach a new one.
+
+        Call this only while changes are frozen and the peer has applied all of them.
+        """
         await calls.DetachStream().send(self._data_path().do)
 
     # ---- helpers ----
@@ -437,7 +474,10 @@ class PrimarySide:
             await asyncio.to_thread(self._image.drop)
 
     def _on_event(self, child: ChildProcess, event: Message) -> None:
-        """Handle an `event` from the data path's process, unless `child` has been replaced since."""
+        """Act on an `event` from the data path's process `child`, unless `child` has been replaced since.
+
+        The event completes a waiting checkpoint or resync, reports a lost stream, or is passed on to the state machine.
+        """
         if child is not self._child:
             return
         match calls.WorkerEvent.decode(event):
