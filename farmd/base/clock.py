@@ -44,13 +44,19 @@ def _namespace_offset_s() -> int:
 
 
 def utc_text(at: datetime | None = None, timespec: str = "milliseconds") -> str:
-    """Format the time `at`, by default now, as RFC 3339 in UTC."""
+    """Format the time `at`, by default now, as RFC 3339 in UTC.
+
+    `timespec` is the precision, as for `datetime.isoformat`.
+    """
     moment = datetime.now(UTC) if at is None else at
     return moment.astimezone(UTC).isoformat(timespec=timespec).replace("+00:00", "Z")
 
 
 def utc_of_s(at_s: float, timespec: str = "milliseconds") -> str:
-    """Format the time `at_s`, in seconds since 1970, as RFC 3339 in UTC."""
+    """Format the time `at_s`, in seconds since 1970, as RFC 3339 in UTC.
+
+    `timespec` is the precision, as for `datetime.isoformat`.
+    """
     return utc_text(datetime.fromtimestamp(at_s, UTC), timespec)
 
 

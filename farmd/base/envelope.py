@@ -15,7 +15,11 @@ if TYPE_CHECKING:
 
 
 def envelope(kind: str, data: Any, *, node: str = "", warnings: Sequence[str] = ()) -> Envelope:
-    """Wrap `data` with the time and the name of the node that answers; "" if no farmd was asked."""
+    """Wrap `data` in the envelope of a JSON answer, with the API version, the current time and `warnings`.
+
+    `kind` names the type of `data`, such as `Error`. `node` is the name of the node that answers; "" if no farmd was
+    asked.
+    """
     return Envelope(
         apiVersion=API_VERSION, kind=kind, generatedAt=utc_text(), node=node, warnings=list(warnings), data=data
     )

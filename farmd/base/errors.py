@@ -177,9 +177,10 @@ def reason_and_file(error: object) -> str:
 
 @contextmanager
 def writing(what: object, next_step: str) -> Iterator[None]:
-    """Turn an OSError in the `with` block into a FarmError which says that `what` cannot be written.
+    """Turn an OSError in the `with` block into a FarmError which says that the file `what` cannot be written.
 
-    It has the code and the values of `FILE_UNWRITABLE`. The catalogue imports this file, so the code is repeated here.
+    `next_step` is the advice for the reader. The error has the code and the values of the finding `FILE_UNWRITABLE`.
+    The catalogue of findings imports this file, so the code is repeated here.
     """
     try:
         yield
@@ -201,7 +202,11 @@ _KINDS: dict[str, type[FarmError]] = {
 
 
 def error_of(code: str, subject: str, cause: str, next_step: str, accept: str = "") -> FarmError:
-    """Rebuild an error of the class that `code` names, from the texts that another process has sent."""
+    """Rebuild an error of the class that `code` names, from the texts that another process has sent.
+
+    An unknown `code` gives a RemoteError. `accept` is the loss, such as `stale`, that an administrator can accept to
+    override a refusal.
+    """
     error = _KINDS[code](subject, cause, next_step) if code in _KINDS else RemoteError(code, subject, cause, next_step)
     error.accept = accept
     return error

@@ -46,9 +46,10 @@ def write_all(fd: int, data: bytes, offset: int) -> None:
 
 
 def replace_file(path: Path, data: bytes, *, mode: int = 0o600, group: int = -1) -> None:
-    """Replace a file durably. After a crash it has all of the old contents or all of the new. Raises OSError.
+    """Replace the file `path` with `data` durably, or create it. Raises OSError.
 
-    `group`: -1 for the group of this process.
+    After a crash the file has all of the old contents or all of the new. It gets the permissions `mode` and the gid
+    `group`; -1 is the group of this process.
     """
     new = path.with_name(f"{path.name}.new.{os.getpid()}")
     new.unlink(missing_ok=True)  # A mirror's receiver may have put a link or a device there, to have it written.

@@ -42,9 +42,9 @@ def open_folder(path: Path, *, make: bool = False, mode: int = 0o777) -> int:
 
 
 def open_name(path: Path, flags: int) -> int:
-    """Open the file or folder `path`, following no symbolic link. With O_PATH, a final link is opened itself.
+    """Open the file or folder `path` with the `os.open` `flags`, following no symbolic link, and return the descriptor.
 
-    Raises OSError.
+    With O_PATH, a final link is opened itself. Raises OSError.
     """
     with scoped(open_folder(path.parent)) as above:
         try:
@@ -84,9 +84,10 @@ def shut_out_others(folder: Path) -> None:
 
 
 def real_path(path: Path, followed: list[Path] | None = None) -> Path:
-    """Return `path` with its symbolic links resolved. Its last folders may be missing. Raises OSError.
+    """Return `path` with its symbolic links resolved. Its last folders may be missing.
 
-    Each link on the way must pass `may_lead`. Otherwise its owner would choose which folder root works in.
+    Raises OSError for a link that `may_lead` refuses: its owner would choose which folder root works in. `followed` is
+    for the recursion, and collects the links so that a loop ends with ELOOP.
     """
     followed = followed or []
     if len(followed) > _MOST_LINKS:

@@ -76,8 +76,9 @@ class MountTable:
         return way
 
     def _mounted_on(self, here: list[MountEntry], last: MountEntry | None) -> MountEntry | None:
-        """Return the mount among `here` that is mounted on `last`, or with None the root mount;
-        None if there is none.
+        """Return the mount among the candidates `here` that is mounted on the mount `last`; None if there is none.
+
+        If `last` is None, the root mount is looked for.
         """
         if last is None:
             return next((entry for entry in here if self._parent(entry) is None), None)

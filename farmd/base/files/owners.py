@@ -38,9 +38,10 @@ def group_id(name: str) -> int | None:
 
 
 def to_local(ids: IdsByName, local_id: Callable[[str], int | None]) -> dict[int, int]:
-    """Map each id that a name in `ids` has on another server to the id that `local_id` gives it on this server.
+    """Return a map from the uids or gids that names have on other servers to those that they have on this server.
 
-    A name whose number here is not listed is left out: the other server could not undo that change.
+    `ids` lists each name's numbers on all servers, and `local_id` looks a name up on this server. Root is left out. So
+    is a name whose local number is not listed: the other server could not undo that change.
     """
     local_ids = {name: local_id(name) for name in ids}
     return {
@@ -55,8 +56,8 @@ def to_local(ids: IdsByName, local_id: Callable[[str], int | None]) -> dict[int,
 def give_to_local_owners(top: int, user_ids: IdsByName, group_ids: IdsByName) -> None:
     """Change the owners of the open folder `top` and all below it to the ids that their names have on this server.
 
-    No link is followed. The work may be interrupted and repeated on either server: no number has two names. Raises
-    OSError.
+    `user_ids` and `group_ids` list each name's numbers on all servers; other owners stay. No link is followed. The work
+    may be interrupted and repeated on either server: no number has two names. Raises OSError.
     """
     users, groups = to_local(user_ids, user_id), to_local(group_ids, group_id)
 
@@ -97,7 +98,10 @@ def owners_of(
 
 
 def _named(numbers: Iterable[int], name_of: Callable[[int], str]) -> dict[str, int]:
-    """Return the uids or gids in `numbers` by their names. Root, nameless ids and systemd's are left out."""
+    """Return the uids or gids in `numbers`, keyed by the names that `name_of` gives them.
+
+    Root, nobody, systemd's dynamic ids and ids without a name (`name_of` raises KeyError) are left out.
+    """
     named = {}
     for number in (candidate for candidate in numbers if candidate and not is_lent(candidate)):
         with suppress(KeyError):

@@ -42,9 +42,10 @@ def describe_parents(directories: Iterable[str]) -> dict[str, FolderAccess]:
 
 
 def make_parents(directories: Iterable[str], like: Mapping[str, FolderAccess]) -> None:
-    """Make the missing folders above `directories` that `like` describes. Raises OSError.
+    """Make the missing folders above `directories`, with the owners and modes that `like` gives by path.
 
-    Owners go by name, and by number where this server lacks the name. A folder that exists stays as it is.
+    `like` comes from `describe_parents` on another server; a folder that it does not list is skipped. Owners go by
+    name, and by number where this server lacks the name. A folder that exists stays as it is. Raises OSError.
     """
     for folder in _parents(directories):
         if str(folder) in like and not folder.exists():

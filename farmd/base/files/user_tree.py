@@ -39,7 +39,10 @@ class TreeEntry(NamedTuple):
 
 
 def open_file(path: Path) -> BinaryIO:
-    """Open the file `path` for reading."""
+    """Open the file `path` for reading, but not through another user's link to files that are not that user's.
+
+    Raises OSError. Paths in /proc, /dev/fd and farmd's configuration folder are opened without that check.
+    """
     if ".." not in path.parts and any(map(path.is_relative_to, _NOT_OF_USERS)):
         return path.open("rb")
     return open(real_path(path), "rb", opener=lambda real, flags: open_name(Path(real), flags))
@@ -69,7 +72,10 @@ def staging_folder(parent: Path) -> Iterator[Path]:
 
 
 def create_file(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Write the new file `path` durably. If the write fails, remove the file."""
+    """Create the file `path` with `data` and the permissions `mode`, and flush it to the disk.
+
+    Raises OSError, also if the file exists. If the write fails, the new file is removed.
+    """
     with pinned_folder(path.parent) as folder:
         fd = os.open(folder / path.name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
         try:
@@ -82,9 +88,10 @@ def create_file(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def read_tree(top: Path, most_bytes: int, without: Collection[str] = ()) -> list[TreeEntry]:
-    """Read the folder `top` and all below it, parents first, except its entries `without`. Links are followed.
+    """Read the folder `top` and all below it into memory, parents first. Links that `real_path` allows are followed.
 
-    The `filename` of an OSError is the entry that cannot be read.
+    `without` has names directly in `top` to skip. Raises OSError, with the entry as `filename`, if an entry cannot be
+    read, is neither file nor folder, or takes the files' total size over `most_bytes`.
     """
     entries = []
     left_bytes = most_bytes

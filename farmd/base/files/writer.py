@@ -30,10 +30,11 @@ class PatientWriter:
         return self._last is not None and not self._last.done()
 
     def do(self, action: Callable[[], None]) -> None:
-        """Start `action`, and wait up to `_PATIENCE_S` for it. If it ends in that time, raise what it raised.
+        """Run `action` in the writer's thread, and wait up to `_PATIENCE_S` for it.
 
-        While an earlier action is not done, `action` is queued behind it, and the call does not wait.
-        If the kernel gives no thread, the caller does `action` itself, however long that takes.
+        If it fails within that time, its exception is raised; a later one is not. While an earlier action is not done,
+        `action` is queued behind it, and the call does not wait. If the kernel gives no thread, the caller does
+        `action` itself, however long that takes.
         """
         within_s = 0.0 if self.is_behind else _PATIENCE_S
         try:

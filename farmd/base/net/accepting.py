@@ -40,7 +40,10 @@ class Acceptor:
         self._retry: asyncio.TimerHandle | None = None
 
     def begin(self) -> None:
-        """Start accepting connections."""
+        """Start accepting connections in the running event loop.
+
+        Also calls `gc.freeze`, so that the collections after cutting off clients have little to look at.
+        """
         gc.freeze()  # What is here now stays. So a collection has little to look at.
         self._listen()
 

@@ -23,9 +23,10 @@ def certificate(
     *extensions: ExtensionType,
     days: int = 365 * YEARS,
 ) -> Certificate:
-    """Make a certificate for `key`, signed by `signer`. Without an `issuer` it is an authority's own.
+    """Return an X.509 certificate for `key` with the common name `name`, signed by `signer` and valid for `days`.
 
-    `extensions`: such as the name that peers check.
+    `issuer` is the signing authority's name; with None the result is an authority's own certificate. `extensions` are
+    added as not critical, such as the name that peers check.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes

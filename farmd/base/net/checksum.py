@@ -29,7 +29,11 @@ def packet_checksum(source: bytes, destination: bytes, protocol: int, message: b
 def ip_packet(
     source: Address, to: Address, protocol: int, message: bytes, *, hops: int = 64, tos: int = 0, flags: int = 0
 ) -> bytes:
-    """Return a TCP, UDP or ICMPv6 message as an IP packet, with all checksums filled in. `flags` are IPv4's."""
+    """Wrap a TCP, UDP or ICMPv6 `message` in an IPv4 or IPv6 packet, with all checksums filled in.
+
+    `hops` is the TTL or hop limit, and `tos` the type of service or traffic class. `flags` is IPv4's field of flags and
+    fragment offset, such as `DONT_FRAGMENT`.
+    """
     offset = _CHECKSUM_AT[protocol]
     checksum = packet_checksum(source.packed, to.packed, protocol, message)
     if protocol == IPPROTO_UDP and not checksum:

@@ -65,7 +65,10 @@ def partial_form(kind: type, names: str, **hints: Any) -> WireForm:
 
 @cache
 def _form(hint: Any, is_strict: bool) -> WireForm:
-    """Return the pair of functions that convert values of the type `hint` to JSON and back."""
+    """Return the pair of functions that convert values of the type `hint` to JSON and back.
+
+    With `is_strict`, reading also checks the type of each integer, string and boolean.
+    """
     origin, arguments = get_origin(hint), get_args(hint)
     if origin is Annotated:
         if ROW in arguments:
@@ -92,7 +95,11 @@ def _exactly(kind: type, data: object) -> object:
 
 
 def _container(origin: Any, items: list[WireForm]) -> WireForm:
-    """Return the JSON converters for an optional, mapping, tuple, set or list, from those of its `items`."""
+    """Return the JSON converters for an optional, mapping, tuple, set or list.
+
+    `origin` is the container's type, as `typing.get_origin` gives it. `items` has the converters for its type
+    arguments.
+    """
     write, read = items[-1]
     if origin in (Union, UnionType):  # Only `X | None`.
         return WireForm(partial(_optional, write), partial(_optional, read))
@@ -120,16 +127,20 @@ def _values(convert: Callable[[Any], Any], mapping: Any) -> object:
 
 
 def _row(kind: Any, is_strict: bool) -> WireForm:
-    """Return the JSON converters that write the dataclass `kind` as a list of its fields' values."""
+    """Return the JSON converters that write the dataclass `kind` as a list of its fields' values, and read it.
+
+    With `is_strict`, reading also checks the type of each integer, string and boolean.
+    """
     hints = get_type_hints(kind, include_extras=True)
     write, read = _container(tuple, [_form(hint, is_strict) for hint in hints.values()])
     return WireForm(lambda value: write([getattr(value, name) for name in hints]), lambda data: kind(*read(data)))
 
 
 def _object(kind: Any, is_strict: bool, names: Sequence[str] = (), /, **other_hints: Any) -> WireForm:
-    """Return the JSON converters that write the dataclass `kind` as an object.
+    """Return the JSON converters that write the dataclass `kind` as an object, and read it.
 
-    `names` selects and orders the fields; `other_hints` replace the type hints of single fields.
+    `names` selects and orders the fields, by default all; `other_hints` replace the type hints of single fields. With
+    `is_strict`, reading also checks the type of each integer, string and boolean.
     """
     hints = get_type_hints(kind, include_extras=True) | other_hints
     by_name = {field.name: field for field in fields(kind)}

@@ -47,9 +47,10 @@ class Declared:
 
     @classmethod
     def decode(cls, data: Mapping[str, Any], name: str = "") -> Self | None:
-        """Parse `data` as a message of this family; None if this release does not know its name.
+        """Parse `data` as a message of this family; None if this release does not know the message's name.
 
-        Raises KeyError, TypeError or ValueError for bad fields.
+        The name is `name`, or if that is empty the value of `data` under `TAG`. Raises KeyError, TypeError or
+        ValueError for bad fields.
         """
         kind = cls.FAMILY.get(name or data[cls.TAG])
         return None if kind is None else cast(Self, from_json(kind, data, is_strict=cls.IS_STRICT))
@@ -74,7 +75,10 @@ class DeclaredCall(Declared, Generic[Reply]):
         cls._REPLY_KEY = reply_key
 
     async def send(self, ask: Callable[..., Awaitable[Any]], *fds: int, **options: float) -> Reply:
-        """Send this call with `ask` (`Line.ask` or a wrapper of it), and return the decoded reply."""
+        """Send this call with `ask` (`Line.ask` or a wrapper of it), and return the decoded reply.
+
+        The file descriptors `fds` travel with the call. `options`, such as a timeout, are passed on to `ask`.
+        """
         return self.read_reply(await ask(self.NAME, *fds, **options, **to_json(self)))
 
     def reply(self, answer: Reply) -> Message:

@@ -302,7 +302,10 @@ async def read_bytes(request: Request, most_bytes: int) -> bytes | None:
 
 
 async def read_object(request: Request, most_bytes: int) -> dict[str, Any]:
-    """Return the JSON object in the body of `request`; an empty body counts as `{}`. Raises BadRequest."""
+    """Return the JSON object in the body of `request`; an empty body counts as `{}`.
+
+    Raises BadRequest if the body is longer than `most_bytes`, or is no JSON object.
+    """
     if (raw := await read_bytes(request, most_bytes)) is None:
         raise BadRequest("request body", f"it is longer than {most_bytes} bytes", "Send a shorter one")
     try:

@@ -36,7 +36,10 @@ class PacketSocket(socket.socket):
 
 
 def queued(wire: socket.socket, most_frames: int, most_bytes: int = _FRAME_BYTES) -> Iterator[bytes]:
-    """Yield up to `most_frames` frames that already wait in the socket `wire`, without blocking."""
+    """Yield up to `most_frames` frames that already wait in the non-blocking socket `wire`, each cut at `most_bytes`.
+
+    An OSError, as when the interface is gone, just ends the iteration.
+    """
     with suppress(OSError):  # Nothing more is there, or the interface is gone.
         for _ in range(most_frames):
             yield wire.recv(most_bytes)
