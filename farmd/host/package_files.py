@@ -41,7 +41,10 @@ class PackageFiles:
 
 
 async def of_unit(unit: str) -> PackageFiles:
-    """Return the settings and data paths of the package that brings the file of `unit`. Raises FarmError."""
+    """Return the settings and data paths of the packages that bring the systemd `unit`. Raises FarmError.
+
+    The result is empty if no Debian or RPM package other than farmd owns the unit's file.
+    """
     if source := await systemd.source_file(unit):
         for program, ask in (("dpkg-query", _ask_dpkg), ("rpm", _ask_rpm)):
             if shutil.which(program) and (listing := await ask(source)):
@@ -91,16 +94,20 @@ def _family(package: str) -> str:
 
 
 def _with_relatives(packages: Collection[str], dependencies: str) -> list[str]:
-    """Return `packages` and those of their `dependencies` with a like name, such as nginx-common.
+    """Return `packages` and the packages with a like name that they depend on, such as nginx-common.
 
-    Settings often come in such a package.
+    `dependencies` is the list of their dependencies as dpkg or rpm prints it. Settings often come in such a package.
     """
     families = set(map(_family, packages))
     return sorted({*packages, *(name for name in re.findall(r"[\w.+-]+", dependencies) if _family(name) in families)})
 
 
 async def _ask_dpkg(file: str) -> tuple[list[str], list[str], list[str]] | None:
-    """Return the Debian packages that belong to `file`, their paths, and all packages' conffiles; None if no owner."""
+    """Ask dpkg about the package that owns `file`; return None if no package other than farmd does.
+
+    The result is the names of that package and its like-named dependencies, their paths, and the conffiles of all
+    installed packages.
+    """
     if not (owners := await dpkg.owners([file]) - {"farmd"}):
         return None
     packages = _with_relatives(owners, await _output("dpkg-query", "--show", "--showformat=${Depends}\n", *owners))
@@ -110,7 +117,11 @@ async def _ask_dpkg(file: str) -> tuple[list[str], list[str], list[str]] | None:
 
 
 async def _ask_rpm(file: str) -> tuple[list[str], list[str], list[str]] | None:
-    """Return the RPM packages that belong to `file`, their paths, and all packages' settings; None if no owner."""
+    """Ask rpm about the package that owns `file`; return None if no package other than farmd does.
+
+    The result is the names of that package and its like-named dependencies, their paths, and the configuration files of
+    all installed packages.
+    """
     output = await _output("rpm", "--query", "--queryformat=%{NAME}\n", "--file", file)
     if not (owners := {line for line in output.splitlines() if " " not in line} - {"farmd"}):  # Not "is not owned by".
         return None

@@ -46,7 +46,7 @@ def every() -> tuple[ServerProcess, ...]:
 
 
 def forget() -> None:
-    """Let the next `every` read /proc again, because a process has ended."""
+    """Discard the cached process list, so that the next call of `every` reads /proc again."""
     global _last
     _last = (-1.0, ())
 
@@ -171,7 +171,11 @@ async def end_of(pid: int) -> None:
 
 
 async def any_end(pids: Sequence[int]) -> None:
-    """Wait until one of the processes `pids` has ended; forever if `pids` is empty."""
+    """Wait until one of the processes `pids` has ended, then discard the cached process list.
+
+    Waits forever if `pids` is empty. If descriptors run out, the remaining processes are not watched, so the caller
+    needs a timeout.
+    """
     loop = asyncio.get_running_loop()
     ended = asyncio.Event()
     with ExitStack() as handles:

@@ -22,9 +22,10 @@ class StartProgress:
         return now_s - self._evaluated_s >= QUIET_S
 
     def goes_on(self, now_s: float, used_ns: int) -> bool:
-        """Return whether the start has done work since the last call, and is within `LONGEST_S`.
+        """Record a measurement at `now_s`, and return whether the starting program deserves more time.
 
-        `used_ns` is all its processor time so far.
+        `used_ns` is all its processor time so far. True means that it has used at least 0.1 s since the last call, and
+        has been starting for less than `LONGEST_S`.
         """
         has_worked = abs(used_ns - self._used_ns) >= _LEAST_NS  # A unit that has restarted counts from zero.
         self._evaluated_s, self._used_ns = now_s, used_ns

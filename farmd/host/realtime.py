@@ -31,7 +31,10 @@ def run_in_turn() -> None:
 
 
 def wanted_ns() -> int:
-    """Return for how long this thread has run or waited for a processor. Not every kernel counts the waiting."""
+    """Return the nanoseconds for which this thread has run, plus those it has waited for a processor.
+
+    Not every kernel counts the waiting.
+    """
     try:
         with scoped(os.open("/proc/thread-self/schedstat", os.O_RDONLY)) as file:
             waited_ns = int(os.read(file, 128).split()[1])

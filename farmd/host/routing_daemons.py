@@ -118,9 +118,11 @@ class RoutingDaemonClient:
         raise ROUTING_DAEMON_UNREACHABLE.error(cause="; ".join(causes))
 
     def _dial(self, line: socket.socket, path: Path) -> None:
-        """Connect `line` to the control socket `path`, with root's help if farmd is denied. Raises OSError.
+        """Connect the Unix socket `line` to the routing daemon's control socket `path`. Raises OSError.
 
-        The socket is for the daemon's own group. farmd is not in it, so systemd connects `line` for it.
+        The control socket is for the daemon's own group, which farmd is not in. If access is denied, a helper that runs
+        as root connects `line`. After that has failed, it is tried again only for a new socket file, or after
+        `_HELP_AGAIN_S`.
         """
         line.settimeout(_ANSWER_S)
         try:
@@ -136,7 +138,11 @@ class RoutingDaemonClient:
 
 
 def _connect_as_root(line: socket.socket, path: Path) -> int:
-    """Connect `line` to the socket `path` with root's rights, and return 0 or the errno. Raises OSError."""
+    """Connect the Unix socket `line` to `path` by a helper process with root's rights. Raises OSError.
+
+    The helper's connection replaces the descriptor of `line`. Returns 0, or else the helper's exit status, which is the
+    errno of its `connect`.
+    """
     with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as back:
         address = f"/proc/{os.getpid()}/root{folder}/back"  # farmd has a /tmp of its own.
         back.bind(address)

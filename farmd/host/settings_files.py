@@ -65,9 +65,10 @@ def of_init_script(unit: str) -> list[str]:
 
 
 async def ask_packaged(scope: WriteScope, units: Iterable[str]) -> dict[str, str]:
-    """Return the `digests` of the settings that come with the packages and init scripts of `units`.
+    """Return a digest, by path, of each settings file that comes with the packages and init scripts of `units`.
 
-    Raises as `writes.ask` does.
+    `scope` names the mirrored and node-local paths, which are left out. A separate process reads the files, because
+    farmd may not. Raises as `writes.ask` does.
     """
     by_path: dict[str, str] = {}
     for unit in units:
@@ -79,7 +80,11 @@ async def ask_packaged(scope: WriteScope, units: Iterable[str]) -> dict[str, str
 
 
 def digests(scope: WriteScope, patterns: Iterable[str]) -> dict[str, str]:
-    """Return a digest of each file at or below `patterns` that is neither mirrored nor local, ignoring comments."""
+    """Return the SHA-256, by path, of each file at or below the glob `patterns`, without comments and blank lines.
+
+    Files that `scope` names as mirrored or node-local are left out, and so are those with only comments. At most
+    `_MOST_FILES` files are read, and `_MOST_BYTES` of each.
+    """
     files = (file for pattern in patterns for path in sorted(glob(pattern)) for file in _files(scope, path))
     by_path = {}
     for path in islice(files, _MOST_FILES):
@@ -92,7 +97,7 @@ def digests(scope: WriteScope, patterns: Iterable[str]) -> dict[str, str]:
 
 
 def _files(scope: WriteScope, path: str) -> Iterator[str]:
-    """Yield the files at or below `path`, without mirrored and local ones and editors' leftovers."""
+    """Yield the files at or below `path`, except editors' leftovers and those that `scope` calls mirrored or local."""
     if not scope.is_outside(path) or not scope.is_outside(os.path.realpath(path)) or matches(path, _NOT_READ):
         return
     if os.path.isfile(path):

@@ -13,9 +13,10 @@ _RUN_COMMAND = f'eval "${_COMMAND}"'
 
 
 def invocation(command: str, environment: Mapping[str, str], options: str = "-c") -> tuple[list[str], dict[str, str]]:
-    """Return the arguments and the environment of a shell that runs `command`.
+    """Return the arguments and the environment of a `/bin/sh` that runs `command` with `environment`.
 
-    The command travels in the environment: it may hold a password, and every user can read a process's arguments.
+    `options` are the shell's flags, and must include `c`. The command travels in the environment: it may hold a
+    password, and every user can read a process's arguments.
     """
     return ["/bin/sh", options, _RUN_COMMAND], {**environment, _COMMAND: command}
 

@@ -44,14 +44,20 @@ def stalled_groups(top_groups: Iterable[str]) -> list[str]:
 
 
 def _still_waiting(waiting: Mapping[tuple[str, str], str]) -> set[str]:
-    """Return the groups of the threads that do not wake up within `_STUCK_S`."""
+    """Sleep for `_STUCK_S`, and return the control groups whose threads are still in the same uninterruptible wait.
+
+    `waiting` maps a thread's id and count of sleeps to its control group. If it is empty, this returns at once.
+    """
     if waiting:
         time.sleep(_STUCK_S)
     return {group for (thread, sleeps), group in waiting.items() if _thread_state(thread) == ("D", sleeps)}
 
 
 def _thread_state(thread: str) -> tuple[str, str]:
-    """Return a thread's letter in proc(5), and how often it has gone to sleep. Both are empty if it has ended."""
+    """Return the proc(5) state letter of the thread with the id `thread`, and how often it has gone to sleep.
+
+    Both are empty if the thread has ended.
+    """
     with suppress(OSError):
         if match := _THREAD.search(Path("/proc", thread, "status").read_text(errors="replace")):
             return match[1], match[2]

@@ -136,8 +136,11 @@ def unconfined(
 ) -> list[str]:
     """Return a command line that runs `argv` with all rights of root, free of farmd's own restrictions.
 
-    farmd has only a few capabilities, and its children would inherit that limit. So systemd, if there is one, starts
-    the command, with the environment variables `names` and our standard streams: pipes or files, no sockets. The exit
+    farmd has only a few capabilities, and its children would inherit that limit. So systemd starts the command in a
+    transient unit with this `description`, in the working directory `folder`. Without systemd, `argv` is returned as it
+    is.
+
+    The command gets the environment variables `names` and our standard streams: pipes or files, no sockets. The exit
     status is the command's. After `timeout_s` systemd ends the command and its children.
     """
     if not present():
@@ -157,7 +160,11 @@ def unconfined(
 async def run_unconfined(
     argv: list[str], description: str, next_step: str = "See `journalctl`", timeout_s: float | None = None
 ) -> CommandEnd:
-    """Run the short program `argv` with all rights of root, and return how it ended. Raises as `command.run` does."""
+    """Run the short program `argv` with all rights of root, and return its output and how it ended.
+
+    `description` describes the transient unit. Raises FarmError with the advice `next_step` if the program cannot be
+    started, and TimeoutError after `timeout_s`.
+    """
     return await command.run(unconfined(argv, description, Path("/"), (), timeout_s), next_step, timeout_s)
 
 
@@ -171,10 +178,12 @@ def detached(argv: list[str], description: str, unit: str, output: Path | None =
 
 
 def _transient(argv: list[str], description: str, options: list[str], redirection: str) -> list[str]:
-    """Return the `systemd-run` command for a shell that runs `redirection` and then execs `argv`, word for word.
+    """Return the `systemd-run` command for a shell that runs the shell text `redirection` and then execs `argv`.
 
-    systemd itself opens and executes none of farmd's files, which SELinux may forbid. On RHEL, `env` leads into
-    farmd's own domain. A shell would lead into that of init scripts, whose children may be denied farmd's pipes.
+    `description` describes the transient unit, and `options` are further options of `systemd-run`.
+
+    systemd itself opens and executes none of farmd's files, which SELinux may forbid. On RHEL, `env` leads into farmd's
+    own domain. A shell would lead into that of init scripts, whose children may be denied farmd's pipes.
     """
     # systemd expands `$` in arguments. Doubling it is not enough: version 252 garbles `$` and `;` if it reloads before
     # the unit starts. So the words travel in the environment, and backticks fetch them.
@@ -345,7 +354,10 @@ def _programs(text: str) -> list[str]:
 
 
 async def last_words(invocation: str) -> str:
-    """Return the first error line in the end of the journal of a service's run `invocation`; "" if there is none."""
+    """Return the first line that looks like an error among the last 30 that a service has logged; "" if none does.
+
+    `invocation` is systemd's id of the service's run. The line is cut to 200 characters.
+    """
     written = await _journal_tail(invocation, 30)
     cause = next(filter(_NAMES_A_CAUSE.search, written.splitlines()), "")
     return private(cause.strip()[:_MOST_CHARACTERS])
@@ -366,9 +378,10 @@ async def _journal_tail(invocation: str, lines: int) -> str:
 
 
 async def override(unit: str, settings: Mapping[str, str], after: str = "") -> None:
-    """Add `settings` to the [Service] section of a unit until the next boot. Raises KernelError.
+    """Add `settings` to the [Service] section of `unit` until the next boot, by a drop-in. Raises KernelError.
 
-    When the server shuts down, the unit stops before the units `after`.
+    The drop-in replaces that of an earlier call, and systemd is reloaded if it has changed. `after` names units for
+    After=, so that `unit` stops before them when the server shuts down.
     """
     # An Exec line adds to the unit's own commands, unless an empty line clears them first.
     lines = [
@@ -381,7 +394,10 @@ async def override(unit: str, settings: Mapping[str, str], after: str = "") -> N
 
 
 async def end_override(unit: str) -> None:
-    """Remove the drop-in that `override` has written for `unit`, and reload systemd. Raises KernelError."""
+    """Remove the drop-in that `override` has written for `unit`, if any, and then reload systemd.
+
+    Raises KernelError.
+    """
     path = _drop_in(unit)
     try:
         path.unlink()
@@ -411,7 +427,10 @@ def _write_if_changed(path: Path, text: str) -> bool:
 
 
 async def start(unit: str, timeout_s: float | None = None) -> None:
-    """Start `unit` and wait until it is active, for `timeout_s` or the unit's own limit. Raises FarmError."""
+    """Start `unit` and wait until it is active, for `timeout_s` or the unit's own limit. Raises FarmError.
+
+    If the unit has hit systemd's start limit, that is reset, and the start is tried once more.
+    """
     try:
         await _job("start", unit, timeout_s)
     except FarmError:
@@ -442,14 +461,17 @@ async def begin_reload(units: Sequence[str]) -> bool:
 
 
 async def kill(unit: str) -> None:
-    """Kill all processes of `unit` with SIGKILL."""
+    """Kill all processes of `unit` with SIGKILL, ignoring a refusal. A unit with an init script is also stopped."""
     await _systemctl("kill", "--signal=SIGKILL", "--", unit, checked=False)
     if init_script(unit):  # It would stay active, and the next start would do nothing.
         await _systemctl("stop", "--no-block", "--", unit, checked=False)
 
 
 async def _job(verb: str, unit: str, timeout_s: float | None) -> None:
-    """Run `systemctl VERB` for `unit`. If a start fails, raise an error with the cause from the unit's journal."""
+    """Run `systemctl verb unit`, and wait up to `timeout_s` for it. Raises FarmError.
+
+    If a start or restart fails, the error gives the cause from the unit's journal.
+    """
     try:
         await _systemctl(verb, "--", unit, timeout_s=timeout_s)
     except (KernelError, TimedOut) as error:

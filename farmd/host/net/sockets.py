@@ -207,7 +207,10 @@ def _port_filter(ports: range) -> bytes:
 
 
 def _dump(kind: int, question: bytes) -> Iterator[tuple[bytes, int, int]]:
-    """Send the sock_diag request `kind`, and yield (buffer, start, end) of each answer. Raises KernelError."""
+    """Send a sock_diag request, and yield (buffer, start, end) of each answer. Raises KernelError.
+
+    `kind` is the netlink message type, and `question` the request's body.
+    """
     try:
         yield from dumps.dump(_NETLINK_SOCK_DIAG, kind, question)
     except OSError as error:

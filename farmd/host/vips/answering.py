@@ -91,8 +91,9 @@ class AnswerWatch:
         return bool(self._since_s)
 
     def poll(self, config: FarmConfig, now_s: float) -> list[str]:
-        """Check that this host can answer from its VIPs, update `faults`, and return the repairs made.
+        """Check whether this host can answer from its VIPs, update and save `faults`, and repair what can be repaired.
 
+        Each fault is repaired at most once, after it has lasted `_REPAIR_S`. Returns a description of each repair made.
         Raises KernelError.
         """
         with refusals("routes"), socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as ask:
@@ -133,7 +134,11 @@ class AnswerWatch:
                 self._noted = text
 
     def _link_faults(self, config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
-        """Yield the faults of the service interfaces: a VIP's network without filter, ARP off, or IPv6 off."""
+        """Yield the faults of the service interfaces: a VIP's network without filter, ARP off, or IPv6 off.
+
+        ARP counts only where an earlier call has seen it on. Nothing is yielded if `config` uses no filter. `ask` is
+        any socket, for ioctls.
+        """
         if not config.filters:
             return  # A balancer outside may bring clients by a tunnel.
         for error in unfiltered.unfiltered(config).values():  # Never sure: clients may come by the named card.
@@ -151,7 +156,10 @@ class AnswerWatch:
             yield AnswerFault(text, step, is_sure=True)
 
     def _vip_route_faults(self, config: FarmConfig, now_s: float) -> Iterator[AnswerFault]:
-        """Yield the routing faults of the VIPs: no local route, or no route back to the clients any more."""
+        """Yield the routing faults of the VIPs on this host: no local route, or no route back to the clients any more.
+
+        This also records which routes back exist, because a missing one is a fault only if it was seen before.
+        """
         local_addresses = places()
         taken = set(map(int, local_addresses))
         for vip in (vip for vip in config.host_vips if vip in local_addresses):
@@ -196,7 +204,11 @@ class AnswerWatch:
             yield AnswerFault(text, step)
 
     def _is_meant(self, config: FarmConfig, vip: Address, now_s: float) -> bool:
-        """Return whether the default route of `vip` is the administrator's. Any host can advertise one for a while."""
+        """Return whether the default route for answers from `vip` counts as the administrator's own.
+
+        Any host can advertise an IPv6 route for a while. So an advertised route counts only if `config` has an IPv6
+        gateway, or once `now_s` is `_RENEWED_S` past the end of the lifetime first seen.
+        """
         if vip.version == 4 or (config.gateway is not None and config.gateway.version == 6):
             return True
         left_s = advertised_s(FAR[6], vip)
@@ -206,9 +218,10 @@ class AnswerWatch:
 def _link_local_faults(config: FarmConfig, ask: socket.socket) -> Iterator[AnswerFault]:
     """Yield a fault for each service interface that has IPv6 addresses, but no link-local one.
 
-    To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address.
+    Nothing is yielded unless `config` has an IPv6 VIP. `ask` is any socket, for ioctls.
 
-    An interface without any IPv6 address may be meant for IPv4 only. A tunnel has no neighbours to ask.
+    To answer from a VIP, the kernel must ask for a neighbour's MAC address. It asks only from a link-local address. An
+    interface without any IPv6 address may be meant for IPv4 only. A tunnel has no neighbours to ask.
     """
     if not any(vip.version == 6 for vip in config.host_vips):
         return
@@ -221,7 +234,10 @@ def _link_local_faults(config: FarmConfig, ask: socket.socket) -> Iterator[Answe
 
 
 def forget(config: FarmConfig) -> None:
-    """Delete the saved routes and faults, because this server has left its cluster. The next may need other routes."""
+    """Delete the file in which `AnswerWatch` saves routes and faults. Errors are ignored.
+
+    Call this when the server has left its cluster: the next cluster may need other routes.
+    """
     with suppress(OSError):
         (config.run_dir / _FILE).unlink()
 

@@ -57,8 +57,9 @@ class WayOut:
 def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = ()) -> None:
     """Route this server's own clients of the rules `elsewhere` out to the network, and all others to itself.
 
-    Clients that are no longer routed out lose their connections. The routing of `unsure` rules is left as it is. Raises
-    KernelError.
+    `elsewhere` are the services that run on another node, and `way` says by which interfaces and MAC address they are
+    reached. Clients that are no longer routed out lose their connections. The routing of `unsure` rules is left as it
+    is. Raises KernelError.
     """
     for version in (4, 6):
         led, left = (
@@ -69,9 +70,10 @@ def follow(elsewhere: Collection[Rule], way: WayOut, unsure: Collection[Rule] = 
 
 
 def _follow(version: int, led: list[PolicyRule], left: list[PolicyRule], way: WayOut) -> None:
-    """Make the routing rules of the IP `version` lead the services `led` out to the network, and remove others.
+    """Install the routing rules `led` for the IP `version`, with the routes they need, and remove farmd's others.
 
-    Those of the rules `left` that exist already stay.
+    The rules lead local clients out to the network as `way` says. Those of the rules `left` that exist already stay,
+    and are appended to `led`. TCP connections that a removed rule has routed are reset.
     """
     existing = set(filter(_is_ours, policy_rules(version)))
     led += [rule for rule in left if rule in existing]
@@ -120,9 +122,10 @@ def _is_ours(rule: PolicyRule) -> bool:
 
 
 def _make_ways(version: int, vips: set[Address], way: WayOut) -> set[str]:
-    """Add routes and neighbour entries that lead out to `vips`, and return the interfaces that they use.
+    """Add routes and neighbour entries that lead out to `vips`, and return the names of the interfaces used.
 
-    The routes name a source, or IPv6 would choose the VIP itself.
+    `way` gives the interfaces, source addresses and MAC address to use. A VIP is skipped if no suitable interface has
+    an address of the IP `version`. The routes name a source, or IPv6 would choose the VIP itself.
     """
     sources: dict[str, Address] = {}
     for address, names in sorted(places().items(), key=lambda place: place[0] not in way.own):
