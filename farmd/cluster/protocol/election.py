@@ -86,7 +86,11 @@ class Election:
     # ---- driving ----
 
     def step(self, now_ns: int) -> None:
-        """Advance the election of a new view, if one is needed and it is this node's turn. Sets `wake_ns`."""
+        """Advance the election of a new view by pre-vote, proposal and start, and set `wake_ns` for the next call.
+
+        Does so only if this node hears a majority, the view needs a change, and the voters with lower numbers have had
+        their time to propose.
+        """
         state = self._state
         self.wake_ns = FAR_NS
         has_majority, members = state.hears_majority(now_ns), state.view.members
@@ -133,7 +137,10 @@ class Election:
         self._tally_prevote(now_ns, view_intent)
 
     def _is_change_needed(self, now_ns: int, view_intent: ViewIntent) -> bool:
-        """Return whether the adopted view should change, as far as this node can tell without asking the voters."""
+        """Return whether the adopted view should change, as far as this node can tell without asking the voters.
+
+        `view_intent` has the drains, weights and departures that were requested for the next view.
+        """
         state = self._state
         if not state.started or is_voter_ahead(state, now_ns):
             return self._stuck(now_ns)
@@ -158,7 +165,10 @@ class Election:
         return self._next_voter_set(now_ns, view_intent) != self._state.view.voter_set
 
     def _stuck(self, now_ns: int) -> bool:
-        """Return whether the newest view has waited too long for its START. A live proposer gets more time."""
+        """Return whether the adopted view has waited too long for its START. A live proposer gets more time.
+
+        If no view was adopted yet, returns whether a first one can be proposed.
+        """
         state = self._state
         heartbeat_ns = state.heartbeat_ns
         proposer = state.view.ballot.proposer
@@ -186,7 +196,7 @@ class Election:
     # ---- asking ----
 
     def _start_prevote(self, now_ns: int, view_intent: ViewIntent) -> None:
-        """Start a pre-vote: choose the ballot and voter set to ask the voters about."""
+        """Start a pre-vote: choose the ballot and voter set to ask the voters about. `_tally_prevote` sends it."""
         state = self._state
         self.stage = Stage.ASKING
         if not self._can_reuse_ballot():
@@ -266,13 +276,11 @@ class Election:
         return self._without_old_lists(base) if proven else base
 
     def _without_old_lists(self, base: VoterSet) -> VoterSet:
-        """Return the voter set `base` without its old lists, which completes a change of voters.
+        """Return the voter set `base` with only its newest list of voters, which completes a change of voters.
 
-        While some disk has a newer voter set and would refuse that, return `base` with all its lists under this node's
-        ballot instead.
-
-        A disk that has written the very set that we ask for does not count as newer. Otherwise quick disks would make
-        us ask for a new voter set each time, and a slow disk would never catch up.
+        While some disk has a newer voter set and would refuse that, returns `base` with all its lists under this node's
+        ballot instead. A disk that has written the very set that we ask for does not count as newer. Otherwise quick
+        disks would make us ask for a new voter set each time, and a slow disk would never catch up.
         """
         ended = base.ended(self._ballot)
         disks = [peer.disk for peer in self._state.peers.values() if peer.disk is not None]
@@ -280,7 +288,10 @@ class Election:
         return base.adding(self._ballot) if self._latest > base.since and not is_asked else ended
 
     def on_reply(self, now_ns: int, sender: NodeId, reply: PreVoteReply) -> None:
-        """Handle a voter's `reply` to this node's pre-vote, or its refusal of the proposal, and step on."""
+        """Handle the `reply` of the voter `sender` to this node's pre-vote or proposal, and advance the election.
+
+        Records the voter set on that voter's disk. Backs off if the voter has agreed to a higher ballot.
+        """
         state = self._state
         state.record_ballot(reply.highest)
         state.peers[sender].disk = reply.voter_set
@@ -308,8 +319,10 @@ class Election:
         self.step(now_ns)
 
     def _tally_prevote(self, now_ns: int, view_intent: ViewIntent) -> None:
-        """Evaluate the replies to the pre-vote: decide if a quorum agrees, else ask again, fetch a
-        view, or back off.
+        """Count the replies to this node's pre-vote, and go on to plan the next view once a quorum agrees.
+
+        Also sends the pre-vote to the nodes that have not replied. Fetches the newest view first if the quorum needs a
+        voter that is ahead, and backs off after two heartbeats without a result.
         """
         state, settings, voter_set = self._state, self._state.settings, self._voter_set
         steps = state.started and voter_set != state.view.voter_set
@@ -347,9 +360,9 @@ class Election:
         return now_ns + self._state.settings.retry_ns
 
     def _fetch(self, now_ns: int) -> None:
-        """Request the newest view from the voter that has it, because the next view must build on it.
+        """Ask the voter that has reported the newest view to send it, at most once per retry interval.
 
-        Called when there is no quorum without a voter that knows a newer view.
+        Called when there is no quorum without a voter that knows a newer view: the next view must build on it.
         """
         if now_ns < self._fetch_ns:
             return
@@ -359,7 +372,11 @@ class Election:
         self._state.out.append(Send(newest, Fetch()))
 
     def _decide(self, now_ns: int, view_intent: ViewIntent) -> None:
-        """Plan the next view after a successful pre-vote, and propose it, wait for promises to run out, or drop it."""
+        """Plan the next view after a successful pre-vote, and propose it if it changes anything.
+
+        Waits instead while the voters' promises to a silent node still run, and backs off if this node lacks the
+        planned configuration.
+        """
         state = self._state
         plan = next_view(state, now_ns, view_intent, self._poll)
         view = state.view
@@ -384,9 +401,9 @@ class Election:
             self._pause_until_ns = self.wake_ns = now_ns + state.heartbeat_ns // 2
 
     def _back_off(self, now_ns: int) -> None:
-        """Abandon this attempt and back off, because another node proposes or no node answers.
+        """Abandon this attempt to change the view and pause, because another node proposes or no node answers.
 
-        Each voter waits for a different time.
+        Each voter pauses for a different time, which grows with its failed attempts.
         """
         state = self._state
         self.stage = Stage.IDLE
@@ -441,14 +458,19 @@ class Election:
             self._past = max(self._past, view.ballot)
 
     def on_promise(self, now_ns: int, sender: NodeId, promise: Promise) -> None:
-        """Count the `promise` by which `sender` has adopted this node's proposal, and step on."""
+        """Count the `promise` by which `sender` has adopted this node's proposed view, and advance the election.
+
+        Ignores a promise for any other ballot than the one being proposed.
+        """
         if self.stage is Stage.PROPOSING and promise.ballot == self._ballot:
             self._promised[sender] = promise
             self.step(now_ns)
 
     def _advance_proposal(self, now_ns: int) -> None:
-        """Start the proposed view if the nodes that are heard have promised; else resend it, or
-        give up after a lease.
+        """Start the proposed view once a quorum has promised; until then, resend the proposal.
+
+        Waits up to half a heartbeat for the other live nodes' promises. Backs off after one lease without a quorum, and
+        ends the attempt if another view was adopted meanwhile.
         """
         state, settings = self._state, self._state.settings
         if state.view.ballot != self._ballot or state.started:
@@ -468,7 +490,10 @@ class Election:
             self.wake_ns = self._resend_ns
 
     def _send_proposal(self, now_ns: int, missing: list[NodeId], expected: list[NodeId]) -> None:
-        """Send the proposed view: the first time to all `missing` nodes, later only to the `expected` live ones."""
+        """Send the proposed view to the nodes that have not promised yet.
+
+        The first time it goes to all of them (`missing`), later only to the live ones (`expected`).
+        """
         state = self._state
         for node in missing if self._resend_ns == self._begun_ns else expected:
             state.out.append(Send(node, Propose(state.view, False, state.answered)))

@@ -110,7 +110,9 @@ def export_state(state: State) -> Handover | None:
 
 
 def import_state(state: State, now_ns: int, handover: Handover) -> None:
-    """Restore the predecessor's `handover` into `state`. Its lease stands, and only new echoes extend it.
+    """Restore the previous engine's `handover` into `state`, and queue the commands that write the filter again.
+
+    The lease stands, and only new echoes extend it.
 
     Raises LookupError, TypeError or ValueError if this release cannot read the handover.
     """

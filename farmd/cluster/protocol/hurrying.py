@@ -25,7 +25,10 @@ _PAUSE_PER_PEER_NS = 1_000_000
 
 
 def hurry_if_starved(state: State, now_ns: int, peer: Peer) -> None:
-    """Start sending extra heartbeats if the heartbeat just received shows that `peer` or this node loses many."""
+    """Start sending extra heartbeats if many heartbeats of `peer` are lost, or if `peer` asks for extra ones.
+
+    Does nothing while this engine is short of processor time.
+    """
     pace = state.pace
     if pace.is_overloaded:
         return
@@ -39,9 +42,10 @@ def hurry_if_starved(state: State, now_ns: int, peer: Peer) -> None:
 
 
 def plan_extra_beat(state: State, now_ns: int) -> None:
-    """Schedule the next extra heartbeat if this node or a peer is starved of heartbeats; otherwise cancel it.
+    """Schedule the next extra heartbeat if this node's lease runs low or heartbeats get lost; else cancel it.
 
-    Call this before each regular or extra heartbeat.
+    A peer that reports the same counts, too. An engine that is short of processor time sends none. Call this before
+    each regular or extra heartbeat.
     """
     pace, lease_ns = state.pace, state.view.lease_ns
     if pace.is_overloaded:

@@ -22,7 +22,10 @@ class HoldDown:
         self._failures: dict[int, tuple[int, int]] = {}
 
     def renumbered(self, timing: Timing, numbers: Mapping[int, int]) -> Self:
-        """Return a copy under `timing` in which `numbers` maps old numbers to new ones. Others are forgotten."""
+        """Return a copy under `timing` whose failures are renumbered by `numbers`, from old to new number.
+
+        The failures of nodes or groups that are not in `numbers` are forgotten.
+        """
         copy = type(self)(timing)
         copy._failures = {numbers[old]: failures for old, failures in self._failures.items() if old in numbers}
         return copy

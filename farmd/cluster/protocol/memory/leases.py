@@ -25,6 +25,7 @@ class Promises:
     """
 
     def __init__(self, length_ns: int = 0) -> None:
+        """Start without promises. `length_ns` is how long each promise will last."""
         self.length_ns = length_ns
         """How long a promise lasts. It follows from the adopted view's lease, by which the
         supported nodes count too.
@@ -33,7 +34,9 @@ class Promises:
         """The end and the ballot of each promise, by node and boot id."""
 
     def give(self, arrived_ns: int, node: NodeId, boot: BootId, ballot: Ballot) -> None:
-        """Promise to support `node` under `ballot`, for `length_ns` from the arrival of its heartbeat.
+        """Promise to support the engine run `boot` of `node` under `ballot`, until `length_ns` after `arrived_ns`.
+
+        `arrived_ns` is when that engine's heartbeat arrived.
 
         A promise never gets shorter, even if `timing` does: a lease may still rest on it.
         """
@@ -84,6 +87,7 @@ class Lease:
     """This node's right to serve: a deadline that a majority of voters has promised to respect (rule 3)."""
 
     def __init__(self, length_ns: int = 0, voter_set: VoterSet = NO_VOTER_SET) -> None:
+        """Start without a lease. A lease lasts `length_ns`, and needs the echoes of a quorum of `voter_set`."""
         self._length_ns = length_ns
         self._voter_set, self._voters = voter_set, voter_set.voters
         self._sent: dict[int, int] = {}
@@ -134,8 +138,9 @@ class Lease:
         return moved
 
     def new_view(self, voter_set: VoterSet, length_ns: int) -> None:
-        """Switch to a new view's voters and lease length. The deadline stands, but only new echoes
-        extend it (rule 5).
+        """Switch to a new view's `voter_set` and lease length `length_ns`, and forget all echoes.
+
+        The deadline stands, but only new echoes extend it (rule 5).
         """
         self._voter_set, self._voters, self._length_ns = voter_set, voter_set.voters, length_ns
         self._echoed.clear()

@@ -51,10 +51,10 @@ class SwitchPatience:
     ) -> None:
         """Track network outages, and update from when silent or unfit members may be dropped from the view.
 
-        Call this before each decision about the members.
-
-        `unfit` are those of `members` that say so. `mutual_ns` has, for each other member, when it last showed that it
-        hears us. A node notices within `notice_ns` that its carrier is back.
+        Call this before each decision about the members. `unfit` are the `members` which report that clients cannot
+        reach them. `mutual_ns` has, for each other member, when it last showed that it hears this node, and
+        `has_majority` says whether this node hears a quorum. A node notices within `notice_ns` that its carrier is
+        back. `promise_ns`, the length of a voter's promise, is the usual least wait after an outage.
         """
         since_ns = self._outage_ns
         # If all carriers are lost for a moment only, the majority remains. So wait until they could be back.

@@ -161,9 +161,10 @@ class Peer:
     def is_astray(self, now_ns: int, gap_ns: int, since_ns: int, *, misses_ours: bool = False) -> bool:
         """Return whether this node's datagrams may be missing the peer, so that broadcast frames are needed.
 
-        They may if the peer is `deaf`, has not said for `gap_ns` that it hears us, or misses our latest heartbeats.
-        A host that claims the peer's address, or sends from its MAC address, gets the frames that are meant for the
-        peer. We stop trying when the peer has been silent for long, counted from `since_ns` at the earliest.
+        They may if the peer is `deaf`, has not said for `gap_ns` that it hears us, or misses our latest heartbeats
+        (`misses_ours`). A host that claims the peer's address, or sends from its MAC address, gets the frames that are
+        meant for the peer. The time of such a sign is stored, and the result stays True for `_DETOUR_NS` after it. We
+        stop trying when the peer has been silent for long, counted from `since_ns` at the earliest.
         """
         silent_ns = now_ns - max(self.mutual_ns, since_ns)
         deaf = self.last is not None and self.last.deaf

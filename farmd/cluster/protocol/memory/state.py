@@ -29,6 +29,7 @@ class Peers(dict[NodeId, Peer]):
     """The peers by node number. Looking up an unknown node gives a peer that was never heard."""
 
     def __missing__(self, node: NodeId) -> Peer:
+        """Return a blank peer for the unknown `node`, without storing it."""
         return Peer(node)
 
 
@@ -171,6 +172,7 @@ class State:
     """The time that this clock has missed in pauses up to `paused_at_ns`. An older vote ends that much earlier."""
 
     def __post_init__(self) -> None:
+        """Derive the initial state from the settings and the disk's voter set: no members, all buckets closed."""
         settings, groups = self.settings, len(self.settings.weights)
         self.me, self.line = settings.me, self.boot
         self.peers = Peers()
@@ -204,9 +206,7 @@ class State:
 
     @property
     def silent_until_ns(self) -> int:
-        """The time until which this voter must stay silent after a start, as earlier promises may
-        still run (rule 7).
-        """
+        """The time until which a restarted voter must not vote, because earlier promises may still run (rule 7)."""
         return max(self.born_ns + self.settings.restart_ns, self.promised_until_ns + RESTART_MARGIN_NS)
 
     @property
@@ -276,7 +276,10 @@ class State:
         return node == self.me or now_ns - self.peers[node].heard_ns <= self.contact_ns
 
     def hears_majority(self, now_ns: int) -> bool:
-        """Return whether this node is an active voter in two-way contact with a quorum (rule 4)."""
+        """Return whether this node is an active voter in two-way contact with a quorum (rule 4).
+
+        Also False if it lacks a configuration with which to plan a view, or serves alone without its peer.
+        """
         if not self.voting or self.halted or self.alone_blocks(now_ns):
             return False
         if not self._can_plan(now_ns):
@@ -318,7 +321,7 @@ class State:
 
     @property
     def misses_somebody(self) -> bool:
-        """Whether connections of any bucket may be orphaned: a node failed or left, or this node has just come back."""
+        """Whether any bucket may have orphaned connections: a node failed or left, or this node has just come back."""
         before = self.replaced
         if before is None or self.me not in before.members:
             return True
@@ -337,25 +340,24 @@ class State:
 
     @property
     def present_voter_set(self) -> VoterSet:
-        """The voter set whose quorum is needed for a change that must not wait for disks: normally
-        the adopted view's.
-        """
+        """The voter set whose quorum a change needs if it must not wait for disks: normally the adopted view's."""
         if self.decides_alone:
             return self.voter_set
         return self.view.voter_set if self.view.voter_set.since > NO_BALLOT < self.view.ballot else self.voter_set
 
     def quickest_voter_set(self, now_ns: int) -> VoterSet:
-        """Return `present_voter_set` if a quorum of live voters can agree to it, else `voter_set`.
+        """Return the adopted view's voter set if a quorum of its live voters can agree to it, else the disk's.
 
-        A voter that has restarted knows only the set on its disk.
+        These are `present_voter_set` and `voter_set`. A voter that has restarted knows only the set on its disk.
         """
         present = self.present_voter_set
         able = {node for node in present.voters if self.alive(now_ns, node) and not self.peers[node].refuses(present)}
         return present if present.quorum(able) else self.voter_set
 
     def has_voter_set(self, voter_set: VoterSet) -> bool:
-        """Return whether a view with `voter_set` can be adopted without a write: it is the disk's or the adopted
-        view's.
+        """Return whether a view with `voter_set` can be adopted without first writing that set to the disk.
+
+        That is so if it is the disk's set or the adopted view's, but never while the disk has no set.
         """
         if self.disk is None:  # A node that has served alone has a view, but nothing on its disk.
             return False
@@ -396,9 +398,7 @@ class State:
         return tuple(config_id for config_id in candidates if config_id in self.configs)
 
     def _offered(self, node: NodeId) -> tuple[ConfigId, ...]:
-        """Return the ids of the configurations that `node` could use, its farm.toml first; empty if
-        it was never heard.
-        """
+        """Return the ids of the configurations that `node` could use, its farm.toml first; empty if never heard."""
         if node == self.me:
             return self.offers()
         last = self.peers[node].last
@@ -453,9 +453,7 @@ class State:
             self.out.append(Remember(voter_set))
 
     def config_status(self) -> ConfigStatus:
-        """Return the usable configurations, the filter's tables, the voters and an unwritten voter
-        set, for the engine.
-        """
+        """Return the usable configurations, the filter's tables, the voters, and a voter set that is being written."""
         tables = NO_CONFIG if self.tables is None else self.tables.config_id
         return ConfigStatus(self.configs.keys(), tables, self.voter_set.voters, self.writing)
 
