@@ -58,7 +58,7 @@ class BalancerFence(Controller):
         return StepResult()
 
     async def show(self) -> ControllerStatus:
-        """Return a warning if the fence could not be loaded."""
+        """Return this controller's status, which has a warning if the fence could not be loaded."""
         return ControllerStatus(findings=self._findings)
 
     def _interfaces_to_fence(self) -> set[int]:

@@ -26,8 +26,10 @@ class InterfaceFollower(Controller):
     def __init__(
         self, written: ClusterConfig, used: tuple[str, ...], start_again: Callable[[], None], emit: EmitEvent
     ) -> None:
-        """Remember the interfaces `used` now. `written` is the configuration with those that
-        farm.toml names, if any.
+        """Remember `used`, the interfaces for clients that this farmd has started with.
+
+        `written` is the configuration with only the interfaces that farm.toml names, if any. `start_again` restarts
+        farmd.
         """
         super().__init__(emit)
         self._written, self._used, self._start_again = written, used, start_again

@@ -50,8 +50,9 @@ class LoneProbes:
         """By peer, the last rounds in which its plain probe came alone."""
 
     def end_round(self, plain: Set[bytes], marked: Set[bytes]) -> set[bytes]:
-        """Record the peers whose `plain` and `marked` probes came in this round. Return those whose marked ones are
-        lost.
+        """Record the MACs of the peers whose `plain` and `marked` probes came in this round.
+
+        Returns the peers whose marked frames count as dropped: their plain probe has come alone in `_ALONE` rounds.
         """
         self._round += 1
         for peer in plain:

@@ -79,8 +79,10 @@ class HostController(Controller):
         listeners: Callable[[], Collection[Listener]],
         emit: EmitEvent,
     ) -> None:
-        """Set up the checks. `facts` describe the interfaces that have the filter; without a
-        filter, those that exist.
+        """Set up the checks of this host.
+
+        `facts` describe the interfaces that have the filter; if `filter_` is None, those that exist. `listeners`
+        returns the ports on which something listens on this node.
         """
         super().__init__(emit)
         emit_unreadable = partial(emit, "host.unreadable")
@@ -151,7 +153,9 @@ class HostController(Controller):
         )
 
     def _service_status(self, rule: Rule) -> ServiceData:
-        """Return whether the clients of `rule` are served on this node, and if not, the first reason."""
+        """Return the status entry that says whether the clients of `rule` are served here, and if not, the first
+        reason.
+        """
         if rule in self._unserved.silent:
             problems = [self._no_listener_finding(self._unserved.silent)]
         elif self._is_deaf:
@@ -202,7 +206,10 @@ class HostController(Controller):
         return VIRTUAL_MAC_UNHEARD(other_mac=bytes((*head, last ^ 2)).hex(":"))
 
     async def _stay_reachable(self) -> None:
-        """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only; then back."""
+        """Move the VIPs to the spare virtual MAC while a switch sends the usual MAC to one port only, and back after.
+
+        The move updates filter and engine, and is saved and logged. Does nothing in a cluster without a spare MAC.
+        """
         if self._reach is None:
             return
         mac = self._reach.poll()
@@ -322,7 +329,10 @@ class HostController(Controller):
         )
 
     async def _repair(self, picture: HostPicture) -> bool:
-        """Set up filter and VIPs again on the host that `picture` shows, and return whether that succeeded."""
+        """Set up filter and VIPs again on the host that `picture` shows, and return whether that succeeded.
+
+        Emits an event for what was repaired, or for a new error.
+        """
         before = self._facts
         try:
             changes = await asyncio.to_thread(self._set_up, picture)
@@ -342,7 +352,10 @@ class HostController(Controller):
         return True
 
     def _set_up(self, picture: HostPicture) -> list[str]:
-        """Set up the filter, then the VIPs, as at the start. Return in words what had been wrong."""
+        """Set up the filter, then the VIPs, on the interfaces in `picture`. Return a phrase for each thing repaired.
+
+        Also reopens the listening sockets. Blocks, and raises FarmError, for example if an interface is missing.
+        """
         config, present = self._config, [name for name, ifindex, _ in picture.links if ifindex]
         facts = self._facts | {link.name: link for link in interfaces.facts(present)}
         bare = []
@@ -364,7 +377,10 @@ class HostController(Controller):
         return changes
 
     async def _notify_engine(self, picture: HostPicture) -> None:
-        """Tell the engine whether this host can serve. A fault that clients do not feel does not count."""
+        """Tell the engine whether this host can serve clients, unless the engine already knows that it can.
+
+        `picture` is the host's present state. A fault that clients do not feel does not count.
+        """
         present = {ifindex for _, ifindex, _ in picture.links if ifindex}
         filtered = self._filter is None or present <= {attachment.ifindex for attachment in self._filter.attachments}
         serves = self._error is None or (picture.serves and filtered)
@@ -390,7 +406,10 @@ class HostController(Controller):
         return not self._is_needed
 
     def _listen(self, names: Sequence[str]) -> None:
-        """On the interfaces `names`, join the VIPs' multicast groups, and listen for claims, probes and impostors."""
+        """On the interfaces `names`, join the VIPs' multicast groups, and listen for claims, probes and impostors.
+
+        The sockets of the last call are closed first. Without a filter, no new ones are opened.
+        """
         config = self._config
         self._stop_listening()
         if not config.filters:
@@ -407,7 +426,7 @@ class HostController(Controller):
             self._reach.listen([(facts.name, facts.mac) for facts in links])
 
     def _stop_listening(self) -> None:
-        """Close all sockets that `_listen` has opened, and the one for the kernel's changes."""
+        """Close the sockets for multicast groups, address claims, probes, impostors and the kernel's changes."""
         for open_socket in (self._groups, *self._capture_sockets):
             if open_socket is not None:
                 open_socket.close()

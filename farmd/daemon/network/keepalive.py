@@ -146,7 +146,10 @@ class KeptConnections(Controller):
         return StepResult(again_s=pause_s)
 
     def _reasons(self, report: EngineReport) -> dict[int, LeaveReason]:
-        """Return, by group, why the connections that this node has in other nodes' buckets should leave."""
+        """Return, by group, why this node's connections in buckets that have moved away should leave.
+
+        Groups whose connections may stay are left out.
+        """
         if report.view is None or not self._engine.goes_by_our_config(report):
             return {}
         me = self._config.me.id
@@ -173,7 +176,11 @@ class KeptConnections(Controller):
     def _list_leaving(
         self, report: EngineReport, reasons: Mapping[int, LeaveReason]
     ) -> tuple[list[ClientSocket], float]:
-        """Return the connections that should leave for `reasons`, and the processor time that it took to find them."""
+        """Return the sockets that should leave this node, and the processor seconds that it took to find them.
+
+        These are in buckets that `report` shows to have moved away, in the groups of `reasons`. Only rules that carry
+        HTTP or HTTPS count, except in a rolling operation or with `move_connections = "all"`.
+        """
         began_s = thread_time()
         groups = [
             group
@@ -201,9 +208,11 @@ class KeptConnections(Controller):
         return [unit for unit in module.services if re.split(r"@|\.service$", unit)[0] in _GRACEFUL_SERVERS]
 
     async def _reload_gracefully(self, group: int, kept: list[ClientSocket], now_s: float) -> None:
-        """Reload the web server of `group` gracefully if `kept` has a connection that no reload was for yet.
+        """Reload the web server of `group` gracefully, so that it closes the keep-alive connections `kept`.
 
-        It is only once for each connection, because a reload leaves old workers while they have streams.
+        Does nothing if there has already been a reload for each of them, because a reload leaves old workers while they
+        have streams. Also does nothing within `_GOODBYE_S` of the last reload, or if no service of the group reloads
+        gracefully.
         """
         departure = self._departures[group]
         is_new = any(socket.connection.cookie not in departure.told_s for socket in kept)
@@ -242,12 +251,14 @@ class KeptConnections(Controller):
     def _reset(
         self, reason: LeaveReason, kept: list[ClientSocket], trickles: Mapping[bytes, Trickle], now_s: float
     ) -> int:
-        """Reset those connections in `kept` that may be reset for `reason`, and return how many."""
+        """Reset those connections in `kept` that may be reset for `reason`, and return how many.
+
+        `trickles` has, by socket cookie, each connection's progress during a rolling operation, which may also allow
+        its reset.
+        """
 
         def are_due() -> Iterator[Connection]:
-            """Yield the connections to reset one by one, so that the meter's data are only microseconds old at the
-            reset.
-            """
+            """Yield the connections to reset one by one, so that the meter's data are still fresh at each reset."""
             for socket in kept:
                 wait = self._meter.wait_of(self._hash_key, socket.ends)
                 trickle = trickles.get(socket.connection.cookie)
@@ -260,7 +271,9 @@ class KeptConnections(Controller):
         return sockets.end(are_due())
 
     def _log_resets(self, group: int) -> None:
-        """Emit an event for the unreported resets in `group`, if this node fails its clients there."""
+        """Emit an event for the unreported resets in `group` if this node fails its clients there, and zero their
+        count.
+        """
         departure = self._departures[group]
         if departure.resets and departure.failing_since_s < inf:
             name = self._config.groups[group].name

@@ -56,7 +56,11 @@ class LimitRefusals(Controller):
         return StepResult(findings, again_s=None if self._limited else UNTIL_WOKEN)
 
     def _new_refusals(self, limited: LimitedRules, now_s: float) -> _Refusals | None:
-        """Return the refusals since the last reading. Those before the first have no time, and may be a dry run's."""
+        """Read the filter's counts for `limited`, and return the refusals since the last reading, or None if none.
+
+        The first reading also returns None: the refusals before it have no time, and may be a dry run's. So does a
+        reading after the counts were reset.
+        """
         before = self._totals.get(limited)
         attempts = self._kernel.count_excess(limited)
         if before is not None and attempts == before[0]:  # Listing the clients costs far more.
@@ -84,7 +88,11 @@ class LimitRefusals(Controller):
         )
 
     def _stating_module(self, name: str) -> str:
-        """Return the module in whose file the limits stand; "" for a rule of farm.toml. A proxy may inherit them."""
+        """Return the name of the module whose file sets the client limits of the module `name`.
+
+        A proxy may inherit its limits from the application behind it. Returns "" if `name` is no module, but a rule of
+        farm.toml.
+        """
         for module in self._config.modules:
             if module.name == name:
                 return module.proxy.module if module.proxy and "client_limits" not in module.stated_keys else name

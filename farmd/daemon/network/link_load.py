@@ -55,7 +55,10 @@ class LinkLoad(Controller):
         return StepResult(self._findings)
 
     def _busiest_interface(self, now_s: float) -> tuple[int, str]:
-        """Return the highest receive rate of a client interface since the last call, in Mbit/s, and that interface."""
+        """Return the highest receive rate of a client interface since the last call, in Mbit/s, and that interface.
+
+        The first call returns (0, "").
+        """
         received = received_bytes()
         busiest = (0, "")
         for name in received.keys() & self._received.keys() & set(self._config.interfaces):

@@ -79,7 +79,10 @@ class LinkProbes(Controller):
         return [tried.probe.own.ip for tried in self._links.values()]
 
     def names(self, group: int) -> list[str]:
-        """Return the names of the interfaces of `group` on which a peer does not answer; if none, all of them."""
+        """Return the sorted names of the interfaces of `group` on which a peer does not answer.
+
+        If there is no such interface, returns the names of all interfaces of the group.
+        """
         links = self._of_group.get(group, set())
         return sorted(
             link.name
@@ -102,8 +105,9 @@ class LinkProbes(Controller):
                 yield kind(server=me, other=peers[node], interface=link.name, percent=percent)
 
     def follow(self, networks: Networks, peers: Sequence[ProbePeer], routers: Iterable[Address]) -> None:
-        """Update the probed interfaces to `networks`, and the hosts to ask there from `peers`, `routers` and
-        neighbours.
+        """Probe the interfaces of `networks` from now on, and update the addresses that are asked on each.
+
+        Those addresses come from `peers`, `routers` and the kernel's neighbour table.
 
         Raises KernelError and OSError.
         """
@@ -171,7 +175,7 @@ class LinkProbes(Controller):
         link.hosts = list(islice(foreign, _MOST_HOSTS))
 
     def _open(self, networks: Networks) -> None:
-        """Open a probe on each interface of `networks` that has a VIP's network, and close all other probes."""
+        """Open a probe on each interface of `networks` that is in a VIP's network, and close all other probes."""
         self._networks = {}
         self._of_group = {}
         of_vip = {vip: [link for link in links_of(vip, networks) if networks[link]] for vip in self._vips}
