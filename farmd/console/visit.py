@@ -58,6 +58,10 @@ class Visit:
     """A logged-in user's access to the API, for one request or one open page."""
 
     def __init__(self, farmd: AsksFarmd, session: str, renewed: str, name: str, role: AccessRole) -> None:
+        """Create the API access of the user `name`, who has `role` and is authenticated by the token `session`.
+
+        `renewed` is the same session's token with a longer lifetime, for the browser's cookie.
+        """
         self.name = name
         self.role = role
         self.renewed = renewed
@@ -70,11 +74,18 @@ class Visit:
         return self.role.may(AccessRole(role))
 
     async def get(self, path: str, *, within_s: float | None = None) -> Answer[Any]:
-        """Send a GET request for the API path `path` with the user's session. Raises FarmError."""
+        """Send a GET request for the API path `path` with the user's session, and return the decoded answer.
+
+        `within_s` limits how long farmd waits for another node. Raises FarmError.
+        """
         return await ask(self._farmd, "GET", path, session=self._session, within_s=within_s)
 
     async def get_of_nodes(self, seen: Seen, nodes: Iterable[str], path: str, within_s: float) -> dict[str, Any]:
-        """Request `/v1/PATH` from all `nodes` concurrently, and return the data of those that answer, by node."""
+        """GET the API path `path`, given without `/v1/`, from all `nodes` at once, and return the data by node.
+
+        A node that fails or does not answer within `within_s` seconds is left out. The snapshot `seen` gives each
+        node's API prefix.
+        """
         answers = {}
 
         async def ask_node(node: str) -> None:
@@ -108,9 +119,10 @@ async def ask(
     client: str = "",
     within_s: float | None = None,
 ) -> Answer[Any]:
-    """Send an API request to farmd and return the decoded answer. Raises FarmError.
+    """Send an API request with the JSON `body` to farmd, and return the decoded answer. Raises FarmError.
 
-    The request is authenticated by `session`; without a session it is anonymous. `client` is the browser's address.
+    The request is authenticated by the token `session`; without one it is anonymous. `client` is the browser's address,
+    and `within_s` limits how long farmd waits for another node.
     """
     headers = {"Authorization": f"Bearer {session}"} if session else {}
     headers |= {"Farmd-Client": client} if client else {}
@@ -137,7 +149,7 @@ async def visit_of(farmd: AsksFarmd, request: Request) -> Visit | None:
 
 
 def html_response(html: str, status: int = 200, rules: str = RULES) -> HTMLResponse:
-    """Return a page with the console's security headers."""
+    """Return `html` as a response with the console's security headers; `rules` is its Content-Security-Policy."""
     return HTMLResponse(html, status, {"Content-Security-Policy": rules, **HEADERS})
 
 
@@ -164,7 +176,7 @@ def client_of(request: Request) -> str:
 
 
 async def form_of(request: Request) -> dict[str, str]:
-    """Read the URL-encoded form in the body of `request`, and return its fields."""
+    """Read the URL-encoded form in the body of `request`, and return its fields; none if it exceeds 1 MiB."""
     raw = await read_bytes(request, _MOST_FORM_BYTES) or b""
     return dict(parse_qsl(raw.decode("utf-8", "replace"), keep_blank_values=True))
 
@@ -219,9 +231,10 @@ class ClusterPoller:
         self._histories: dict[str, tuple[float, ClusterHistory]] = {}
 
     async def poll(self, visit: Visit) -> Seen:
-        """Return the current status and events of all nodes, reusing a poll that is younger than `_POLL_S`.
+        """Return a snapshot of the status and events of all nodes, fetched with the rights of the user `visit`.
 
-        Raises FarmError if this node's farmd does not answer.
+        A snapshot younger than `_POLL_S` is reused, apart for admins and for other users. Raises FarmError if this
+        node's farmd does not answer.
         """
         async with self._one_at_a_time:
             is_admin = visit.role is AccessRole.ADMIN
@@ -232,9 +245,10 @@ class ClusterPoller:
             return seen
 
     async def history(self, visit: Visit, seen: Seen, seconds: int, service: str | None = None) -> ClusterHistory:
-        """Return all nodes' traffic of the last `seconds`, for `service` or (None) for every service.
+        """Return all nodes' traffic of the last `seconds`, for `service`, or for every service if that is None.
 
-        The result is cached until the nodes have a new data point.
+        The nodes in the snapshot `seen` that measure traffic are asked with the rights of the user `visit`. The result
+        is cached until they have a new data point.
         """
         query = urlencode({"seconds": seconds} | ({} if service is None else {"service": service}))
         at_s, history = self._histories.get(query) or (-inf, ClusterHistory())
@@ -256,7 +270,10 @@ async def with_old_events(seen: Seen, visit: Visit) -> Seen:
 
 
 async def _poll_nodes(visit: Visit) -> Seen:
-    """Fetch the status and the recent events of every node, with the rights of `visit`."""
+    """Fetch the status and recent events of every node with the rights of `visit`, and return them as a snapshot.
+
+    Other nodes that do not answer are left out. Raises FarmError if this node's farmd does not answer.
+    """
     local = await visit.get("/v1/status")
     events: dict[str, list[EventData]] = {}
     others: dict[str, Any] = {}

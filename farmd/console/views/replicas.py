@@ -43,7 +43,10 @@ class ReplicaPair:
 
     @property
     def in_sync(self) -> bool:
-        """Whether the mirror has a primary, and the second replica follows it. `ack` says how closely."""
+        """Whether the mirror has a primary that reports the standby's replica as in sync.
+
+        The property `ack` says how closely the standby follows.
+        """
         return bool(self.primary) and bool(self.reports[self.primary]["in_sync"])
 
     @property
@@ -60,7 +63,10 @@ class ReplicaPair:
 
     @property
     def differences(self) -> int:
-        """How many files the last `verify` found to differ; 0 if it repaired them."""
+        """The number of files that differ between the replicas, by the primary's latest `verify` job.
+
+        0 if that job repaired them, or if the primary's latest job is not a finished `verify`.
+        """
         report = self.reports.get(self.primary, {})
         job = report.get("job") or {}
         result = job.get("result", {}) if job.get("what") == "verify" and job.get("state") == "done" else {}
@@ -73,14 +79,21 @@ class ReplicaPair:
 
     @property
     def newest_away(self) -> str:
-        """The silent server that alone has the newest data; empty if there is none."""
+        """The name of the silent node that alone has the newest data; empty if there is none.
+
+        That is so when no answering node is primary or secondary, and none has a consistent replica.
+        """
         roles = {replica["role"] for replica in self.reports.values()}
         is_old = not any(replica.get("consistent", True) for replica in self.reports.values())
         return self.silent if self.reports and is_old and not roles & {"primary", "secondary"} else ""
 
     @property
     def holder(self) -> str:
-        """The server that is known to have the newest data; empty if none is. A consistent replica may be stale."""
+        """The name of the node that is known to have the newest data; empty if unknown, or after a split brain.
+
+        That is the serving primary, or else the node that reports its replica as newer. A consistent replica may be
+        stale.
+        """
         if any(replica.get("split") for replica in self.reports.values()):
             return ""
         serving = [
@@ -91,8 +104,9 @@ class ReplicaPair:
 
     @property
     def speaker(self) -> str:
-        """The node whose report on the mirror counts most: the holder of the newest data, the primary, or any; or
-        empty.
+        """The name of the node whose report on the mirror counts most; empty if no node reports.
+
+        That is the node with the newest data, or else the primary, or else any node that reports.
         """
         return self.holder or self.primary or next(iter(self.reports), "")
 
@@ -122,7 +136,10 @@ class ReplicaPair:
 
 
 def progress_text(resync: Mapping[str, Any]) -> str:
-    """Describe the progress of `resync`, such as `71 %, about 2 min left`."""
+    """Describe the progress in a mirror's `resync` status, such as `71 %, about 2 min left`.
+
+    `resync` has the finished `share`, from 0 to 1, and may have the remaining seconds `eta_s`.
+    """
     done = f"{100 * resync['share']:.0f} %"
     left_s = resync.get("eta_s")
     return done if left_s is None else say("data.left", done=done, minutes=max(1, round(left_s / 60)))

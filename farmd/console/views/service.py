@@ -45,8 +45,9 @@ def answers(seen: Seen, service: Service) -> list[Statement]:
 
 
 def _serving_statement(seen: Seen, health: ServiceVerdict, cells: dict[str, Slab]) -> Statement:
-    """Return the statement on which nodes serve the service `health`, or why none does. `cells` is its row of the
-    board.
+    """Return the headline statement on which nodes serve a service, or why none does.
+
+    `health` is the service's verdict, and `cells` its cells on the overview's board, by node name.
     """
     if not (serving := health.nodes):
         why = next((f"{name}: {cell.note or cell.word}." for name, cell in cells.items() if cell.word), "")
@@ -118,7 +119,11 @@ def _next_step(seen: Seen, service: Service, health: ServiceVerdict) -> Statemen
 
 
 def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
-    """Describe what will happen to `service` without the user's help, in a cluster that has a vote to spare."""
+    """Describe what will happen to `service` without the user's help, in a cluster that has a vote to spare.
+
+    `replicas` is the service's mirror, or None if it has none. Return "" if no node serves the service and there is
+    nothing else to say.
+    """
     if replicas is not None and replicas.catches_up:
         return say("data.catches_up_detail")
     if service.kind is ServiceKind.MIRROR:
@@ -135,7 +140,11 @@ def _outlook(seen: Seen, service: Service, replicas: ReplicaPair | None) -> str:
 
 
 def replica_diagram(seen: Seen, service: Service, replicas: ReplicaPair) -> dict[str, Any]:
-    """Return the data for the diagram of a mirror: its two replicas, the primary first, and the link between them."""
+    """Return the data for the diagram of the mirror of `service`, whose state is `replicas`.
+
+    `sides` has the two nodes with their cells, the primary first. `link` has the state and labels of the connection
+    between them, and `share` the percentage done of a running resync, or 0.
+    """
     cells = slabs(seen, service)
     names = sorted({*replicas.reports, *replicas.away}, key=lambda name: (name != replicas.primary, name))
     resync, other = replicas.resync, next((name for name in names if name != replicas.primary), "")
@@ -153,7 +162,10 @@ def replica_diagram(seen: Seen, service: Service, replicas: ReplicaPair) -> dict
 
 
 def data_facts(seen: Seen, service: Service, replicas: ReplicaPair) -> list[tuple[str, str]]:
-    """Return (label, text) pairs about a service's mirror: its directories, `ack` mode, states and generation."""
+    """Return (label, text) pairs about a service's mirror: its directories, `ack` mode, states and generation.
+
+    The list is empty if no node reports on the mirror.
+    """
     if not replicas.reports:
         return []
     report = replicas.reports[replicas.speaker]
@@ -248,7 +260,11 @@ def _remarks(seen: Seen, service: Service, node: str) -> Iterator[str]:
 
 
 def stories(seen: Seen, service: Service) -> list[StoryData]:
-    """Return the stories of failovers that concern `service`. For one on all nodes, those of lost nodes count too."""
+    """Return the stories (farmd's accounts of failovers) that concern `service`.
+
+    For a service that shares its clients among all nodes, stories that are about no module, as of a lost node, count
+    too.
+    """
     modules = seen.module_names()
     is_farm = bool(seen.rules(service.name)) and (
         service.kind is ServiceKind.RULES or service.name in seen.farm_modules
@@ -277,7 +293,10 @@ def takeovers(seen: Seen, service: Service) -> list[dict[str, Any]]:
 
 
 def rehearsals(seen: Seen, service: Service) -> list[dict[str, Any]]:
-    """Return the rows on the drills and backups of `service`: each node's summaries, then the latest results."""
+    """Return the table rows on the drills and backups of `service`: each node's summaries, then the latest results.
+
+    A row has `when` ("" for a summary), a `tone` (good, warn or bad) and a `text`.
+    """
     drills = [drill for status in seen.everybody() for drill in status.get("drills", [])]
     results = [
         (drill["at"], "good" if drill["good"] else "bad", drill["text"])
@@ -323,7 +342,11 @@ def decisions(seen: Seen, service: Service) -> list[dict[str, str]]:
 
 
 def who_answers(seen: Seen, explained: Explanation) -> dict[str, Any]:
-    """Return the node that serves the client in `explained`, a cell for each node, and whether the filter agrees."""
+    """Return the page's data on which node serves a client, from the API's answer `explained`.
+
+    `owner` is that node's name, and `slabs` has a cell for each node that says whether it answers or drops. `proof`
+    says in words whether the kernel's filter agrees, or why it could not be tested.
+    """
     owner = explained["owner"]
     cells = [
         Slab("serves", say("module.who_answers")) if member["name"] == owner else Slab("", say("module.who_drops"))

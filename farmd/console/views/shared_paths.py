@@ -10,7 +10,7 @@ from farmd.model.sync import FIT_STATES, SharedPathData
 
 
 def path_state(path: SharedPathData) -> str:
-    """Return a node's version of a shared path, and what is wrong with it."""
+    """Describe which version of the shared path `path` a node has, adding a bad state or local changes if any."""
     version = say("nodepage.files_version", n=path["version"]) if path["version"] else say("nodepage.files_none")
     if path["state"] not in FIT_STATES:
         return f"{version}, {path['state']}"
@@ -18,7 +18,7 @@ def path_state(path: SharedPathData) -> str:
 
 
 def path_facts(seen: Seen) -> list[tuple[str, str]]:
-    """Return each shared path, with the nodes that have each version of it."""
+    """Return a (path, text) pair for each shared path; the text says which nodes have which version of it."""
     nodes: dict[str, dict[str, list[str]]] = {}
     for node, path in _copies(seen):
         nodes.setdefault(path["path"], {}).setdefault(path_state(path), []).append(node)

@@ -16,7 +16,11 @@ _MOST_COLUMNS = 8
 
 
 def answers(story: Mapping[str, Any]) -> list[Statement]:
-    """Return the headline statements of a story's page: what happened, how long clients waited, what is left to do."""
+    """Return the headline statements of the page of `story`, farmd's account of a failover.
+
+    They say what happened, how long clients waited, and what is left to do. A story about the whole cluster gets a
+    single statement.
+    """
     if story["about"] == WHOLE_CLUSTER:
         icon, tone = ("down", "bad") if story["needs_help"] else ("served", "good")
         return [Statement(icon, tone, story["cause"], story["text"])]
@@ -62,8 +66,10 @@ def with_merged_columns(story: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def budget(parts: Sequence[Mapping[str, Any]]) -> list[dict[str, Any]]:
-    """Return the consecutive phases `parts` of a failover, each with its start and its length in
-    percent of the whole.
+    """Return the consecutive phases `parts` of a failover, each with its place on a bar chart added.
+
+    Each part has its duration as `ms`. The added `from_share` and `share` are its start and length, in percent of the
+    total.
     """
     whole = sum(part["ms"] for part in parts) or 1
     phases, at_ms = [], 0

@@ -78,9 +78,10 @@ class TimeChart:
 def chart(
     title: str, history: NodeHistory, nodes: Sequence[str], now: str, stories: Sequence[StoryData], *, unit: str = ""
 ) -> TimeChart | None:
-    """Lay out the `history` of `nodes` until `now` (RFC 3339), with a mark for each of `stories` within its span.
+    """Lay out a chart with a line for each of `nodes` from `history`, ending at `now` (RFC 3339).
 
-    Returns None while no node has two points.
+    Each of the failovers `stories` within the history's span gets a mark, and `unit` labels the scale. Only the
+    `MOST_LINES` busiest nodes are drawn. Return None while no node has two points.
     """
     end = datetime.fromisoformat(now).astimezone()
     points = history.points[-1 - int(history.span_s // history.step_s) :]
@@ -99,7 +100,9 @@ def chart(
         return round(100 * (1 - age_s / history.span_s), 2)
 
     def line(colour: int, name: str) -> ChartLine:
-        """Return the line of the node `name`, with a gap wherever its value is unknown."""
+        """Return the chart's line of the node `name` in colour number `colour`, with gaps where its
+        value is unknown.
+        """
         runs = groupby(zip(ages_s, points, strict=True), key=lambda dated_point: name in dated_point[1])
         drawn = (
             "M" + " ".join(f"{x_percent(age_s):g},{100 - 100 * point[name] / top:.1f}" for age_s, point in run)
@@ -109,7 +112,7 @@ def chart(
         return ChartLine(name, colour, "".join(drawn), points[-1].get(name))
 
     def clock(age_s: float, form: str = "%H:%M") -> str:
-        """Format the moment `age_s` seconds before the chart's end as a local time of day."""
+        """Format the moment `age_s` seconds before the chart's end in local time, with the strftime format `form`."""
         return (end - timedelta(seconds=age_s)).astimezone().strftime(form)
 
     newest = sorted(stories, key=lambda story: story["at"], reverse=True)

@@ -41,7 +41,7 @@ class TrafficLine:
 
 
 def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
-    """Return a line for each service whose traffic is measured."""
+    """Return a row of the traffic table for each measured service: its rates now, and a sparkline from `history`."""
     lines = []
     for service in services(seen):
         if (row := seen.rows.get(service.name)) and row.traffic:
@@ -56,7 +56,11 @@ def by_service(seen: Seen, history: ClusterHistory) -> list[TrafficLine]:
 
 
 def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[TrafficLine]:
-    """Return a line for each node of a service, and one for their sum; none if it is not measured."""
+    """Return the traffic table of `service`: a row for each node, then a row for their sum.
+
+    The rates come from the snapshot `seen`, and the sparklines from `history`. The list is empty if the service is not
+    measured.
+    """
     if not (row := seen.rows.get(service.name)) or not row.traffic:
         return []
     series = history.of(service.name)
@@ -77,7 +81,10 @@ def by_node(seen: Seen, service: Service, history: ClusterHistory) -> list[Traff
 
 
 def chart_history(seen: Seen, series: Mapping[str, TrafficSeries], measure: str, span_s: int) -> NodeHistory:
-    """Return the chart data of `measure`, a key of `MEASURES`, for each node over the last `span_s` seconds."""
+    """Return the chart data of `measure`, a key of `MEASURES`, from each node's traffic in `series`.
+
+    `series` is by node name, and covers the last `span_s` seconds.
+    """
     points = []
     for moment in zip_longest(*(node_series[::-1] for node_series in series.values())):
         values = {node: MEASURES[measure](point) for node, point in zip(series, moment, strict=True) if point}
@@ -133,7 +140,9 @@ def _column_tones(rates: TrafficRates | None, *, is_slow: bool) -> dict[str, str
 
 
 def _sparkline(series: TrafficSeries, scale: Sequence[TrafficSeries]) -> str:
-    """Return the SVG path of a sparkline of the requests in `series`, scaled to the maximum in `scale`.
+    """Return the SVG path of a sparkline of the requests in `series` over the last `SPARK_S` seconds.
+
+    Its top is the highest value in any of the series in `scale`.
 
     A service without requests, as with UDP, gets a sparkline of its bytes.
     """

@@ -34,6 +34,7 @@ class ServerCertificate(Controller):
     tolerates = ()
 
     def __init__(self, config: FarmConfig, emit: EmitEvent) -> None:
+        """Declare the route that stores the console's certificate, and renew this node's own at once if needed."""
         super().__init__(emit)
         self.routes = (ApiRoute("/v1/certificate", "Operation", self._take_named, "POST"),)
         self._config = config
@@ -55,7 +56,10 @@ class ServerCertificate(Controller):
             self._emit("certificate.renewed", f"this node has a new certificate for {self._address}")
 
     async def show(self) -> ControllerStatus:
-        """Warn of certificates that expire soon and that only a person can renew."""
+        """Return a status with a warning for each certificate that only a person can renew and that expires soon.
+
+        These are the authority's and the console's, from `_WARNED_DAYS` days before their end.
+        """
         findings = []
         for file, kind in _ENDING.items():
             with suppress(OSError, ValueError):

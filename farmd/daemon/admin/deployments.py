@@ -33,9 +33,10 @@ _POLL_S = 0.05
 
 
 async def start_operation(launcher: Launcher, unit: str, socket: Path, output: Path, words: Sequence[str]) -> None:
-    """Start `python -m farmd.operations` with the arguments `words`, detached in `unit`.
+    """Start `python -m farmd.operations` with the arguments `words`, detached in the systemd unit `unit`.
 
-    `OperationRecord.read(output)` returns the operation's progress.
+    The process reaches farmd's API at `socket`, and prints to the file `output`. `OperationRecord.read(output)` returns
+    its progress.
     """
     arguments = ["--socket", str(socket), "--steps", str(steps_file(output)), *words]
     await launcher.detach(unit, _PROGRAM.module, arguments, output)

@@ -142,7 +142,11 @@ class Drills(Controller):
                 raise STANDBY_HAS_ERROR.error(standby=standby, cause=problem["text"], remedy=problem["next_step"])
 
     async def _run_failover_drill(self, module: str, first: str, second: str, by: Caller) -> None:
-        """Switch `module` over from the node `first` to `second` and back, and record how long clients waited."""
+        """Switch `module` over from the node `first` to `second` and back, and record how long clients waited.
+
+        The switchovers are logged as ordered by `by`. If the module has data outside its mirror, only record a failed
+        drill. Raise FarmError if a switchover fails; if `second` answers no client, try to move the module back first.
+        """
         # A switchover refuses only for errors, and the application would answer without its data, too.
         if lacks := await self._standby_lacks(module, first, "unreplicated"):
             self._record_result(module, [], f"{module} cannot pass a drill, and stays on {first}: {lacks}")
@@ -170,7 +174,10 @@ class Drills(Controller):
         return ControllerStatus(tuple(self._last.values()))
 
     def _record_result(self, module: str, pauses_ms: Sequence[int], text: str) -> None:
-        """Log and store the result of a drill. An empty `pauses_ms` means that the drill has failed."""
+        """Emit an event with the result `text` of a failover drill of `module`, and store it as the last result.
+
+        `pauses_ms` has how long clients waited at each switchover; if it is empty, the drill has failed.
+        """
         good = bool(pauses_ms)
         kind = ModuleEventType.DRILLED if good else ModuleEventType.DRILL_FAILED
         self._emit(kind, text, {"module": module} | ({"pauses_ms": pauses_ms} if good else {}))
@@ -178,14 +185,17 @@ class Drills(Controller):
         self._file.try_write(self._last)  # The event has the result, even if the file lacks it.
 
     async def _switch_over(self, module: str, source: str, target: str, by: Caller) -> None:
-        """Start a timed switchover of `module` on `source`, and wait until `target` is primary and both are ready."""
+        """Switch `module` over from the node `source` to `target` in the name of `by`, and have `source` time it.
+
+        Return once `target` is primary and both are ready. Raise FarmError if the module fails or that takes too long.
+        """
         await self._nodes.call(source, "POST", _swap_path(module), {}, within_s=_LONGEST_S, caller=by)
         await self._wait_for_states(module, {target: _SERVES, source: _FOLLOWS})
 
     async def _await_timing(self, module: str, node: str, primary: str) -> TimedSwapData:
-        """Wait for the timing of a switchover from `node`, the old primary, and return it.
+        """Wait until the old primary `node` has timed its switchover of `module`, and return the timing.
 
-        The new `primary` is ready before it answers clients. Raises FarmError if it never answers them.
+        The new primary, `primary`, is ready before it answers clients. Raises FarmError if it never answers them.
         """
         last_unhealthy_s = time.monotonic()
         for _ in range(round(_ANSWER_S / _POLL_S)):
@@ -202,7 +212,11 @@ class Drills(Controller):
         return swap
 
     async def _run_standby_drill(self, module: str, primary: str, node: str, by: Caller) -> None:
-        """Have the standby `node` start `module` on a clone of its replica, wait for the result, and log it."""
+        """Have the standby `node` start `module` on a clone of its replica, wait for the result, and log it.
+
+        The request is made in the name of `by`. If `primary` reports that the standby lacks something that the
+        application needs, nothing is started and a failure is logged.
+        """
         # The application would start, but with other data.
         if lacks := await self._standby_lacks(module, primary, "problems", "unreplicated"):
             self._emit(FAILED, lacks, {"module": module})
@@ -217,10 +231,10 @@ class Drills(Controller):
             self._emit(PASSED if drill["good"] else FAILED, drill["text"], {"module": module})
 
     async def _standby_lacks(self, module: str, primary: str, *lists: str) -> str:
-        """Ask `primary` what the standby would lack to run `module`, and return the first problem's text, or "".
+        """Ask `primary` what the standby would lack to run `module`, and return the first problem with its remedy.
 
-        `lists` names the keys of the footprint answer to search. The primary checks its footprint anew for this
-        request.
+        The primary checks anew what the application uses (its footprint). `lists` names the lists in its answer to
+        search, such as "unreplicated". Return "" if they are empty or the request fails.
         """
         with suppress(FarmError):
             footprint = await self._nodes.call(primary, "GET", f"{module_path(module)}/footprint", within_s=_REACH_S)
@@ -290,7 +304,10 @@ class ModulesHere(Protocol):
         """Return the state and readiness of the module `name` on this node."""
 
     async def command(self, name: str, verb: str, cause: str) -> Operation:
-        """Give the command `verb` to the module `name` on this node. Raises FarmError."""
+        """Give the command `verb`, such as "swap", to the module `name` on this node. Raises FarmError.
+
+        `cause` is the reason that is logged with the command, and may be empty.
+        """
 
 
 class TimedSwaps(Controller):
@@ -316,7 +333,7 @@ class TimedSwaps(Controller):
         self._tasks = Tasks()
 
     def after_run(self) -> None:
-        """Cancel the timings that still run."""
+        """Cancel the tasks that still time a switchover, once this controller has stopped."""
         self._tasks.cancel()
 
     async def _begin(self, module: str) -> Operation:
@@ -356,7 +373,8 @@ class TimedSwaps(Controller):
     async def _measure_pause(self, module: ModuleConfig, check: ModuleCheck | None, result: TimedSwapData) -> None:
         """Probe `module` during a switchover until the other node answers, and update `result` in place.
 
-        The pause is the longest time between two answers.
+        `check` is the probe; with None, the module's reported state decides. `pause_ms` in `result` becomes the longest
+        time between two answers. `trouble` stays set if the module came back, or did not answer within `_TIMING_S`.
         """
         answered_s, in_a_row, has_left = time.monotonic(), 0, False
         with suppress(TimeoutError):

@@ -39,7 +39,7 @@ class NodeSeries:
         self._count = 0
 
     def add(self, now: NodeNumbers) -> None:
-        """Add the numbers of one second. The long series keeps the maximum of each ten seconds."""
+        """Append `now`, each node's number for the current second. The long series keeps each ten seconds' maximum."""
         self._fine.append(now)
         self._count += 1
         if self._count % _STEP == 0:
@@ -85,6 +85,10 @@ class ConnectionHistory(Controller):
     every_s = 1.0
 
     def __init__(self, config: FarmConfig, report: Callable[[], Awaitable[EngineReport]]) -> None:
+        """Declare the route, and continue the series that the previous farmd saved if they are under a minute old.
+
+        `report` fetches the engine's current report.
+        """
         super().__init__()
         self.routes = (ApiRoute("/v1/history", "ConnectionHistory", self._answer),)
         self._names = {member.id: member.name for member in config.nodes}
@@ -102,7 +106,7 @@ class ConnectionHistory(Controller):
         self._ballot = NO_BALLOT
 
     def after_run(self) -> None:
-        """Save the series for the next farmd."""
+        """Save the history of connections and shares to a file, so that a restarted farmd continues it."""
         self._file.try_write([self._connections.packed(), self._shares.packed()])
 
     async def step(self) -> StepResult:

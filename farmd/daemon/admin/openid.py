@@ -40,7 +40,11 @@ class OpenIdRoutes(Controller):
     def __init__(
         self, folder: Path, state_dir: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent
     ) -> None:
-        """Declare the routes. `folder` holds the provider's configuration file, which is read anew for each request."""
+        """Declare the routes of OpenID sign-in.
+
+        `folder` holds the provider's configuration file, which is read anew for each request. `state_dir` holds the
+        file that says which person owns which account, and `guard` starts the sessions.
+        """
         super().__init__(emit)
         self.name = "openid"
         nobody = AccessRole.NOBODY
