@@ -34,7 +34,11 @@ _STOP_S = 60.0
 
 
 def remove_module(cluster: Clients, config: Path, module: str, operator: Operator) -> Steps[None]:
-    """Stop `module` and remove it from the cluster. Its files, which lie beside `config`, are set aside."""
+    """Stop `module` and remove it from the cluster. Its files, which lie beside `config`, are set aside.
+
+    An `operator` who is present must agree first. In a cluster that was set up by hand, only the local node is changed.
+    The last step says how to run the application without farmd.
+    """
     refuse_other_edits(cluster, config, module)
     client, is_cluster = cluster.client(), is_managed(config)
     preview = client.compare_configuration(module=module).data
@@ -86,14 +90,20 @@ def _remove_here(cluster: Clients, config: Path, module: str, then: str) -> Step
 
 
 def _removal_message(config: Path, module: str, then: str, had_rule: bool) -> str:
-    """Return the message that `module` is removed and where its files are kept, followed by the advice `then`."""
+    """Return the message that `module` is removed and where its files are kept, followed by the advice `then`.
+
+    `had_rule` adds that the module's `[[rule]]` was taken out of farm.toml.
+    """
     if had_rule:
         then += "\nThe [[rule]] for its port is taken out of farm.toml, so that clients do not reach two databases"
     return f"module {module} is removed; its settings and scripts are kept in {previous_version(config, module)}{then}"
 
 
 def refuse_without_majority(module: str, members: Sequence[MemberData]) -> None:
-    """Raise Refused if too many voters are away: `remove` would stop the module, and then fail to remove it."""
+    """Raise Refused if the voters among `members` that are present lack a majority.
+
+    `farmctl module remove` would stop `module`, and then fail to remove it.
+    """
     voters = {member["name"] for member in members if member["voter"]}
     away = [member["name"] for member in members if member["voter"] and member["state"] in SILENT]
     if away and not has_majority(voters, voters.difference(away)):
@@ -106,7 +116,11 @@ def _replica_status(client: Client, module: str) -> Mapping[str, Any]:
 
 
 def _stop_everywhere(cluster: Clients, client: Client, module: str, config: Path) -> Steps[None]:
-    """Have all nodes stop `module`, and wait until it has stopped on this node. Raises FarmError."""
+    """Tell each node to stop `module`, the primary last, and wait until it has stopped on the local node.
+
+    `client` is the local node's. Other nodes are told only in a managed cluster, and their errors are ignored. Raises
+    FarmError if the module does not stop locally.
+    """
     servers = [client]
     if is_managed(config):
         servers += [cluster.on(member["name"]).client() for member in nodes_of(cluster) if not member["self"]]

@@ -22,9 +22,10 @@ from farmd.operations.rolling import Roll, RollPace
 
 
 def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "restart") -> Steps[None]:
-    """Give `restart` or `stopstart` to `module` on one node after the other, and yield each node's result.
+    """Restart `module` on one node after the other, each drained meanwhile, and yield each node's result.
 
-    A node that is away, or where the module is stopped, fails the command once the others have had their turn.
+    `verb` is `restart` or `stopstart`, and `pace` has the time limits. A node that is away, or where the module is
+    stopped, fails the command once the other nodes are done.
     """
     with Roll(cluster, f"restart of {module}", pace, module=module) as roll:
         before = _module_by_node(roll, module)
@@ -50,7 +51,11 @@ def restart_in_turn(cluster: Clients, module: str, pace: RollPace, verb: str = "
 def run_in_turn(
     cluster: Clients, module: str, script: str, arguments: Sequence[str], pace: RollPace, *, restarts: bool
 ) -> Steps[None]:
-    """Run a `script` of `module` on one node after the other. With `restarts`, restart the module after each run."""
+    """Run a `script` of `module` with `arguments` on one node after the other, each drained meanwhile.
+
+    With `restarts`, the module is restarted after each run, unless it is stopped on that node. `pace` has the time
+    limits. The first failure raises FarmError, and the remaining nodes are left alone.
+    """
     wanted = {"module": module, "script": script, "arguments": list(arguments)}
     with Roll(cluster, f"run of {module}'s {script}", pace, module=module) as roll:
         roll.refuse_older()
@@ -76,7 +81,10 @@ def run_in_turn(
 
 
 def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
-    """Return the status of `module` on each node that has it. Raises NotFound if no node has it."""
+    """Return the status of `module` on each node that has it. Raises NotFound if no node has it.
+
+    A node that has dropped out is added to `roll.leases.away`.
+    """
     statuses = {}
     missing = None
     for node in (*roll.nodes, *roll.leases.older):
@@ -92,7 +100,11 @@ def _module_by_node(roll: Roll, module: str) -> dict[str, ModuleData]:
 
 
 def _restart(roll: Roll, node: str, module: str, verb: str, within_s: float, *, is_result: bool = True) -> Steps[None]:
-    """Give `verb` to `module` on `node`, and wait until it is ready. Raises FarmError if not within `within_s`."""
+    """Send the command `verb` to `module` on `node`, and wait until the module is ready.
+
+    Raises FarmError if it fails to start, or is not ready within `within_s`. `is_result` yields its state as a result
+    of the command, and not as mere progress.
+    """
 
     def read() -> ModuleData:
         """Fetch the module's status from the node."""

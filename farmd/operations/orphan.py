@@ -25,7 +25,11 @@ _AGAIN_S = 0.5
 
 
 def go_back_alone(cluster: Clients, ident: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
-    """End this node's part in the dead operation `ident`, and call `revert` while drained. Raises FarmError."""
+    """Release the local node from the dead deployment `ident`, and undo its release there by calling `revert`.
+
+    `paths` are the shared paths that were being deployed. The node is drained around `revert`, after waiting for other
+    nodes that do the same. With `revert` None, only the deployment's lease is ended. Raises FarmError.
+    """
     with suppress(NodeGone):
         with Roll(cluster, _WHAT, _PACE, paths=paths, inherits=ident) as roll:
             if revert is None:

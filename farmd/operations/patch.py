@@ -105,7 +105,9 @@ class _Patch:
         yield done(f"all nodes are patched: {listed(record.finished)}", self._me)
 
     def _replace_stopped_patches(self) -> None:
-        """Take over the drains of patches that were begun on other nodes, and have stopped."""
+        """Take over the drained nodes of stopped patches that were begun on other nodes, and have those patches
+        forgotten.
+        """
         for name in self._members().keys() - {self._me}:
             with suppress(FarmError):  # `_refuse_unfit` says so if a node is away.
                 state = self._client(name).patch().data
@@ -131,7 +133,11 @@ class _Patch:
         return min(left, key=importance, default="")
 
     def _refuse_unfit(self, node: str) -> Steps[None]:
-        """Raise Refused before patching `node`, unless the cluster can spare it and all nodes that follow."""
+        """Raise Refused before patching `node`, unless the cluster is healthy and all remaining nodes can be patched.
+
+        They cannot if one is too old, runs another patch, or would have to reboot and cannot or is needed for quorum.
+        Health is not required if a patch has drained `node` already.
+        """
         may_be_cure = node in self._record.drained  # An earlier patch may have broken it.
         if not may_be_cure and (cause := (yield from self._why_unhealthy(_SETTLE_S))):
             raise patching.PATCH_UNHEALTHY.error(node=node, cause=cause)
@@ -198,7 +204,11 @@ class _Patch:
             yield roll
 
     def _hand_over(self, roll: Roll, node: str) -> Steps[None]:
-        """Move the clients and modules of `node` to other nodes, by a drain that outlasts its reboot."""
+        """Move the clients and modules of `node` to other nodes, by a drain that outlasts its reboot.
+
+        The drain is saved in the patch's record, unless the node was drained before. Raises NodeGone if `roll` has no
+        lease on the node, and FarmError if its work does not move in time.
+        """
         if node not in roll.leases.held:
             raise NodeGone
         is_drained = self._members()[node]["state"] in _DRAINED
@@ -247,7 +257,10 @@ class _Patch:
             raise kind.error(node=node, status=job["status"])
 
     def _reboot(self, node: str) -> Steps[None]:
-        """Reboot `node` unless the record shows that it has rebooted already, and wait until it is back."""
+        """Reboot `node` unless the patch's record shows that it has rebooted already, and wait until it is back.
+
+        Raises FarmError instead if the node is needed for quorum, or still serves clients.
+        """
         record, client = self._record, self._client(node)
         boot = self._retry(client.patch).data["boot"]
         if record.old_boot in ("", boot):

@@ -54,7 +54,10 @@ def resume_patch(cluster: Clients) -> Steps[None]:
 
 
 def follow_patch(cluster: Clients) -> Steps[None]:
-    """Yield the steps of a node's last patch up to its end, and raise its failure. Ctrl-C stops it."""
+    """Yield the steps of the last patch on the node of `cluster` until it ends, and raise its error if it fails.
+
+    Ctrl-C asks farmd to cancel the patch, whose remaining steps are still yielded.
+    """
     follower = _PatchFollower(cluster)
     try:
         yield from follower.follow()

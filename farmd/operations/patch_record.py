@@ -15,7 +15,7 @@ RECORD = "record.json"
 
 
 def read_record(folder: Path) -> PatchRecord | None:
-    """Return the record in `folder`; None if there is none, or it is damaged."""
+    """Read a patch's saved progress from `folder`. Return None if there is none, or the file is damaged."""
     try:
         return from_json(PatchRecord, json.loads((folder / RECORD).read_text()))
     except (OSError, ValueError, TypeError, LookupError):

@@ -68,13 +68,16 @@ def done(text: str, node: str = "") -> Progress:
 
 
 def answered(step: str, answer: Answer[Any]) -> Steps[None]:
-    """Yield the warnings of farmd's `answer`, and then its `text` as a result."""
+    """Yield the warnings of farmd's `answer`, and then its `text` as a result, all with the code `step`."""
     yield from warnings_of(step, answer.warnings, is_in_answer=True)
     yield Progress(step, answer.data["text"], kind="result", answer=answer.raw)
 
 
 def warnings_of(step: str, texts: Iterable[str], *, is_in_answer: bool = False) -> Steps[None]:
-    """Yield a warning with the code `step` for each of `texts`."""
+    """Yield a warning with the code `step` for each of `texts`.
+
+    `is_in_answer` says that a JSON answer has them too, so that `farmctl --json` leaves them out.
+    """
     for text in texts:
         yield Progress(step, text, kind="warning", is_in_answer=is_in_answer)
 
@@ -120,10 +123,11 @@ def wait(
     every_s: float | None = None,
     ignores: tuple[type[FarmError], ...] = (FarmError,),
 ) -> Steps[bool]:
-    """Poll `probe` for at most `within_s`, and return whether it became true. A probe may yield progress itself.
+    """Poll `probe` every `every_s` for at most `within_s`, and return whether it became true.
 
-    The errors in `ignores` count as false, because farmd may be restarting. NotFound is always raised.
-    With `what`, a long wait says now and then that it waits for that; the line ends with what `why` returns.
+    A probe may yield progress itself. The errors in `ignores` count as false, because farmd may be restarting. NotFound
+    is always raised. With `what`, a long wait says now and then that it waits for that; the line ends with what `why`
+    returns.
     """
     began_s = reminded_s = time.monotonic()
     while True:

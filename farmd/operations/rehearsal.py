@@ -17,7 +17,11 @@ _READY_S = 10.0
 
 
 def rehearse(survey: VipSurvey) -> Steps[str]:
-    """Rehearse a failover of the floating VIPs in `survey`, and return a summary. Raises FarmError if it fails."""
+    """Rehearse a failover: move each floating VIP in `survey` to a standby and back, and return a summary.
+
+    The moves end the VIPs' connections. Raises FarmError if a module has no standby or does not move, or if a port no
+    longer answers.
+    """
     if not survey.modules:
         raise NOTHING_TO_REHEARSE.error()
     roles = _Roles(survey)
@@ -51,7 +55,10 @@ class _Roles:
         self.standbys: dict[str, set[str]] = {name: set() for name in self.owners}
 
     def wait(self, is_there: Callable[[str], bool], within_s: float = _WITHIN_S) -> Steps[str]:
-        """Wait until `is_there` holds for each module's name. Return a module for which it does not, or ""."""
+        """Poll the modules' roles for up to `within_s`, until `is_there` holds for each module's name.
+
+        Return "" on success, or else the name of a module for which it does not hold.
+        """
 
         def are_there() -> bool:
             """Fetch the modules' roles, and return whether the awaited condition holds for all modules."""

@@ -39,11 +39,13 @@ class StagedRelease:
         """A switch reloads or restarts something."""
 
     def __enter__(self) -> Self:
+        """Begin the sync job, and start a thread that keeps it alive."""
         self._job = self._begin()
         threading.Thread(target=self._keep_alive, daemon=True).start()
         return self
 
     def __exit__(self, _: object, error: BaseException | None, __: object) -> None:
+        """Abort the sync job unless it is over, and wait until all nodes have gone back. Errors are ignored."""
         self._ended.set()
         if not self._job.is_over:
             with suppress(FarmError):  # Without us, the job ends by itself.
@@ -58,7 +60,10 @@ class StagedRelease:
                 self._cluster.client().sync_job(self._job.name, len(self._job.steps))
 
     def prepare(self) -> Steps[bool]:
-        """Wait until all nodes have staged and validated the release. Return False if it changes nothing."""
+        """Wait until all nodes have staged and validated the release. Return False if it changes nothing.
+
+        Otherwise `paths`, `nodes`, `version`, `failing` and `is_loaded` are set. Raises the sync job's failure.
+        """
         step = yield from self._job.follow(lambda step: step["step"] == "prepared")
         if step is None:
             yield self._job.result()
@@ -99,6 +104,9 @@ class StagedRelease:
         return step is not None and not step["values"]["is_gone"]
 
     def _send(self, command: str, node: str = "", cause: str = "") -> None:
-        """Send `command` to the sync job, retrying while farmd restarts."""
+        """Send `command` to the sync job, retrying while farmd restarts.
+
+        `node` is the node to switch or revert, and `cause` is the reason for an `abort`.
+        """
         call = partial(self._cluster.client().steer_sync, self._job.name, command, node, cause)
         retry(call, _RESTART_S, is_restarting, _AGAIN_S)

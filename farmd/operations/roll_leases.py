@@ -51,11 +51,11 @@ class RollLeases:
         """The nodes whose release knows no such leases."""
 
     def take(self, what: str, **subject: Any) -> None:
-        """Take a lease on each node for the operation `what`.
+        """Take a lease on each node for the operation called `what`, and start threads that renew the leases.
 
-        Nodes are asked in the order of their names, so that of two competing operations one gets all leases.
-
-        `subject` is what `Client.begin_roll` takes.
+        Nodes are asked in the order of their names, so that of two competing operations one gets all leases; the other
+        gets Refused. Absent nodes are listed in `away`, and nodes that are too old in `older`. `subject` is what
+        `Client.begin_roll` takes.
         """
         status = self._cluster.client().status()
         self.me = status.node
@@ -74,7 +74,7 @@ class RollLeases:
                 self.older.append(node)
 
     def narrow(self, what: str, paths: Sequence[str]) -> None:
-        """Tell the nodes which shared paths the operation has turned out to change."""
+        """Tell the leased nodes which shared `paths` the operation called `what` has turned out to change."""
         for node in self.held:
             with suppress(NodeGone):
                 self.held[node] = self.ask(node, lambda client: client.begin_roll(self.ident, what, paths=paths)).data

@@ -61,6 +61,7 @@ class Roll:
         self._keeps: dict[str, list[str]] = {}
 
     def __enter__(self) -> Self:
+        """Take the operation's lease on each node. After a failure, give back those that were taken."""
         try:
             self.leases.take(self.what, **self._subject)
         except BaseException:
@@ -69,6 +70,7 @@ class Roll:
         return self
 
     def __exit__(self, *_: object) -> None:
+        """Give the leases back, so that every node gets its clients again as far as its checks allow."""
         self.leases.end()
 
     @property
@@ -92,9 +94,10 @@ class Roll:
             raise rolling.ROLL_PEER_TOO_OLD.error(nodes=self.leases.older, what=self.what)
 
     def for_each_node(self, nodes: Sequence[str], take_turn: Callable[[str], Steps[None]]) -> Steps[list[str]]:
-        """Run `take_turn` for each of `nodes` until one fails, and return the nodes that have finished.
+        """Run `take_turn` for each of `nodes` in order, and return the nodes that have finished.
 
-        A node that dies is skipped.
+        A node that dies is skipped with a warning. Any other error ends the loop and is raised. Raises FarmError if no
+        node has finished.
         """
         for node in self.leases.away:
             yield Progress("skipped", f"{node} is away, and misses the {self.what}", node, kind="warning")
@@ -118,10 +121,12 @@ class Roll:
         yield from self.give_back(node)
 
     def take_out(self, node: str, *, is_proven: bool = False, cuts: bool = True) -> Steps[None]:
-        """Move the clients of `node` to the other nodes, and wait until its requests have ended.
+        """Move the clients of `node` to the other nodes, and wait until its requests have ended or the drain time is
+        over.
 
-        `is_proven`: what follows is known to work, so the last node may keep its clients.
-        `cuts`: it would break the connections that are left. After a reset they go on at another node.
+        Raises FarmError if the clients do not move, or no peer can take them. `is_proven`: the coming change is known
+        to work, so the last node may keep its clients. `cuts`: reset the connections that are left, which the change
+        would break; they go on at another node.
         """
         state = self.leases.state(node)
         served = well_served(state)
@@ -172,9 +177,10 @@ class Roll:
             yield Progress("last-node", text, node, {"groups": groups}, kind="warning")
 
     def check(self, node: str, within_s: float | None = None, excused: Collection[tuple[str, str]] = ()) -> Steps[int]:
-        """Rerun the checks of `node` until they pass, and return how many pass. Raises FarmError with a failure's text.
+        """Rerun the checks of `node` until they pass, and return how many pass.
 
-        `excused` are the modules and checks that may go on failing.
+        After `within_s` (None: the pace's `check_s`), raises FarmError with a failure's text. `excused` are the
+        (module, check) pairs that may go on failing.
         """
         outcomes = yield from self._run_checks(node, self._pace.check_s if within_s is None else within_s)
         for bad in _failing(outcomes, excused):
@@ -183,7 +189,10 @@ class Roll:
         return sum(outcome["passes"] for outcome in outcomes)
 
     def recover(self, node: str, excused: Collection[tuple[str, str]] = ()) -> Steps[None]:
-        """Restart the modules whose checks fail on `node`, and `check` it again. No limit counts these starts."""
+        """Restart the modules whose checks fail on `node`, and raise FarmError if the checks still fail afterwards.
+
+        `excused` are the (module, check) pairs that may go on failing. These starts count against no restart limit.
+        """
         outcomes = yield from self._run_checks(node, min(self._pace.check_s, _RECOVER_S))
         if broken := sorted({outcome["module"] for outcome in _failing(outcomes, excused)}):
             for module in broken:
@@ -191,7 +200,10 @@ class Roll:
             yield from self.check(node, max(self._pace.check_s, START_S), excused)
 
     def start_given_up(self, node: str, modules: Iterable[str]) -> Steps[None]:
-        """Start those of the failing `modules` that farmd has stopped for good on `node`: new files may mend them."""
+        """Start those of the failing `modules` that are stopped on `node`: new files may mend them.
+
+        Only modules that the rolling operation covers on that node are started.
+        """
         for module in sorted(set(modules).intersection(self.leases.held[node]["modules"])):
             if not self._is_wanted(node, module):
                 yield from self._start(node, module, "start")
@@ -236,7 +248,7 @@ class Roll:
             raise rolling.ROLL_CLIENTS_UNMOVED.error(node=node, moved="returned", within_s=_RETURN_S)
 
     def _enter_stage(self, node: str, stage: RollStage, **wanted: Any) -> None:
-        """Tell `node` to enter the rolling operation's `stage`."""
+        """Tell `node` to enter the rolling operation's `stage`. `wanted` are more options of `Client.steer_roll`."""
         self.leases.steer(node, "stage", stage=stage, turn=self.turn, keeps=self._keeps.get(node), **wanted)
 
 

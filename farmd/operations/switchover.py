@@ -36,9 +36,10 @@ def primary_of(cluster: Clients, module: str) -> str:
 
 
 def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> ModuleData:
-    """Wait until the peer (`there`) serves `module` and this node (`here`) is its standby. Raises FarmError.
+    """Wait up to `wait_s` until a switchover has ended: the peer serves `module`, and the old primary is its standby.
 
-    Return the module's status on this node.
+    `here` is the old primary's API client, and `there` the peer's. Return the module's status on the old primary.
+    Raises FarmError on a timeout, or if the module fails to start on the peer or comes back.
     """
     first = here.module(module)
     local_status, me, peer = first.data, first.node, first.data["peer"]
@@ -93,7 +94,10 @@ def await_arrival(here: Client, there: Client, module: str, wait_s: float) -> Mo
 
 
 def await_follower(here: Client, there: Client, module: str, peer: str, wait_s: float) -> None:
-    """Wait until the peer serves a single-instance module. Raises FarmError."""
+    """Wait up to `wait_s` until the node `peer` serves the single-instance `module`. Raises FarmError if it does not.
+
+    `there` is the API client of `peer`, and `here` that of the node that has given the module up.
+    """
     if not wait_until(lambda: there.module(module).data["serving"], wait_s):
         raise SWITCHOVER_NOT_HEALTHY.error(
             module=module,

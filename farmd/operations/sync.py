@@ -36,6 +36,7 @@ class FollowedJob:
     """Begins a job, and turns its steps into progress."""
 
     def __init__(self, cluster: Clients, action: str, paths: Sequence[str], **wanted: Any) -> None:
+        """Begin the sync agent's `action` on `paths` (see `Client.begin_sync`), retrying while the agent starts."""
         self._client = cluster.client()
         self._action = action
         # The agent restarts when the shared paths or the members have changed.

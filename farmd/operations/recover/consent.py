@@ -31,7 +31,11 @@ class RecoveryConsent:
         return self._agreed >= {*plan.actions, *plan.losses} and self.off >= set(plan.must_be_off)
 
     def obtain(self, plan: RecoveryPlan) -> None:
-        """Ask the operator for the consent that `plan` still lacks. Raises FarmError if nobody can be asked."""
+        """Ask the operator for the consent that `plan` still lacks, and remember it.
+
+        If nobody can be asked, the options `--off`, `--accept-loss` and `--yes` must cover the plan. Raises FarmError
+        if they do not, or if the operator declines.
+        """
         nodes = [node for node in plan.must_be_off if node not in self.off]
         modules = [
             loss.module for loss in plan.losses if loss not in self._agreed and loss.module not in self.accept_loss

@@ -250,7 +250,11 @@ def _obstacle(health: ClusterDiagnosis, pair: PairLeft, *, goes_alone: bool) -> 
 
 
 def _with_one_replica(pair: PairLeft, choices: RecoveryChoices, *, goes_alone: bool) -> Iterator[_Part]:
-    """Yield the actions and losses of going on with one replica of `pair`, or the finding that none is chosen."""
+    """Yield the actions and losses of going on with one replica of `pair`, or the finding that none is chosen.
+
+    The operator's `choices` come before farmd's own choice. `goes_alone` says that the plan lets one node serve without
+    a quorum.
+    """
     name = pair.name
     restores = name in choices.restore
     obvious = _obvious_choice(pair)
@@ -275,7 +279,11 @@ def _with_one_replica(pair: PairLeft, choices: RecoveryChoices, *, goes_alone: b
 
 
 def _obvious_choice(pair: PairLeft) -> ReplicaLeft | None:
-    """Return the sound replica of `pair` that lacks nothing the other reachable one could have; None if unclear."""
+    """Return the replica of `pair` that can be kept without asking the operator, or None if there is none.
+
+    That is the only reachable replica with data, if it is consistent or can be reverted, or else the newer of two. A
+    split brain always gives None.
+    """
     if pair.is_split:
         return None
     with_data = [replica for replica in pair.replicas if replica.content is not ReplicaContent.NEW]
@@ -296,9 +304,10 @@ def _served_last(replica: ReplicaLeft) -> bool:
 
 
 def _loss_kind(pair: PairLeft, kept: ReplicaLeft, *, is_obvious: bool, goes_alone: bool) -> LossKind | None:
-    """Return the kind of data loss of going on with the replica `kept`.
+    """Return the kind of data loss of going on with the replica `kept` of `pair`.
 
-    None means that nothing is lost, or that the register would refuse the promotion.
+    None means that nothing is lost, or that the register would refuse the promotion. `is_obvious` says that farmd would
+    choose `kept` by itself, and `goes_alone` that the plan lets one node serve without a quorum.
     """
     if kept.content in _LOSSES:
         return _LOSSES[kept.content]
@@ -329,9 +338,10 @@ def _give_up(module: str, replica: ReplicaLeft) -> Iterator[RecoveryAction]:
 
 
 def _prepare(pair: PairLeft, kept: ReplicaLeft, *, restores: bool) -> Iterator[RecoveryAction]:
-    """Yield the actions that precede the promotion of `kept`: hold the module for a restore, and allow it to run.
+    """Yield the actions that precede the promotion of `kept`: allow the module to run there, if it is stopped.
 
-    Both replicas are held, because a standby must not take over with half a backup either.
+    With `restores`, the application is first kept from starting until a backup is restored. That is done on both
+    replicas, because a standby must not take over with half a backup either.
     """
     for replica in pair.replicas:
         if restores and not replica.mirror.get("restoring"):

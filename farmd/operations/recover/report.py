@@ -57,7 +57,10 @@ def action_text(action: RecoveryAction) -> str:
 
 
 def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWrites) -> dict[str, Any]:
-    """Return the recovery `plan` as JSON data, with the nodes and replicas that it rests on."""
+    """Return the recovery `plan` as JSON data, with the nodes and replicas that it rests on.
+
+    `last_writes` has the time of each replica's last write, by module and node.
+    """
     missing = missing_nodes(health)
     return {
         "nodes": [
@@ -77,7 +80,11 @@ def plan_data(health: ClusterDiagnosis, plan: RecoveryPlan, last_writes: LastWri
 
 
 def _replica_data(module: str, replica: ReplicaLeft, last_write: str | None) -> dict[str, Any]:
-    """Return the JSON description of one surviving `replica` of `module`."""
+    """Return the JSON description of one surviving `replica` of `module`.
+
+    `last_write` is the time of its last write in RFC 3339, if known. A revertible replica shows its snapshot's time
+    instead.
+    """
     if replica.content is ReplicaContent.REVERTIBLE and (snapshot := replica.mirror.get("snapshot")):
         last_write = snapshot["at"]
     return {

@@ -68,7 +68,11 @@ class Recovery:
             yield self._result((yield from self._describe(dry_run=True)), dry_run=True)
 
     def carry_out(self, within_s: float) -> Steps[None]:
-        """Plan and carry out the recovery, then wait up to `within_s` for the services to serve (0: do not wait)."""
+        """Plan the recovery, get the operator's consent, and carry it out, planning again until no action is left.
+
+        Waits up to `within_s` for the services to serve (0: do not wait). Raises FarmError if an obstacle remains, the
+        same plan keeps coming back, or a service stays down.
+        """
         tried: list[RecoveryPlan] = []
         while True:
             yield from self._wait_for_steady_plan(within_s)
@@ -105,7 +109,10 @@ class Recovery:
         return self._cluster.on(None if node == self._me else node)
 
     def _ask_nodes(self) -> ClusterDiagnosis:
-        """Fetch the statuses of all nodes that answer, and return the cluster's diagnosis."""
+        """Fetch the statuses of all nodes that answer, and return the cluster's diagnosis.
+
+        Also remembers the local node's name. Raises FarmError if it has no cluster to recover.
+        """
         client = self._cluster.client()
         is_started = self._me or os.path.exists(self._cluster.socket)  # After a boot, its engine follows in seconds.
         answer = retry(client.status, _RESTART_S if is_started else 0, is_restarting, _POLL_S)
@@ -148,7 +155,11 @@ class Recovery:
             self._plan = plan_recovery(self._health, self._choices, answering)
 
     def _wait_for_steady_plan(self, within_s: float) -> Steps[None]:
-        """Examine the cluster until its recovery plan is steady, or all is served. Give up after about `within_s`."""
+        """Plan again and again until the recovery plan stays the same, or all services are served.
+
+        The newest plan is left in `_plan`. Waits up to `within_s` for services that are down, and up to `_SETTLE_S`
+        more for a steady plan. A timeout is no error.
+        """
         began_s = time.monotonic()
         since_s = began_s
 
@@ -194,7 +205,11 @@ class Recovery:
     # ---- asking and acting ----
 
     def _describe(self, *, dry_run: bool = False) -> Steps[str]:
-        """Return the current plan as text, after asking the nodes when their replicas were last written."""
+        """Return the current plan as text, after asking the nodes when their replicas were last written.
+
+        Also keeps the plan's JSON data for the result. If there are no actions, the first obstacle is left out unless
+        `dry_run` is set, because a question or an error will state it.
+        """
         last_writes = {}
         for pair in self._pairs():
             # A resync has written a half-synced replica last, which says nothing about the age of its data.
@@ -248,7 +263,10 @@ class Recovery:
         )
 
     def _result(self, text: str = "", *, dry_run: bool = False) -> Progress:
-        """Return the final step, with `text` or else a summary of what is served and what remains to do."""
+        """Return the final step, with `text` or else a summary of what is served and what remains to do.
+
+        Its JSON answer lists the actions that were carried out, or with `dry_run` those that are planned.
+        """
         health = self._health
         remaining = list(remaining_steps(health))
         lines = [] if self._done else ["Nothing to recover: the cluster needs no decision."]
