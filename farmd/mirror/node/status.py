@@ -146,9 +146,10 @@ def _peer_may_serve(agent: Agent) -> bool:
 
 
 def _explain_state(agent: Agent, status: MirrorStatus) -> Why:
-    """Return the sentence that explains the node's state: the core's, unless the agent knows of a further fault.
+    """Return the sentence that explains the node's state, with advice on whether to promote the node.
 
-    The most serious case comes first. The first case that holds gives the sentence.
+    The sentence is the state machine's, from `status`, unless the agent knows of a further fault. Then the most serious
+    fault gives the sentence.
     """
     if agent.receiver_hang:
         return Why("this node's disk hangs, so this replica gets no changes")
@@ -183,8 +184,8 @@ def _explain_state(agent: Agent, status: MirrorStatus) -> Why:
 
 
 def _doubt(agent: Agent) -> tuple[str, str] | None:
-    """Return a reason to distrust one of the replicas, with advice for when nobody is primary; None
-    if there is none.
+    """Return a reason to distrust one of the replicas, and what to do while nobody is primary; None
+    without a reason.
     """
     name, peer = agent.config.name, f"node {agent.config.other}"
     there = f"run `farmctl node promote {name}` on {peer}, which refuses if something would be lost"
@@ -216,7 +217,10 @@ def _how_to_choose(agent: Agent) -> str:
 
 
 def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
-    """Return the status fields that list this node's problems with disks, data and failover."""
+    """Return the status fields that list this node's problems with disks, data and failover.
+
+    `in_sync` says that both replicas are in sync, and `connected` that the peer is connected.
+    """
     of_disk = _disk_finding(agent, in_sync=in_sync)
     differences = agent.resync.last_verify.in_words(in_sync=in_sync)
     of_data = [
@@ -244,7 +248,10 @@ def _findings(agent: Agent, *, in_sync: bool, connected: bool) -> AgentStatus:
 
 
 def _last_failure(agent: Agent, *, connected: bool) -> Finding | None:
-    """Return the finding for the agent's last failure, or None. After a step-down it says why, and what to do."""
+    """Return the finding for the agent's last failure, or else for the loss of its peer; None if there was neither.
+
+    After a primary has stepped down, the finding says why, and its advice depends on whether the peer is `connected`.
+    """
     if not agent.stepped_down:
         return agent.failure or (PEER_LOST(cause=agent.peer.failure) if agent.peer.failure else None)
     status, kind = agent.core.status(), STEPPED_DOWN_EITHER
@@ -260,7 +267,10 @@ def _last_failure(agent: Agent, *, connected: bool) -> Finding | None:
 
 
 def _disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
-    """Return the finding for a fault of this node's disks, or else for a hanging disk of the peer, or None."""
+    """Return the finding for a fault of this node's disks, or else for a hanging disk of the peer, or None.
+
+    `in_sync` says whether both replicas are in sync, which changes the advice.
+    """
     if agent.hanging_disk:
         return _hanging_disk(agent, in_sync=in_sync)
     if agent.receiver_hang:
@@ -288,7 +298,10 @@ def _lack_of_room(agent: Agent) -> Finding | None:
 
 
 def _secondarys_disk_finding(agent: Agent, *, in_sync: bool) -> Finding | None:
-    """Return the finding that the secondary's disk is full or unwritable, or None."""
+    """Return the finding that the standby's disk is full or unwritable, whichever node is the standby; else None.
+
+    `in_sync` says whether both replicas are in sync. A full standby that is not in sync is reported only by itself.
+    """
     config, is_primary = agent.config, agent.core.phase is MirrorPhase.PRIMARY
     if is_primary and agent.failover.is_peer_replica_unwritable:
         return PEER_REPLICA_UNWRITABLE(other=config.other, mirror=config.name)
@@ -358,7 +371,10 @@ def _peer_status(agent: Agent, *, connected: bool) -> AgentPeer:
 
 
 def _snapshot_text(agent: Agent, phase: MirrorPhase) -> str:
-    """Say whether a half-synced replica has a snapshot of its last consistent state."""
+    """Return the clause for the status that says whether a half-synced replica can get its consistent state back.
+
+    The clause begins with "; ". It is empty if the replica is not half-synced, or there is nothing to say.
+    """
     if not agent.core.record.is_mixed:
         return ""
     risk = f". But {agent.snapshot.at_risk}" if agent.snapshot.at_risk and phase is MirrorPhase.TARGET else ""
@@ -377,7 +393,11 @@ def _mounted(agent: Agent) -> dict[str, str]:
 
 
 def _dirty(stats: dict[str, Any], history: History) -> dict[str, Any]:
-    """Return the bytes and files that the peer may lack. `more` says that only a full comparison finds them all."""
+    """Return the `bytes` and `files` that the peer may lack, from the data path's `stats`, as status fields.
+
+    The field `more` says that only a full comparison finds them all, as when `history` ends in a first or forced
+    promotion.
+    """
     lacks_all = bool(history) and history[-1].cause in _PEER_MAY_LACK_ANYTHING
     return {
         "bytes": stats.get("dirty_bytes", 0),
@@ -402,7 +422,7 @@ def _resync_status(agent: Agent, stats: dict[str, Any]) -> dict[str, Any] | None
 
 
 def _progress(progress: PassProgress, seconds: float) -> dict[str, Any]:
-    """Return the status fields of a pass that has run for `seconds`: its phase, counters and estimated time left."""
+    """Return the status fields of a checksum comparison that has run for `seconds`: phase, counters and time left."""
     done = progress.share
     return {
         "phase": PHASES[progress.phase],

@@ -108,9 +108,10 @@ def main() -> None:
 
 
 async def _run_drill(folder: Path, config: MirrorConfig, job: SandboxJob) -> TrialOutcome:
-    """Clone the replica, and run the backup and the application on the clone. Raises FarmError or OSError.
+    """Clone the replica, run the backup command and the application on the clone as `job` asks, and return the outcome.
 
-    The drill ends early if `_watch` raises.
+    `folder` holds the mirror's state. Raises FarmError or OSError, also if farmd stops the drill, the disk runs short
+    of room, or the replica is no longer a standby in sync.
     """
     line = await Line.connect(folder / SOCKET, "the mirror's agent")
     if line is None:
@@ -155,7 +156,10 @@ def _empty_clones(folder: Path, config: MirrorConfig, held: ExitStack) -> list[D
 
 
 def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
-    """Return an event that is set when farmd or systemd wants the drill to end."""
+    """Return an event that is set when farmd or systemd wants the drill to end.
+
+    This handles SIGTERM, and creates the named pipe in `folder` to which farmd writes. `held` removes the pipe.
+    """
     stopped = asyncio.Event()
     loop = asyncio.get_running_loop()
     (folder / STOP_PIPE).unlink(missing_ok=True)
@@ -175,7 +179,11 @@ def _stop_event(folder: Path, held: ExitStack) -> asyncio.Event:
 
 
 async def _watch(line: Line, clones: list[DirectoryClone], stopped: asyncio.Event) -> TrialOutcome:
-    """Raise FarmError as soon as the drill must end: on `stopped`, a full disk, or a replica no longer in sync."""
+    """Wait until the drill must end, and then raise FarmError. Never returns.
+
+    The drill must end when `stopped` is set, the disk of a clone is nearly full, or the agent on `line` no longer
+    reports a standby in sync.
+    """
 
     async def follow_agent() -> None:
         """Set `stopped` once the agent is unreachable, or is no longer a secondary in sync."""
@@ -225,7 +233,10 @@ async def _run_sandbox(job: SandboxJob, log: Path) -> TrialOutcome:
 
 
 def _kill_sandbox(unshare_pid: int) -> None:
-    """Kill the sandbox's process 1. Its parent then ends after all others, so none writes into a removed clone."""
+    """Kill the sandbox's process 1, which is the child of `unshare_pid`; without a child, kill `unshare_pid` itself.
+
+    The parent then ends after all other processes of the sandbox, so none writes into a removed clone.
+    """
     children = ""
     with suppress(OSError):
         children = Path(f"/proc/{unshare_pid}/task/{unshare_pid}/children").read_text()
@@ -234,7 +245,10 @@ def _kill_sandbox(unshare_pid: int) -> None:
 
 
 def _place_of(clone: DirectoryClone, devices: ExitStack) -> CheckedPath:
-    """Return what the sandbox mounts for `clone`: its folder, or a loop device on its image, held by `devices`."""
+    """Return the path, device number and inode of what the sandbox mounts for `clone`.
+
+    That is the clone's folder, or a new loop device on its image, which stays open until `devices` is closed.
+    """
     path = clone.place
     if isinstance(clone, ImageClone):
         with scoped(os.open(clone.place / IMAGE_FILE, os.O_RDWR)) as file:
@@ -253,9 +267,10 @@ class _StreamControl:
         """The `turn` of the agent's last answer. It rises when a resync, a repair or a new stream begins."""
 
     async def pause(self, pause_ms: int) -> None:
-        """Pause the stream for `pause_ms`, and tell the clones which pieces it has written since the last pause.
+        """Pause the replication stream for `pause_ms`, and tell the clones what it has written since the last pause.
 
-        Call this method before each round. Even the shortest pause waits for a write that is not noted yet.
+        Call this method before each round of copying. Even the shortest pause waits for a write that is not noted yet.
+        Raises FarmError if the agent refuses, or a resync, repair or new stream has begun meanwhile.
         """
         until_ns = time.time_ns()
         await self._ask(PauseReplica(ms=pause_ms))
@@ -284,9 +299,10 @@ class _StreamControl:
 
 
 async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
-    """Make the clones equal to the replica as it is at one moment. Returns for how many ms the primary had to wait.
+    """Make the clones equal to the replica as it is at one moment. Return for how many ms the primary had to wait.
 
-    Raises FarmError.
+    The last round of copying runs while the agent on `line` pauses the replication stream. Raises FarmError, for
+    example if too much is written for that round to fit into the pause.
     """
     stream = _StreamControl(line, clones)
     for number in range(_MOST_ROUNDS):
@@ -309,7 +325,10 @@ async def _clone_one_moment(line: Line, clones: list[DirectoryClone]) -> int:
 
 
 async def _copy_round(clones: list[DirectoryClone], nice: int, *, is_hurried: bool) -> float:
-    """Update all `clones` once, in a thread with the priority `nice`. Return how many seconds that took."""
+    """Update all `clones` once, in a thread with the priority `nice`. Return how many seconds that took.
+
+    With `is_hurried`, the copying does not slow down to spare the disk.
+    """
 
     def copy_changes() -> None:
         """Copy the changes into each clone, at the requested priority."""

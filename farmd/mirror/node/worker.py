@@ -50,7 +50,7 @@ class ChildLoop:
         self._mounting, self._receiving = Mounting(self._report), Receiving(self._report)
 
     def run(self) -> None:
-        """Carry out commands until the agent is gone."""
+        """Carry out the agent's commands until the agent is gone. Then unmount by force, and stop receiving."""
         for command, fds in self._read_commands():
             self._send(answer_line(command["n"], self._carry_out(command, fds)))
         self._mounting.stop()
@@ -100,7 +100,10 @@ class ChildLoop:
 
 
 def _protect_process() -> None:
-    """Protect this process when memory is short: the kernel can free dirty pages only while the data path works."""
+    """Exempt this process from the OOM killer, mark it as an I/O flusher, and raise its limit of open files.
+
+    When memory is short, the kernel can free dirty pages only while the data path works. Failures are ignored.
+    """
     with contextlib.suppress(OSError):
         libc.call("prctl", _PR_SET_IO_FLUSHER, 1, 0, 0, 0)
     with contextlib.suppress(OSError):
@@ -111,7 +114,9 @@ def _protect_process() -> None:
 
 
 def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
-    """End the process: a thread died of a defect. `died` is None for the main thread. A primary then steps down.
+    """Print the traceback and exit the process at once, because a thread has died of an uncaught exception.
+
+    `died` is None for the main thread. A primary then steps down.
 
     If the other threads went on, changes would wait forever for a log that no thread writes.
     """
@@ -124,7 +129,10 @@ def _end_at_once(died: threading.ExceptHookArgs | None) -> None:
 
 
 def _end_without_memory(ignored: sys.UnraisableHookArgs) -> None:
-    """End the process if a new thread had no memory to begin. `Thread.start` would wait for that thread forever."""
+    """Exit the process if the unraisable exception `ignored` is a MemoryError; report any other as usual.
+
+    A new thread then had no memory to begin, and `Thread.start` would wait for that thread forever.
+    """
     if ignored.exc_type is MemoryError:
         os._exit(os.EX_OSERR)
     sys.__unraisablehook__(ignored)

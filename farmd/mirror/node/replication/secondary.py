@@ -59,6 +59,10 @@ class SecondarySide:
         journal: NodeJournal,
         snapshot: ReplicaSnapshot,
     ) -> None:
+        """Start without receiving, and handle the announcements and connections that come from `peer`.
+
+        `take_child` provides the child process that will apply the primary's changes.
+        """
         self._journal, self._snapshot = journal, snapshot
         self._config, self._keys = config, files.keys
         self._receiver_folder, self._root = files.receiver_folder, files.root
@@ -110,7 +114,7 @@ class SecondarySide:
         self._start_if_matched(token)
 
     def _on_announcement(self, data: Message) -> None:
-        """Remember what the primary has announced for the connection with a token, and start if it is here already."""
+        """Remember the primary's announcement of a new connection, and start its work if the connection has arrived."""
         message = messages.AnnouncedConnection.decode(data)
         if not isinstance(message, messages.ExpectedConnection):
             return
@@ -122,13 +126,13 @@ class SecondarySide:
         self._start_if_matched(message.token)
 
     def _on_pass_paths(self, message: messages.PassPaths) -> None:
-        """Store paths that the primary sends for the next pass to compare."""
+        """Store paths that the primary sends ahead of a checksum comparison, which will compare only those paths."""
         while len(self._names) >= _MOST_WAITING:
             self._names.pop(next(iter(self._names)))
         self._names.setdefault(message.token, []).append(message.paths)
 
     def _pace(self, message: messages.PassPace) -> None:
-        """Limit how fast the running pass reads, to spare the primary's applications."""
+        """Limit how fast the running checksum comparison reads, as the primary asks, to spare its applications."""
         if self._outcomes and self._child is not None:
             self._tasks.start(self._pace_pass(self._child, message.read_bytes_s))
 
@@ -153,7 +157,11 @@ class SecondarySide:
         await calls.PauseStream(ms).send(self._stream_child().do)
 
     async def written(self) -> StreamWrites:
-        """Return where the stream has written since the last call. Raises like `pause`."""
+        """Return which 64 KiB ranges the replication stream has written since the last call.
+
+        The result also has a counter that rises with each new stream, resync or repair. Raises Refused without a
+        stream, or during a comparison or resync.
+        """
         turn = self._writers_begun
         return StreamWrites(await calls.TakePieces().send(self._stream_child().do), turn)
 
@@ -183,7 +191,12 @@ class SecondarySide:
             self.on_failed_disk()
 
     def _start_if_matched(self, token: int) -> None:
-        """Once both the message `announce` and the connection have brought `token`, start the work or refuse it."""
+        """Start the stream, resync or comparison for `token`, once its announcement and its connection have both
+        arrived.
+
+        Refuse it, and tell the primary why, if the two mirrors' settings differ, or if it would change a replica that
+        is not receiving.
+        """
         if token not in self._expected or token not in self._unmatched:
             return
         message, (kind, sock) = self._expected.pop(token), self._unmatched.pop(token)
@@ -204,8 +217,8 @@ class SecondarySide:
             self._tasks.start(self._run_pass(sock, message))
 
     def _difference_in_shape(self, theirs: Message) -> str:
-        """Return a refusal that lists the settings in which the peer's mirror differs from this
-        one; "" if none does.
+        """Return a refusal that lists how the peer's mirror settings `theirs` differ from this node's; "" if they
+        agree.
         """
         own_shape = self._config.shape
         if theirs == own_shape:
@@ -222,9 +235,10 @@ class SecondarySide:
         return f"the two nodes were not created alike ({'; '.join(mismatches)}): {step}"
 
     async def _receiver(self, *, changes: bool) -> ChildProcess:
-        """Return the confined child; start one if there is none. It lives until its stream is replaced or stopped.
+        """Return the confined child process that receives from the primary; start one if there is none.
 
-        `changes`: the child will change the replica. Raises FarmError.
+        It lives until its stream is replaced or stopped. `changes` says that the child will change the replica, so it
+        first gets the snapshot's undo logs. Raises FarmError, also with `changes` if this node no longer receives.
         """
         self._writers_begun += changes
         async with self._child_lock:
@@ -249,7 +263,10 @@ class SecondarySide:
             return child
 
     async def _run_pass(self, sock: socket.socket, message: messages.ExpectPass) -> None:
-        """Run the target's side of the announced checksum pass on `sock`, and send the primary the result."""
+        """Run this node's side of the checksum comparison or copy that `message` announces, on `sock`.
+
+        The result is sent to the primary. An I/O error while copying flags this replica as untrusted.
+        """
         token, changes = message.token, message.mode == PassMode.COPY
         names, receiver_folder = self._names.pop(token, []), through(self._receiver_folder)
         # With `must_read_disk`, the first pass reads the whole copy from the disk. Later passes may use its memo.
@@ -271,7 +288,7 @@ class SecondarySide:
             await self._end_replaced()
 
         async def begin() -> None:
-            """Prepare the replica, and hand the pass to the receiving process."""
+            """Prepare the replica, and hand the checksum comparison to the receiving process."""
             if from_disk:
                 await asyncio.to_thread(self._journal.watch_disk, self._root)
             if changes and not self._is_room_checked:  # Only the first pass: applications wait for the last one.
@@ -288,7 +305,10 @@ class SecondarySide:
             self._distrust_if_failed(answer)
 
     async def _receive_resync(self, sock: socket.socket, message: messages.ExpectResync) -> None:
-        """Receive a resync from the primary's log."""
+        """Receive on `sock` the resync from the activity log that `message` announces, and send the primary the result.
+
+        An I/O error on this node flags its replica as untrusted.
+        """
 
         async def begin() -> None:
             """Hand the resync and this node's own differences to the receiving process."""
@@ -304,8 +324,9 @@ class SecondarySide:
         self._distrust_if_failed(await self._answer_after(message.token, sock, begin))
 
     async def _paths_that_differ(self) -> Message:
-        """Return the paths that this node's activity log names, or "everything" if the search takes
-        too long for TLS.
+        """Return the paths that this node's activity log lists as changed, as a message for the primary.
+
+        With TLS the search may take only three seconds; after that the result is `{"everything": True}`.
         """
         with suppress(TimeoutError):
             async with asyncio.timeout(_SEARCH_S if self._keys else None):
@@ -313,8 +334,10 @@ class SecondarySide:
         return {"everything": True}
 
     def _distrust_if_failed(self, answer: calls.PassEnded) -> None:
-        """Flag the replica as untrusted if `answer` reports an I/O error here. The next resync then reads the whole
-        disk.
+        """Store this node's error from `answer` in `own_error`, and flag the replica as untrusted if it is an I/O
+        error.
+
+        The next resync then reads the whole replica from the disk.
         """
         self.own_error = _own_error(answer)
         if names_errno(self.own_error, errno.EIO):
@@ -324,7 +347,12 @@ class SecondarySide:
     async def _answer_after(
         self, token: int, sock: socket.socket, begin: Callable[[], Awaitable[None]]
     ) -> calls.PassEnded:
-        """Call `begin`, which gives the child a pass or resync. At its end, send the primary the result or error."""
+        """Start a comparison or resync by awaiting `begin`, wait for its result, send that to the primary and return
+        it.
+
+        `token` identifies the work. `begin` hands `sock` to the receiving process; it is then closed here. Errors are
+        put into the result, and not raised. After a full disk, the next resync runs without a snapshot.
+        """
         outcome = self._outcomes[token] = asyncio.get_running_loop().create_future()
         try:
             with sock:
@@ -352,7 +380,7 @@ class SecondarySide:
                 outcome.set_result(calls.PassEnded(token, error=cause))
 
     async def _pace_pass(self, child: ChildProcess, read_bytes_s: int) -> None:
-        """Tell `child` to limit its pass to `read_bytes_s`, ignoring errors."""
+        """Tell `child` to read at most `read_bytes_s` in its running checksum comparison. Errors are ignored."""
         with suppress(FarmError):
             await calls.PacePass(read_bytes_s).send(child.do)
 
@@ -382,7 +410,7 @@ class SecondarySide:
             self._drop_peer(f"this node could not receive the primary's changes: {error}")
 
     async def _end_replaced(self) -> None:
-        """End the child of the replaced stream.
+        """End the receiving process if the primary has announced a new replication stream in place of that process's.
 
         That child knows inodes that a resync may replace. So the new stream, and a resync before it, need a new child.
         """
@@ -414,7 +442,10 @@ class SecondarySide:
                 self._lose_stream(child, "", 0.0)
 
     def _lose_stream(self, child: ChildProcess, cause: str, wait_s: float) -> None:
-        """Fail the running work because the stream of `child` has ended, and drop the peer after `wait_s`."""
+        """Fail all running comparisons and resyncs, because the replication stream of `child` has ended with `cause`.
+
+        After `wait_s` the peer is disconnected, unless the stream has been replaced by then.
+        """
         self._fail_outcomes("the receiving process ended")
         why = f"the stream ended: {cause or 'the primary closed it'}"
         asyncio.get_running_loop().call_later(wait_s, self._stream_ended, child, why)

@@ -25,6 +25,7 @@ class Throttle:
     """Gives the data path's latencies to the controller, and the controller's rate to the resync."""
 
     def __init__(self, config: MirrorConfig, stats: Callable[[], Awaitable[Message]], resync: Resync) -> None:
+        """Prepare to throttle `resync`. `stats` returns the data path's counters, from which latencies are computed."""
         self._slowdown, self._stats, self._resync = config.slowdown, stats, resync
         self._before: Message = {}
         self._usual: dict[str, float | None] = {}
@@ -32,7 +33,11 @@ class Throttle:
         self._controller: RateController | None = None
 
     async def run(self) -> None:
-        """Adjust the rate four times a second while there is work. Returns only if `slowdown` is 0."""
+        """Adjust the rate of a running resync or comparison four times a second, by the latency of applications'
+        writes.
+
+        Runs for ever, but returns at once if the setting `slowdown` is 0.
+        """
         while self._slowdown:
             await asyncio.sleep(TICK_S if self._resync.may_be_throttled else IDLE_S)
             await self._adjust(self._new_latencies(await self._stats()))
@@ -44,7 +49,10 @@ class Throttle:
         return {"rate_bytes_s": self._controller.limit_bytes_s, "why": self._controller.why}
 
     async def _adjust(self, now: dict[str, float | None]) -> None:
-        """Set the resync's rate from the latencies `now`. While no resync runs, keep them as the baseline instead."""
+        """Set the resync's rate from `now`, the latest mean latencies of "changes" and "syncs" in nanoseconds.
+
+        While there is no resync or comparison to throttle, keep them as the baseline instead.
+        """
         if not self._resync.may_be_throttled:
             self._usual, self._controller = now, None
             return
@@ -56,8 +64,10 @@ class Throttle:
         await self._resync.pace(self._controller.limit_bytes_s)
 
     def _new_latencies(self, stats: Message) -> dict[str, float | None]:
-        """Return the mean nanoseconds of changes and of syncs since the last call; None for a kind
-        that did not occur.
+        """Return the mean latency in nanoseconds of "changes" and of "syncs" since the last call; None if there were
+        none.
+
+        `stats` are the data path's current counters, which are kept for the next call.
         """
         before, self._before = self._before, stats
         latencies: dict[str, float | None] = {}
