@@ -44,7 +44,11 @@ def run(
     environment: Mapping[str, str] | None = None,
     folder: Path | None = None,
 ) -> CommandEnd:
-    """Run `argv` to its end. Raises OSError if it cannot start, and TimeoutError when it was killed for `timeout_s`."""
+    """Run `argv` to its end, and return its exit status and output. A status other than 0 raises nothing.
+
+    `environment` replaces this process's variables, and `folder` is the working directory. Raises OSError if the
+    program cannot start, and TimeoutError when it was killed after `timeout_s`.
+    """
     try:
         done = subprocess.run(argv, input=stdin, capture_output=True, timeout=timeout_s, env=environment, cwd=folder)
     except subprocess.TimeoutExpired:

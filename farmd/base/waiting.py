@@ -31,8 +31,9 @@ async def is_set_within(event: asyncio.Event, within_s: float | None) -> bool:
 def to_next(every_s: float, after_s: float = 0.0) -> float:
     """Return the seconds until the next tick of a timer with the period `every_s`; at least `after_s`.
 
-    Choose a second, or a fraction or multiple of it. Then the turns of all such work fall together, and the process
-    wakes once for them. A wake costs more processor time than most of this work, because the caches are cold.
+    Choose a period of a second, or a fraction or multiple of it. Then the ticks of all such timers fall together, and
+    the process wakes once for them. A wake costs more processor time than most of the timers' work, because the caches
+    are cold.
     """
     return after_s + every_s - (time.monotonic() + after_s + _PHASE_S) % every_s
 

@@ -27,6 +27,7 @@ class ZstdReader(io.RawIOBase):
     _context = None
 
     def __init__(self, source: IO[bytes]) -> None:
+        """Prepare to decompress the Zstandard stream `source`. Raises OSError if libzstd cannot be loaded."""
         self._library = library = load_library("libzstd.so.1")
         library.ZSTD_createDStream.restype = ctypes.c_void_p
         library.ZSTD_decompressStream.restype = ctypes.c_size_t
@@ -58,6 +59,9 @@ class ZstdReader(io.RawIOBase):
         return int(output.position)
 
     def _decompress(self, output: _Buffer) -> None:
+        """Decompress pending input into `output`, and record whether a frame is unfinished. Raises
+        OSError for damage.
+        """
         library = self._library
         result = library.ZSTD_decompressStream(self._context, ctypes.byref(output), ctypes.byref(self._input))
         if library.ZSTD_isError(ctypes.c_size_t(result)):

@@ -55,7 +55,11 @@ class BlockChange:
 
 
 def source_of(kind: SourceKind, name: str, node: str, by: str, is_removal: bool) -> BlockSource:
-    """Return the source of a command that `by` gives on `node`. `name` is that of a jail or a list."""
+    """Return the source on whose behalf the user `by` blocks or unblocks networks on `node`.
+
+    `name` is that of a jail or a list. A person's unblocking (`is_removal`) has the source `EVERY_SOURCE`, because it
+    ends the blocks of all sources.
+    """
     match kind:
         case SourceKind.PERSON:
             return EVERY_SOURCE if is_removal else BlockSource(kind, account_of(by))
@@ -82,7 +86,10 @@ def encode_change(change: BlockChange) -> ChangeRow:
 
 
 def decode_change(row: ChangeRow, serial: int = 0) -> BlockChange:
-    """Return the change that `encode_change` has serialized. A row without a source is a person's."""
+    """Parse a `row` of `encode_change` back into a change. A row without a source is a person's.
+
+    `serial` is the change's position in this node's ledger; 0 lets the ledger assign one.
+    """
     at_ns, node, author, until_ns, joined = row
     by, _, tail = author.partition("\t")
     try:

@@ -40,7 +40,11 @@ class BlockBody:
 
 
 def carry_out(body: BlockBody, by: str, config: FarmConfig, replica: BlockReplica) -> BlockResult:
-    """Check a request and change the replica. The result names no pending nodes. Raises FarmError."""
+    """Check the user `by`'s request to block, allow or unblock networks, and apply it to this node's `replica`.
+
+    Entries of a file that overlap private, reserved or the site's own networks are left out. The result has the counts
+    and a sentence for the user; its `pending_nodes` is empty. Raises FarmError if the request is invalid or refused.
+    """
     if body.for_seconds is not None and not 0 < body.for_seconds <= MAX_S:
         raise OUT_OF_RANGE.error(name="for_seconds", text=body.for_seconds, span=f"whole number from 1 to {MAX_S:.0f}")
     source = _source(body, by, config.me.name)
@@ -147,7 +151,11 @@ def _trusted_proxies_among(networks: set[PackedNetwork], config: FarmConfig) -> 
 
 
 def _refuse_very_wide(body: BlockBody, named: set[PackedNetwork], entries: set[PackedNetwork]) -> None:
-    """Raise Refused for a file's very wide entry. One that a person has typed with its first address is meant."""
+    """Raise Refused if a block request has a very wide network that is probably a mistake.
+
+    That is any such network among a file's `entries`. Among the `named` ones, which a person has typed, it is one that
+    was not written with its first address.
+    """
     suspects = set(very_wide(entries))
     texts = [str(text).strip() for text in body.file_entries or ()] if suspects else []
     wide_texts = [text for text in texts if pack_network(text) in suspects]
@@ -185,7 +193,10 @@ def _outcome_of_many(body: BlockBody, source: BlockSource, count: int, dropped: 
 def _outcome_of_one(
     body: BlockBody, source: BlockSource, network: PackedNetwork, count: int, replica: BlockReplica
 ) -> str:
-    """Say whether the network is refused now, and which other sources hold it."""
+    """Return the sentence that reports a request for one `network`: whether it is refused now, and by which sources.
+
+    For a removal, `count` is 1 if `source` held the network before, and else 0.
+    """
     text = network_text(network)
     holds = replica.holds_on(network)
     allowed = [hold["networks"][0] for hold in holds if hold["source"] is SourceKind.ALLOWED]

@@ -47,15 +47,20 @@ class BlockLedger:
     """Both are heaps of the time at which a change ends, and its serial."""
 
     def order(self, change: BlockChange) -> None:
-        """Add a `change` that was made just now, as newer than all known ones, even those from a
-        clock that is ahead.
+        """Add a `change` that was made on this node just now, so that it wins over all known changes.
+
+        Its `at_ns` is raised if a known change comes from a clock that is ahead.
         """
         now_ns = change.at_ns
         change.at_ns = max(now_ns, self._last_at_ns + 1)
         self.merge(change, now_ns)
 
     def merge(self, change: BlockChange, now_ns: int) -> None:
-        """Merge a `change` from a peer or from the disk into the ledger. For each network, the newest change wins."""
+        """Merge a `change` from a peer or from the disk into the ledger. For each network, the newest change wins.
+
+        The ledger keeps `change` itself: it removes the outdated networks from it, and gives it a serial if it has
+        none. A block that has run out by `now_ns` is recorded as ended.
+        """
         self._last_at_ns = max(self._last_at_ns, change.at_ns)
         record = self._records[change.source]
         if change.source not in (ALLOWED, EVERY_SOURCE):
@@ -85,7 +90,10 @@ class BlockLedger:
             heapq.heappush(self._running, (change.until_ns, change.serial))
 
     def expire(self, now_ns: int) -> int:
-        """End the blocks whose time is over, and forget old ones. Return when the next block ends, in nanoseconds."""
+        """End the blocks whose time is over, and forget those that ended long ago.
+
+        Returns when the next block ends, in nanoseconds since 1970; `FOR_GOOD` if no block has an end.
+        """
         while self._running and self._running[0][0] <= now_ns:
             if change := self.changes.get(heapq.heappop(self._running)[1]):
                 self._end(change)
@@ -124,7 +132,7 @@ class BlockLedger:
         return networks
 
     def latest_of(self, source: BlockSource) -> BlockChange | None:
-        """Return the newest change of a source that still holds a network."""
+        """Return the newest change of `source` that still blocks or allows a network; None if there is none."""
         held = self.held_by(source)
         running = [
             change
@@ -134,7 +142,10 @@ class BlockLedger:
         return max(running, key=lambda change: change.at_ns, default=None)
 
     def holds_on(self, client: PackedNetwork) -> list[tuple[PackedNetwork, BlockChange]]:
-        """Return each held network that contains `client`, with its change: narrowest first, then longest-lasting."""
+        """Return each blocked or allowed network that contains `client`, paired with each change that holds it.
+
+        The narrowest network comes first, and for each network the change that lasts longest.
+        """
         holds = []
         allowed = self.held_by(ALLOWED)
         for network in networks_around(client):

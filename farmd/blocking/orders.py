@@ -28,9 +28,11 @@ class BlockOrder:
 
 
 def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
-    """Let the order's source hold its networks; a list then holds no others. Returns how many the list has dropped.
+    """Enter a block or an allowance of the networks of `order` into `ledger`, as a change made on `node`.
 
-    Raises Refused, and changes nothing, if there would be too many or if a list seems to be cut off.
+    If the source is a list, the order replaces it: returns how many networks the list has dropped, else 0. Raises
+    Refused, and changes nothing, if there would be too many networks, or if an order that is not forced looks like a
+    cut-off list.
     """
     held = ledger.held_by(order.source)
     dropped = set(held - order.networks) if order.source.kind is SourceKind.LIST else set()
@@ -51,7 +53,11 @@ def hold(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
 
 
 def release(ledger: BlockLedger, order: BlockOrder, node: str, now_ns: int) -> int:
-    """End the source's hold on the networks, also where only other nodes know of it. Returns how many it held."""
+    """Enter into `ledger` that the source of `order` no longer blocks or allows the order's networks.
+
+    The removal is recorded as made on `node`, and also ends blocks that only other nodes know of yet. Returns how many
+    of the networks the source held in this ledger.
+    """
     held = ledger.blocked if order.source == EVERY_SOURCE else ledger.held_by(order.source)
     count = len(order.networks & held)
     ledger.order(BlockChange(now_ns, node, order.by, 0, set(order.networks), order.source))

@@ -80,12 +80,15 @@ class BlockReplica:
             return orders.hold(ledger, order, self._config.me.name, time.time_ns())
 
     def unblock(self, order: BlockOrder) -> int:
-        """End the hold of the source in `order` on its networks. Return how many of them the source held."""
+        """End the block or allowance that the source of `order` has on the order's networks.
+
+        Returns how many of these networks the source held. A person's removal ends the blocks of all sources.
+        """
         with self._locked_ledger() as ledger:
             return orders.release(ledger, order, self._config.me.name, time.time_ns())
 
     def held_by(self, source: BlockSource) -> set[PackedNetwork]:
-        """Return the networks that a source holds."""
+        """Return a copy of the networks that `source` now blocks or allows."""
         with self._locked_ledger() as ledger:
             return set(ledger.held_by(source))
 
@@ -95,7 +98,9 @@ class BlockReplica:
             return self._node_addresses().union(self.own_networks, *(peer.networks for peer in self._peers.values()))
 
     def expire(self) -> float:
-        """End the blocks whose time is over. Returns the seconds until the next one ends."""
+        """End the blocks whose time is over. Returns the seconds until the next one ends; a huge
+        number if none will.
+        """
         with self._locked_ledger() as ledger:
             return (ledger.expire(time.time_ns()) - time.time_ns()) / 1e9
 
@@ -180,7 +185,10 @@ class BlockReplica:
 
     @contextmanager
     def _locked_ledger(self) -> Iterator[BlockLedger]:
-        """Yield the ledger under the lock, and afterwards write its changes to the filter."""
+        """Yield the ledger under the lock, and afterwards write its changes to the filter, if this node has one.
+
+        The first use loads the ledger from the disk. Also updates `version` and `has_new_blocks`.
+        """
         with self._lock:
             if not self._is_loaded:
                 self._load()

@@ -49,6 +49,7 @@ class SparedNetworks:
     """The networks that no file can block: private and reserved ranges, and those that the caller names."""
 
     def __init__(self, site_networks: Mapping[PackedNetwork, SparedKind]) -> None:
+        """Spare the private and reserved ranges, and the `site_networks`, each given with the reason for sparing it."""
         kinds = dict(site_networks)
         kinds.update(dict.fromkeys(map(pack_network, _PRIVATE), SparedKind.PRIVATE))
         kinds.update(dict.fromkeys(map(pack_network, _RESERVED), SparedKind.RESERVED))
@@ -77,7 +78,7 @@ class SparedNetworks:
         return [LeftOut(entry, spared, self._kinds[spared]) for entry, spared in sorted(pairs)]
 
     def remainders(self, overlaps: Iterable[LeftOut]) -> set[PackedNetwork]:
-        """Return the networks that remain of these entries when the spared ones are cut out."""
+        """Return the networks that remain of the entries in `overlaps` when the spared networks are cut out."""
         remaining = set()
         pending = list({overlap.entry for overlap in overlaps if not overlap.is_whole})
         while pending:

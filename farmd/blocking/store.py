@@ -54,7 +54,10 @@ def load(path: Path) -> tuple[list[BlockChange], dict[str, BlockPeer]]:
 
 
 def save(path: Path, changes: Mapping[int, BlockChange | None], peers: Mapping[str, BlockPeer]) -> None:
-    """Write these changes by serial, delete those that are None, and replace the peers. Raises OSError."""
+    """Write `changes`, given by serial, to the database `path`, and replace its `peers`, in one transaction.
+
+    A change of None deletes that serial. Raises OSError.
+    """
     with _transaction(path) as database:
         for serial, change in changes.items():
             database.execute("DELETE FROM changes WHERE serial = ?", (serial,))

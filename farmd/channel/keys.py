@@ -165,11 +165,11 @@ def check_name(tls: ssl.SSLObject | ssl.SSLSocket, *wanted: str) -> None:
 
 
 def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
-    """Make the keys for all mirrors of a cluster's modules, if `secrets` have changed. Raises OSError.
+    """Make the keys for all mirrors of the cluster named `farm` in `folder`, replacing what is there. Raises OSError.
 
-    Every node has the cluster's secrets, and derives the same authorities from them without asking the others. The
-    first secret's authority signs the certificates. Nodes trust the authorities of all secrets, so they still accept
-    each other while the cluster's key changes.
+    Does nothing if the folder was made from the same `secrets`. Every node has the cluster's secrets, and derives the
+    same authorities from them without asking the others. The first secret's authority signs the certificates. Nodes
+    trust the authorities of all secrets, so they still accept each other while the cluster's key changes.
     """
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
@@ -202,9 +202,10 @@ def make_from_farm(folder: Path, farm: str, secrets: Sequence[bytes]) -> None:
 
 
 def make(folder: Path, name: str, authority_key: EllipticCurvePrivateKey | None = None) -> list[Path]:
-    """Make an authority, and certificates for both nodes and a witness, each in its own folder. Returns the folders.
+    """Make a certificate authority for the mirror `name`, and keys and certificates for both nodes and a witness.
 
-    Without `authority_key`, the authority gets a new private key that is not kept. Raises Refused if `folder` exists.
+    Returns their three subfolders of `folder`: `node-1`, `node-2` and `witness`. Without `authority_key`, the authority
+    gets a new private key that is not kept. Raises Refused if `folder` exists.
     """
     from cryptography import x509
     from cryptography.hazmat.primitives import serialization

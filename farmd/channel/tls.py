@@ -22,9 +22,10 @@ _LAST_BYTES_S = 5.0
 
 @contextlib.contextmanager
 def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) -> Iterator[socket.socket]:
-    """Yield the socket to use with `peer`: `sock` wrapped in TLS if there are `keys`, else `sock` itself.
+    """Yield the socket to use with a peer: `sock` wrapped in mutual TLS if there are `keys`, else `sock` itself.
 
-    It is for one thread only, and is closed at the end.
+    `peer` is the name that the peer's certificate must have, and `server` says whether this side accepted the
+    connection. The socket is for one thread only, and is closed at the end.
     """
     with sock if keys is None else _shake_hands(sock, keys, peer, server=server) as connection:
         connection.settimeout(None)
@@ -33,7 +34,11 @@ def secured(sock: socket.socket, keys: Keys | None, peer: str, *, server: bool) 
 
 @contextlib.contextmanager
 def pumped(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> Iterator[socket.socket]:
-    """Yield a plain socket for the checksum engine, whose bytes a thread relays over TLS on `sock`."""
+    """Yield a plain socket for the checksum engine, whose bytes a thread relays over mutual TLS on `sock`.
+
+    `peer` is the name that the peer's certificate must have, and `server` says whether this side accepted the
+    connection. Raises FarmError if the handshake fails.
+    """
     with _shake_hands(sock, keys, peer, server=server) as tls, in_plain(tls) as plain:
         yield plain
 
@@ -58,7 +63,11 @@ def in_plain(tls: ssl.SSLSocket) -> Iterator[socket.socket]:
 
 
 def _shake_hands(sock: socket.socket, keys: Keys, peer: str, *, server: bool) -> ssl.SSLSocket:
-    """Do a mutual TLS handshake on `sock`, verify that the certificate names `peer`, and return the TLS socket."""
+    """Do a mutual TLS handshake on `sock`, verify that the certificate names `peer`, and return the TLS socket.
+
+    `server` says whether this side accepted the connection. Raises FarmError if the handshake fails or times out, or
+    the name is wrong.
+    """
     sock.settimeout(_HANDSHAKE_S)
     context = keys.server() if server else keys.client()
     try:

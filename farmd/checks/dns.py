@@ -23,6 +23,9 @@ class DnsCheck(ModuleProbe):
     """Asks one server for the addresses of one name, over UDP."""
 
     def __init__(self, name: str, server: str, port: int, expected: IPv4Address | IPv6Address | None) -> None:
+        """Prepare to ask `server` at `port` for `name`. The answer must have the address `expected`, unless that is
+        None.
+        """
         self._name = name
         self._server = server
         self._port = port

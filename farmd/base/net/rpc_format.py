@@ -21,7 +21,10 @@ Message = dict[str, Any]
 
 
 def request_line(what: str, number: int, arguments: Message, fd_count: int = 0) -> bytes:
-    """Encode the request `what` with `arguments` as a JSON line. Its answer will have the same `number`."""
+    """Encode the request `what` with `arguments` as a JSON line. Its answer will have the same `number`.
+
+    `fd_count` announces how many file descriptors are sent with the line.
+    """
     return _line({"ask": what, "n": number, **arguments} | ({"fds": fd_count} if fd_count else {}))
 
 

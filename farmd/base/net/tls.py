@@ -48,7 +48,11 @@ def for_browsers(certificate: Path, key: Path) -> ssl.SSLContext:
 
 
 def mutual(certificate: Path, key: Path, authority: Path, *, is_server: bool) -> ssl.SSLContext:
-    """Return a TLS 1.3 context in which both sides must present a certificate of `authority`. Raises OSError."""
+    """Return a TLS 1.3 context in which both sides must present a certificate of `authority`. Raises OSError.
+
+    `certificate` and `key` are this side's files. `is_server` makes the context for accepting connections, not for
+    opening them.
+    """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.verify_mode = ssl.CERT_REQUIRED
