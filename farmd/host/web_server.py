@@ -49,17 +49,19 @@ class WebSurvey:
 
 
 async def survey(ready: str, pid: int) -> WebSurvey:
-    """Examine the running web server of the template `ready`, whose main process is `pid`, with root's rights.
+    """Return the sites of a running web server, the units behind it, and the folders that are unsafe to share.
 
-    Raises as `writes.ask` does.
+    `ready` is the name of its template, such as "nginx", and `pid` its main process. A separate process with root's
+    rights does the reading. Raises as `writes.ask` does.
     """
     return from_json(WebSurvey, await writes.ask(__name__, ready, str(pid)))
 
 
 def outline_of(ready: str, pid: int) -> WebOutline:
-    """Read the sites of the web server `pid`, whose template is `ready`, from its configuration. Raises OSError.
+    """Read the sites of the running web server `pid` from its configuration. Raises OSError.
 
-    That is the file which its command line names, or else the distribution's.
+    `ready` is the name of its template: "caddy", "nginx", or else Apache's. The configuration is the file that its
+    command line names, or else the distribution's.
     """
     command = _command_of(pid)
     if ready == "caddy":
@@ -84,7 +86,11 @@ def _environment_of(pid: int) -> dict[str, str]:
 
 
 def _caddy_config(pid: int, command: str) -> dict[str, Any]:
-    """Return the configuration of the Caddy process `pid` as JSON, by `caddy adapt`, which starts nothing."""
+    """Return the parsed JSON configuration of the Caddy process `pid`, whose command line is `command`.
+
+    A Caddyfile is converted by `caddy adapt`, which starts nothing. Raises OSError if `command` names no configuration,
+    or that cannot be read.
+    """
     options = dict(re.findall(r" --?(config|adapter)[ =](\S+)", command))
     program = Path(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)"))
     if "config" not in options or not program.name.startswith("caddy"):
@@ -146,7 +152,10 @@ def unsafe_roots(sites: Sequence[VirtualHost]) -> dict[str, str]:
 
 
 def _why_unsafe(folder: Path, mounts: MountTable, *, has_application: bool) -> str:
-    """Return why farmd should not share a site's `folder` by itself, or "" if it may."""
+    """Return why farmd should not copy a site's `folder` to the other nodes by itself, or "" if it may.
+
+    `has_application` says that the site passes its requests to an application, whose code may lie above `folder`.
+    """
     real = Path(os.path.realpath(folder))
     if folder.is_relative_to(WEB_ROOT) and real.is_relative_to(os.path.realpath(WEB_ROOT)):
         return ""

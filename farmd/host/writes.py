@@ -111,13 +111,21 @@ async def ask(program: str, *words: str) -> Any:
 
 
 async def ask_open_files(scope: WriteScope, known: Sequence[WrittenFile] = ()) -> list[WrittenFile]:
-    """Run `poll` for `scope` and the `known` files as root, and return its result. Raises as `ask` does."""
+    """Return the path and inode of each file that the service in `scope` writes outside its mirror.
+
+    These are the files open for writing now, and those of the earlier results `known` that still exist. A process with
+    root's rights finds them. Raises as `ask` does.
+    """
     files = await ask(__name__, "look", json.dumps(asdict(scope)), json.dumps(known))
     return [(path, inode) for path, inode in files]
 
 
 def poll(scope: WriteScope, known: Iterable[WrittenFile]) -> list[WrittenFile]:
-    """Return the service's files outside the mirror: those of `known` that still exist, and those open for writing."""
+    """Return the path and inode of each file on a local disk that the service in `scope` writes outside its mirror.
+
+    These are the files open for writing now, and those of the earlier results `known` that still exist, perhaps under a
+    new name.
+    """
     table, inodes = MountTable(), {}
     files = [*known, *((path, 0) for path in open_for_writing(scope.processes(), scope.is_outside))]
     for path, inode in files:
@@ -142,7 +150,9 @@ def _renamed(path: str, inode: int) -> str:
 
 
 def watch(scope: WriteScope, until_closed: int) -> Iterator[WrittenFile | None]:
-    """Yield each file that the service writes outside the mirror, until the descriptor `until_closed` is readable.
+    """Yield each file that the service in `scope` writes outside its mirror, until `until_closed` is readable.
+
+    `until_closed` is a file descriptor, such as standard input.
 
     None comes first, once the watch is in place. Raises OSError.
     """
@@ -196,7 +206,11 @@ def _mark_mounts(events: int, scope: WriteScope) -> None:
 
 
 def _read(events: int, scope: WriteScope) -> list[int]:
-    """Read the fanotify `events`, and return descriptors of the files that the service wrote outside the mirror."""
+    """Read a batch of events from the fanotify descriptor `events`, and return descriptors of the relevant files.
+
+    Those are the files that the service in `scope` has written outside its mirror. The caller must close them. Further
+    writes to each reported file are ignored until the marks are renewed.
+    """
     try:
         data = os.read(events, _MOST_EVENTS * _EVENT.size)
     except OSError:  # The kernel could not open that file.
@@ -223,9 +237,10 @@ def _name_of(file: int) -> str:
 
 
 def _settled(file: int, scope: WriteScope) -> list[WrittenFile]:
-    """Close the descriptor `file`, and return its path and inode in a list; [] if it is gone or no longer counts.
+    """Close the descriptor `file`, and return the file's path and inode as a list of one entry.
 
-    A container's path leads nowhere, or to another file system.
+    The list is empty if the file is gone, or `scope` calls its present path mirrored or local. It is also empty for a
+    container's file, whose path leads nowhere, or to another file system.
     """
     with scoped(file), suppress(OSError):
         if scope.is_outside(path := _name_of(file)):

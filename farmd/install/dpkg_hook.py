@@ -45,7 +45,8 @@ class UpdatedMirror:
     async def before(self, arguments: list[str], manager_pid: int) -> None:
         """Prepare the mirror for a run of dpkg with `arguments`, if that updates the mirror's application.
 
-        This marks the update, asks for a switchover, and gives a standby scratch directories.
+        This marks the mirror as being updated by `manager_pid`, which is apt or dpkg, and waits for a switchover if
+        this node is primary. A standby then gets scratch directories over the mirrored ones.
         """
         if not package_update.manager(self._folder):
             if not await dpkg.worked_on(arguments, await self._packages()):
@@ -59,7 +60,12 @@ class UpdatedMirror:
                 await self._give_scratch(Path(directory.path), guard_mounts.replica_path(self._folder, directory))
 
     async def after(self, dpkg_pid: int) -> None:
-        """Undo `before` at the end of a run of dpkg, unless the application's packages are still unconfigured."""
+        """End the mirror's package update after the dpkg process `dpkg_pid` has run, and remove the scratch
+        directories.
+
+        If there are scratch directories, the module's services are stopped first. Does nothing if no update is marked,
+        or if apt still has to configure the application's packages.
+        """
         manager_pid = package_update.manager(self._folder)
         if not manager_pid or (manager_pid != dpkg_pid and await dpkg.unfinished(await self._packages())):
             return
@@ -79,8 +85,10 @@ class UpdatedMirror:
         return all(map(guard_mounts.is_guarded, self._config.paths))
 
     def _switch_over(self) -> None:
-        """Move the module to its standby if that can take it. Otherwise the package stops and
-        starts it on this node.
+        """Ask farmd to move the mirror's module to its standby, and wait up to `_SWITCHOVER_S` for that.
+
+        Does nothing if the mirror has no module. A refusal is only printed: the package then stops and starts the
+        application on this node.
         """
         if not self._config.has_module(self._folder):
             return

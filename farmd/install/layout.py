@@ -77,7 +77,10 @@ def below(root: Path, place: Path) -> Path:
 
 
 def write(root: Path, interpreter: Path, pythons: tuple[str, ...] = PYTHONS) -> None:
-    """Write `files` and the virtual environment for `interpreter` below `root`, without its libraries."""
+    """Write farmd's scripts, units and virtual environment below `root`, without the libraries.
+
+    The environment runs on the Python `interpreter`, and has a library folder for each version in `pythons`.
+    """
     for place, source in files().items():
         target = below(root, place)
         target.parent.mkdir(parents=True, exist_ok=True)

@@ -46,9 +46,10 @@ _PURGERS = {Kind.DEB: "apt-get purge farmd", Kind.RPM: "dnf remove farmd && rm -
 
 
 def ensure(note: Callable[[str], None]) -> None:
-    """Install this farmd on the system for `init` and `join`, unless a package has; `note` gets what was done.
+    """Install the running farmd on this system for `init` and `join`, and pass `note` a sentence about that.
 
-    A developer's clone is not installed automatically.
+    Does nothing if farmd was installed from a .deb or .rpm, if it runs from the installed copy or a developer's clone,
+    or if there is no systemd.
     """
     is_clone = _FARMD.with_name("pyproject.toml").exists()
     if layout.installed_kind() not in _REMOVERS and _has_systemd() and not is_clone and not _is_installed_copy():

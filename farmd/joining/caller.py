@@ -126,5 +126,5 @@ def unreachable(address: str, error: OSError) -> FarmError:
 
 
 def only_heard(subject: str, names: Sequence[str]) -> FarmError:
-    """Return the error that the nodes `names` send heartbeats, but do not answer commands on the API port."""
+    """Return the error about `subject` that the nodes `names` send heartbeats, but do not answer on the API port."""
     return ONLY_HEARTBEATS.error(subject=subject, nodes=names, port=PORT)

@@ -65,8 +65,9 @@ def repeating(step: Callable[[], None]) -> Iterator[None]:
 
 
 def check(own: str, address: str, port: int, api_port: int, nonce: bytes) -> None:
-    """Test that `address` accepts TCP on `api_port` and echoes UDP on `port`, sending from `own`. Raises Refused if
-    not.
+    """Test that the server at `address` accepts TCP on `api_port`, and echoes a UDP datagram on `port`.
+
+    `own` is this server's source address, and `nonce` identifies the datagram. Raises Refused if either test fails.
     """
     try:
         socket.create_connection((address, api_port), _TRIES * _TRY_S, (own, 0)).close()

@@ -36,7 +36,11 @@ def first(
     on_host: bool | None = None,
     affinity: Affinity | None = None,
 ) -> str:
-    """Return the text of farm.toml for a new cluster whose only node is `me`. `on_host` is for delivery external."""
+    """Return the text of farm.toml for a new cluster named `farm`, whose only node is `me`.
+
+    If there is a `vip`, each of `ports` gets a rule at it with the `affinity`. `gateway` is the router that the nodes
+    watch. `on_host` is only for delivery `external`, and says whether packets arrive with the VIP as their destination.
+    """
     router = f'gateway = "{gateway}"' if gateway is not None else '#gateway = "192.0.2.1"'
     served = "" if vip is None else _vip(vip, on_host) + "".join(_rule(vip, service, affinity) for service in ports)
     return f"""\
@@ -55,7 +59,10 @@ balance = "load"                   # a slow or failing node gets fewer clients; 
 
 
 def _vip(vip: Address, on_host: bool | None) -> str:
-    """Return the commented `[[vip]]` table for `vip`, with the key `on_host` unless that is None."""
+    """Return the TOML text of the `[[vip]]` table for `vip`, with an explaining comment.
+
+    `on_host` says whether packets arrive with the VIP as their destination. With None that key is left out.
+    """
     table = f'[[vip]]\naddress = "{vip}"\n'
     if on_host is None:
         about = "The shared address. farmd puts it on every node by itself; do not configure it anywhere else."
@@ -66,7 +73,10 @@ def _vip(vip: Address, on_host: bool | None) -> str:
 
 
 def _rule(vip: Address, service: ServicePorts, affinity: Affinity | None) -> str:
-    """Return the commented `[[rule]]` table for the ports `service` at `vip`."""
+    """Return the TOML text of the `[[rule]]` table for the ports `service` at `vip`.
+
+    If `affinity` is None, the default is written as a comment.
+    """
     ports = ports_text(service.ports)
     # Only a choice is written: a module that takes the rule over takes that along.
     setting = f'affinity = "{affinity}"' if affinity else f'#affinity = "{Affinity.CLIENT_IP}"'
@@ -82,17 +92,20 @@ port = {ports if ports.isdigit() else json.dumps(ports)}
 
 
 def has_member(text: str, name: str) -> bool:
-    """Return whether this farm.toml names that server."""
+    """Return whether the farm.toml `text` has a `[[member]]` called `name`."""
     return name in _members(text)
 
 
 def with_member(text: str, member: NewMember) -> str:
-    """Return `text` with one more `[[member]]`."""
+    """Return the farm.toml `text` with a `[[member]]` table for `member`, and the profile that fits then."""
     return _with_profile(edit(text, Append(("member",), _table(member))))
 
 
 def without_member(text: str, name: str) -> str:
-    """Return `text` without the member `name`, its vote and its weights."""
+    """Return the farm.toml `text` without the member `name`, its vote and weights, and with the profile that fits.
+
+    Raises NotFound if there is no such member.
+    """
     edits = [Remove(_member_path(text, name))]
     voters = values_of(text).get("farm", {}).get("voters", [])
     if voters in ([name], name):
@@ -103,14 +116,20 @@ def without_member(text: str, name: str) -> str:
 
 
 def without_weight(text: str, name: str, file: str = "farm.toml") -> str:
-    """Return a farm.toml or module.toml whose `weights` do not name the member `name`."""
+    """Return `text`, a farm.toml or module.toml, with the member `name` removed from all its `weights`.
+
+    `file` is the file's name for error messages.
+    """
     groups = enumerate(values_of(text).get("group", ()))
     edits = [Remove(("group", i, "weights", name)) for i, group in groups if name in group.get("weights", ())]
     return edit(text, Remove(("weights", name)), *edits, file=file)
 
 
 def with_servers_of(text: str, now: str) -> str:
-    """Return the older farm.toml `text` with the table from `now` of each member that is new or has another number."""
+    """Return the older farm.toml `text`, updated with members from the current farm.toml `now`.
+
+    Members that `text` lacks are added, and those whose number has changed are replaced. None is removed.
+    """
     old = _members(text)
     for name, table in _members(now).items():
         if name not in old:
@@ -127,12 +146,15 @@ def gone(text: str, now: str) -> set[str]:
 
 
 def with_address(text: str, name: str, address: str) -> str:
-    """Return `text` with the member `name` at another address, its only one."""
+    """Return the farm.toml `text` with `address` as the only address of the member `name`. Raises NotFound."""
     return edit(text, Set((*_member_path(text, name), "addresses"), [address]))
 
 
 def with_tiebreaker(text: str, place: str) -> str:
-    """Return `text` with the store `place` as the tiebreaker of two servers; "": without one."""
+    """Return the farm.toml `text` with the store `place` as its tiebreaker, and the profile that fits then.
+
+    An empty `place` removes the tiebreaker.
+    """
     path = ("farm", "third_vote")
     return _with_profile(edit(text, Set(path, place) if place else Remove(path)))
 
@@ -143,7 +165,7 @@ def with_delivery(text: str, delivery: Delivery) -> str:
 
 
 def with_health_on_ipv6(text: str) -> str:
-    """Return `text` with health URLs for a server that others reach by IPv6."""
+    """Return the farm.toml `text` with the health URLs listening on `[::]`, for a server reached by IPv6."""
     return edit(text, Set(("health", "listen"), f"[::]:{HEALTH_PORT}"))
 
 
@@ -158,7 +180,7 @@ def with_timing(text: str, timing: str) -> str:
 
 
 def _with_profile(text: str) -> str:
-    """Return `text` with the profile that fits its members, if it names one.
+    """Return the farm.toml `text` with the profile that fits its members, if it names one.
 
     Two servers have no majority without each other. With a gateway and no tiebreaker they get "available": a server
     that reaches the gateway goes on alone. Every other cluster gets "exclusive".
@@ -173,12 +195,12 @@ def _with_profile(text: str) -> str:
 
 
 def _members(text: str) -> dict[str, dict[str, Any]]:
-    """Return the tables of all members, by name."""
+    """Return the `[[member]]` tables of the farm.toml `text`, by name."""
     return {member.get("name"): member for member in values_of(text).get("member", ())}
 
 
 def _member_path(text: str, name: str) -> Path:
-    """Return the path of a member's table. Raises NotFound."""
+    """Return the key path, ("member", index), of the member `name` in the farm.toml `text`. Raises NotFound."""
     for index, member in enumerate(values_of(text).get("member", ())):
         if member.get("name") == name:
             return ("member", index)

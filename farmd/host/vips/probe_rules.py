@@ -37,7 +37,11 @@ class ProbeRules:
         self._loaded = ""
 
     async def prepare(self) -> None:
-        """Prepare a round of probes: clear the recorded arrivals, and reload the table if a firewall has removed it."""
+        """Prepare a round of probes: clear the recorded arrivals, and load the nftables table if it is missing or
+        outdated.
+
+        Does nothing if this host needs no table, that is, without UDP probes and with `log_martians` off.
+        """
         logs = any(sysctl.read(f"ipv4/conf/{name}/log_martians") for name in ("all", *self._interfaces))
         chains = self._sink() * self._has_udp + self._quiet() * logs
         if chains and (chains != self._loaded or (await _nft(f"flush set {TABLE} arrived")).status):

@@ -40,7 +40,10 @@ def hops_to(vips: Collection[Address], preferred: Collection[str]) -> dict[Addre
 
 
 def _hop_beside(vip: Address, first_bit: int) -> FirstHop | None:
-    """Return the hop of the nearest address whose route covers `vip`, too."""
+    """Return the first hop to the nearest other address whose route also covers `vip`; None if there is none.
+
+    The addresses tried differ from `vip` in one bit, from the low bit `first_bit` upwards.
+    """
     for bit in range(first_bit, vip.max_prefixlen):
         hop = first_hop(type(vip)(int(vip) ^ (1 << bit)))
         if hop is not None and hop.prefix_length < vip.max_prefixlen - bit:

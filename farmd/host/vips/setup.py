@@ -105,7 +105,10 @@ def planned(config: FarmConfig, interfaces: Sequence[InterfaceFacts]) -> list[st
 
 
 def vip_places(config: FarmConfig) -> dict[Address, tuple[str, ...]]:
-    """Return the interfaces that have each VIP. Those where keepalived may still have a floating VIP do not count."""
+    """Map each VIP of `config` to the names of the interfaces that have it now.
+
+    For a floating VIP only farmd's own interfaces are listed, because keepalived may still have it on another.
+    """
     holders = places()
     return {
         vip: tuple(name for name in holders.get(vip, ()) if name in VIP_HOMES or vip not in config.floating_vips)
@@ -165,7 +168,9 @@ def switch_arp_on(name: str) -> list[str]:
 
 
 def add_link_local(name: str) -> list[str]:
-    """Give an interface the link-local address that Linux makes of its MAC address (EUI-64). Raises KernelError.
+    """Give the interface `name` the IPv6 link-local address that Linux derives from its MAC address (EUI-64).
+
+    Returns a description of the repair in a list, or [] if the address was there. Raises KernelError.
 
     The address is as unique as the MAC address, so clients need not wait for duplicate address detection.
     """
@@ -220,7 +225,7 @@ class _Work:
 
 
 def _apply_sysctls(work: _Work, interfaces: Sequence[InterfaceFacts]) -> None:
-    """Set the sysctls that the VIPs need on `interfaces`, and record their original values first."""
+    """Set the sysctls that the VIPs need on `interfaces`, after saving their original values in `work.record`."""
     for name, current, wanted in _due_settings(work, interfaces):
         original = work.record.settings.get(name, (current, wanted))[0]
         work.record.settings[name] = (original, wanted)
@@ -288,7 +293,11 @@ def has_settings(interfaces: Sequence[str], vips: Sequence[Address]) -> bool:
 
 
 def _place_vips(route: Any, work: _Work, vips: Sequence[Address]) -> None:
-    """Put the missing `vips` on lo, or on `farmd-vips` with BGP, and remove those that are no longer configured."""
+    """Put the missing `vips` on lo, or on `farmd-vips` with BGP, and remove those that are no longer configured.
+
+    This also brings lo up, and creates or deletes the interfaces for BGP. Changes are recorded in `work`. `route` is a
+    pyroute2 `IPRoute`.
+    """
     _drop_addresses(work, _retired(work))
     lo = route.link_lookup(ifname="lo")[0]
     if not route.get_links(lo)[0]["flags"] & _IFF_UP:
@@ -330,7 +339,7 @@ def _retired(work: _Work) -> list[Address]:
 
 @refusals("VIPs on lo")
 def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
-    """Take the VIPs `addresses` off all of farmd's interfaces, and out of the record."""
+    """Take the VIPs `addresses` off all of farmd's interfaces, and out of the saved host changes in `work`."""
     for address in addresses:
         announcing.take_off(BGP_SIGNAL, address)
         for name in sorted(VIP_HOMES):
@@ -344,7 +353,9 @@ def _drop_addresses(work: _Work, addresses: Sequence[Address]) -> None:
 def _accept_virtual_mac(route: Any, *, work: _Work, facts: InterfaceFacts) -> None:
     """Have the interface `facts` accept the virtual MAC: by its address filter, or else by promiscuous mode.
 
-    Linux itself goes promiscuous on a NIC that has no such filter.
+    Does nothing if the cluster uses no virtual MAC, and raises FarmError if that is the interface's own MAC. Changes
+    are recorded in `work`. `route` is a pyroute2 `IPRoute`. Linux itself goes promiscuous on a NIC that has no such
+    filter.
     """
     virtual = work.config.shared_mac
     if virtual is None:
@@ -370,7 +381,7 @@ def _accept_virtual_mac(route: Any, *, work: _Work, facts: InterfaceFacts) -> No
 
 
 def _make_promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
-    """Make the interface `facts` promiscuous unless it is already, and record that."""
+    """Make the interface `facts` promiscuous by the pyroute2 `route` unless it is, and record that in `work`."""
     if not route.get_links(facts.ifindex)[0]["flags"] & _IFF_PROMISC:
         work.record.promiscuous.append(facts.name)
         work.save()
@@ -380,14 +391,18 @@ def _make_promiscuous(route: Any, work: _Work, facts: InterfaceFacts) -> None:
 
 
 def _filter_entry(route: Any, verb: str, ifindex: int, mac: str) -> None:
-    """Add or delete (`verb`) the address `mac` in the address filter of the interface `ifindex`."""
+    """Add `mac` to the address filter of the interface `ifindex`, or delete it, as `verb` is "add" or "del".
+
+    `route` is a pyroute2 `IPRoute`.
+    """
     route.fdb(verb, ifindex=ifindex, lladdr=mac, flags=_NTF_SELF, state=_NUD_PERMANENT)
 
 
 def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
-    """Remove the virtual MACs that farmd has added to interfaces other than `interfaces`.
+    """Remove the virtual MACs that farmd has added to interfaces other than `interfaces`, and update `work`.
 
     `interfaces` keep all theirs: neighbours may still use a former virtual MAC, and a new one may come into force.
+    `route` is a pyroute2 `IPRoute`.
     """
     for name, mac in work.record.macs.copy():
         if name in interfaces:
@@ -400,7 +415,10 @@ def _forget_macs(route: Any, work: _Work, interfaces: set[str]) -> None:
 
 
 def _end_promiscuous(route: Any, work: _Work, interfaces: set[str]) -> None:
-    """End the promiscuous mode that farmd has set on interfaces other than `interfaces`."""
+    """End the promiscuous mode that farmd has set on interfaces other than `interfaces`, and update `work`.
+
+    `route` is a pyroute2 `IPRoute`.
+    """
     for name in sorted(set(work.record.promiscuous) - interfaces):
         for ifindex in route.link_lookup(ifname=name):
             route.link("set", index=ifindex, flags=0, change=_IFF_PROMISC)
