@@ -13,7 +13,7 @@ from farmd.model.runtime.events import EventType
 def emit_view(state: State, now_ns: int) -> None:
     """Emit events for the view that has just started and for how it differs from the last one.
 
-    Also counts the failures of members, for their hold-downs.
+    Also records the view as the last that started, and counts the failures of members for their hold-downs.
     """
     view, before = state.view, state.last_started
     state.last_started, state.replaced = view, before
@@ -47,7 +47,10 @@ def is_dismissed(state: State, node: NodeId) -> bool:
 
 
 def _emit_member_gone(state: State, now_ns: int, node: NodeId) -> None:
-    """Emit the event for `node`, which is no longer in the view: it left, or it failed and gets a hold-down."""
+    """Emit the event that `node`, which is no longer in the view, has left or has failed.
+
+    A failure is also recorded on the peer, and starts its hold-down.
+    """
     peer = state.peers.get(node)
     orderly = state.leaving if peer is None else peer.left or (peer.last is not None and peer.last.leaving)
     if orderly or is_dismissed(state, node):

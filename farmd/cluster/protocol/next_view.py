@@ -30,9 +30,7 @@ class Poll:
     until_ns: dict[NodeId, dict[NodeId, int]] = field(default_factory=dict)
 
     def add(self, now_ns: int, voter: NodeId, reply: PreVoteReply) -> None:
-        """Record the `reply` of `voter`. Its remaining promise times count from now, which is late
-        and therefore safe.
-        """
+        """Record the `reply` of `voter`. Its remaining promise times count from now, which is late and so safe."""
         self.replies[voter] = reply
         self.until_ns[voter] = {node: now_ns + microseconds * 1000 for node, microseconds in reply.remaining}
 
@@ -58,7 +56,9 @@ class NextView:
 def next_view(state: State, now_ns: int, view_intent: ViewIntent, poll: Poll | None) -> NextView:
     """Plan the next view: which members stay, go or join, under which configuration, and from when.
 
-    Without the voters' answers in `poll`, only nodes that sent `Goodbye` count as gone. Use that before a pre-vote.
+    `view_intent` has the requested drains, weights and departures. Without the voters' answers in `poll`, as before a
+    pre-vote, only nodes that sent `Goodbye` count as gone. While a member is quiet or just back from an outage, the
+    plan changes nothing, unless a node is gone or the adopted view has not started.
     """
     members = state.view.members
     left = frozenset(node for node in members if node != state.me and state.peers[node].left)
@@ -115,7 +115,10 @@ def recast(state: State, config_id: ConfigId, weights: tuple[bytes, ...]) -> Vie
 
 
 def recast_weights(in_view: bytes, old_file: bytes, new_file: bytes) -> bytes:
-    """Return a group's weights under a new farm.toml. A weight set by command stands until the file changes it."""
+    """Return a group's weights, a byte per node, after farm.toml's weights went from `old_file` to `new_file`.
+
+    A node keeps its weight `in_view`, which a command may have set, unless the file changes that node's weight.
+    """
     return bytes(new if new != old else now for now, old, new in zip(in_view, old_file, new_file, strict=True))
 
 
@@ -130,9 +133,10 @@ def _by_name(state: State, config_id: ConfigId, idle: UnavailableNodes) -> Unava
 
 
 def _config_id(state: State, now_ns: int, members: frozenset[NodeId]) -> ConfigId:
-    """Return the configuration for the next view.
+    """Return the id of the configuration for the next view, in which `members` stay.
 
-    That is the newest if all members have it; else the one in force; else the one that most live nodes have.
+    That is this node's farm.toml if the members are ready for it, or a quorum outvotes them; else the one in force;
+    else the one that most live nodes have.
     """
     in_force, newest = state.view.config_id, state.newest
     if (members and newest != in_force and state.ready(newest)) or state.outvotes(now_ns):
@@ -156,7 +160,10 @@ def _lacks(state: State, node: NodeId, config_id: ConfigId) -> bool:
 
 
 def _fit(state: State, now_ns: int, members: frozenset[NodeId]) -> frozenset[NodeId]:
-    """Return `members` without the nodes that clients cannot reach. If clients can reach none, all stay."""
+    """Return `members` without the nodes that clients cannot reach.
+
+    All stay if clients can reach none, or while the cause may still be a switch that reboots.
+    """
     unfit = state.unfit_nodes() if state.patience.believes_unfit(now_ns) else frozenset()
     return members - unfit or members if unfit else members
 
@@ -235,10 +242,11 @@ def _unsettled(state: State, now_ns: int, node: NodeId) -> bool:
 
 
 def _gone(state: State, now_ns: int, members: frozenset[NodeId], poll: Poll) -> tuple[frozenset[NodeId], int]:
-    """Return the suspected members that cannot renew their lease, and when to propose a view without them.
+    """Return the `members` that have failed by the voters' answers in `poll`, and the earliest time to drop them.
 
-    If another member is silent too, wait for it up to a heartbeat: causes are often common, and its promise would hold
-    up the new view anyway (rule 6).
+    They are the suspected members whose lease no majority will renew. The result is an empty set and NEVER_NS if there
+    is none. If another member is silent too, it is an empty set and the time to ask again: causes are often common, and
+    that member's promise would hold up the new view anyway (rule 6).
     """
     suspects = [node for node in members if node != state.me and _suspect_ns(state, node) <= now_ns]
     free_ns = {node: _free_ns(state, node, poll) for node in suspects}
@@ -277,10 +285,12 @@ def _free_ns(state: State, node: NodeId, poll: Poll) -> int:
 def _joiners(
     state: State, now_ns: int, stay: frozenset[NodeId], config_id: ConfigId, poll: Poll | None
 ) -> frozenset[NodeId]:
-    """Return the nodes to let into the next view: those steadily heard for their hold-down, or all if none serves.
+    """Return the nodes to add to the members `stay` in the next view, which uses the configuration `config_id`.
 
-    A node that serves `beside` us is let in at once, too, when its disk has our set. Before that it could not adopt
-    the view.
+    A node must be alive, have that configuration, and have been steadily heard for its hold-down. If no member stays,
+    there is no hold-down, but nobody joins until all nodes are there or the wait for them is over. A node that already
+    serves outside this view joins at once, too, when its reply in `poll` shows that its disk has our voter set. Before
+    that it could not adopt the view.
     """
     settings = state.configs[config_id]
     serving = bool(stay)
@@ -309,7 +319,9 @@ def _joiners(
 
 
 def _hold_down_ns(state: State, now_ns: int, node: NodeId, stay: frozenset[NodeId]) -> int:
-    """Return the hold-down of `node`. It is short if `node` would run a database that no node of `stay` serves.
+    """Return how long `node` must be steadily heard before it may join the members `stay`.
+
+    The time is short if `node` would run a database that no node of `stay` serves.
 
     The database would otherwise be down for up to a minute. The node that served it last still waits the shortest
     hold-down, because the other node may be taking over.

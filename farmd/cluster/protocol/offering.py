@@ -14,7 +14,8 @@ from farmd.model.cluster.view import NO_BALLOT
 def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
     """Make `known` the configurations that this node could use, and tell the peers. The first is farm.toml's.
 
-    A view decides which of them is used.
+    The configuration that the filter uses stays usable, too. If `known` brings the adopted view's configuration, which
+    this node lacked, switches the filter to it and opens this node's share.
     """
     _forget(state)
     for settings in known:
@@ -33,8 +34,9 @@ def offer(state: State, now_ns: int, known: Sequence[Settings]) -> None:
 
 
 def withdraw(state: State, now_ns: int) -> None:
-    """Drop all configurations but the filter's active one, because the daemon is about to overwrite
-    the other tables.
+    """Drop all configurations but the one that the filter uses, and tell the peers if any was dropped.
+
+    Called because the daemon is about to overwrite the filter's other tables.
     """
     before = state.configs
     _forget(state)

@@ -32,14 +32,18 @@ from farmd.model.runtime.events import EventType
 def beat(state: State, now_ns: int, to: NodeId | None = None, *, is_for_voters: bool = False) -> None:
     """Send a heartbeat at once, to the node `to` or to all, and count this voter's own echo of it (rule 1).
 
-    `now_ns` was read before, so a lease may be counted from it.
+    With `is_for_voters`, a node that does not vote sends it only to voters. `now_ns` must have been read before this
+    call, because a lease may be counted from it.
     """
     send_now(state, now_ns, to, is_for_voters=is_for_voters)
     _echo_own(state, now_ns)
 
 
 def beat_regularly(state: State, now_ns: int, *, is_extra: bool = False) -> None:
-    """Send the regular or an extra heartbeat to the peers, and count this voter's own echo of it."""
+    """Send the regular heartbeat, or with `is_extra` one that makes up for losses, and count this voter's own echo.
+
+    Also schedules the next extra heartbeat, if one is needed.
+    """
     plan_extra_beat(state, now_ns)
     send_regular(state, now_ns, is_extra=is_extra)
     _echo_own(state, now_ns)
@@ -52,7 +56,11 @@ def _echo_own(state: State, now_ns: int) -> None:
 
 
 def echo(state: State, now_ns: int, voter: NodeId, seq: int, clear: bool) -> None:
-    """Count the echo of this node's heartbeat `seq` by `voter`, and renew the lease if a quorum has echoed (rule 3)."""
+    """Count the echo of this node's heartbeat `seq` by `voter`, and renew the lease if a quorum has echoed (rule 3).
+
+    The echo counts only if the voter is `clear` of its promises under older views, and this node is a member that is
+    not leaving.
+    """
     if state.serves and not state.leaving and state.lease.echoed(now_ns, voter, seq, clear):
         renew(state, now_ns)
 
@@ -110,7 +118,8 @@ def without_taken(
 ) -> tuple[Bitmaps, ...]:
     """Return `bitmaps` without the held buckets of databases that another node takes in `view`.
 
-    The daemons here may hang while the old database runs on. Its clients would then read stale data.
+    The daemons here may hang while the old database runs on, and its clients would then read stale data. `config` is
+    the view's configuration; if it is None because this node lacks it, all held buckets of databases are dropped.
     """
     remaining, tables = list(bitmaps), config or state.tables
     # A node without tables holds nothing. Its files may have more groups than the bitmaps that it has inherited.
@@ -124,6 +133,8 @@ def without_taken(
 
 def bitmaps_under(state: State, config: Settings | None) -> tuple[Bitmaps, ...]:
     """Return this node's bitmaps for the groups of `config`, closed to new clients where buckets change their meaning.
+
+    If `config` is None or already in use, the groups stay as they are.
 
     Until this node has opened its share of the present view, another node may still serve by an older configuration.
     That configuration may have a rule that the present one lacks. So groups with a new rule are closed too, or both
@@ -171,7 +182,10 @@ def use_config(state: State, now_ns: int, config: Settings | None) -> None:
 
 
 def start_view(state: State, now_ns: int, start: Start) -> None:
-    """Handle START for the adopted view: write the routes, emit its events, and open this node's share (rule 6)."""
+    """Handle START for the adopted view: write the routes, emit its events, and open this node's share (rule 6).
+
+    Ignores a `start` for another view, or for one that has started already. May also announce the VIPs.
+    """
     if start.ballot != state.view.ballot or state.started or len(start.contested) != len(state.view.owners):
         return
     state.started, state.started_ns = True, now_ns
@@ -192,7 +206,8 @@ def start_view(state: State, now_ns: int, start: Start) -> None:
 def write_routes(state: State, holders: tuple[tuple[bytes, ...], ...]) -> None:
     """Queue the command that tells the filter each bucket's owner and next holder in the started view.
 
-    The filter needs them with delivery `directed`, which may also come into force later.
+    `holders` has, by group, the nodes that may still have connections in each bucket (`Start.holders`). The filter
+    needs the routes with delivery `directed`, which may also come into force later. Does nothing on a witness.
     """
     if not state.is_node:
         return
@@ -219,7 +234,10 @@ def announce_vips(state: State) -> None:
 
 
 def promise(state: State, to: NodeId) -> None:
-    """Send PROMISE for the adopted view to its proposer `to`. All buckets of other nodes are released by now."""
+    """Send PROMISE for the adopted view to its proposer `to`, unless that is this node.
+
+    The caller must have released all buckets that the view gives to other nodes.
+    """
     if to != state.me:
         state.out.append(Send(to, Promise(state.view.ballot, state.voting, claims_of(state))))
 
@@ -239,7 +257,10 @@ def bring_up(state: State, now_ns: int, peer: Peer) -> None:
 
 
 def send_view(state: State, now_ns: int, peer: Peer, *, started: bool) -> None:
-    """Send `peer` this node's view if it has another, and the view's START if this node has that."""
+    """Send `peer` this node's view if it has another, and the view's START if this node has that.
+
+    `started` tells the peer that the view is in force already, and is not just proposed.
+    """
     peer.resent_ns = now_ns
     if peer.ballot != state.view.ballot:
         state.out.append(Send(peer.id, Propose(state.view, started, state.answered)))
@@ -261,7 +282,8 @@ def claims_of(state: State) -> tuple[int, ...]:
 def start_of(state: State, promises: Mapping[NodeId, Promise]) -> Start:
     """Build START for the adopted view, with the buckets in which a node other than the owner has connections.
 
-    A member whose promise is still on its way may have some of any bucket.
+    `promises` has each node's claims to such buckets. A member whose promise is still on its way may have connections
+    in any bucket.
     """
     owners = state.view.owners
     everything = (ALL_BUCKETS,) * len(owners)
@@ -297,7 +319,9 @@ def check_clear(state: State, now_ns: int, *, beats: bool = True) -> None:
     ballot = state.view.ballot
 
     def moved(node: NodeId, line: BootId) -> bool:
-        """Return whether the engine line `line` of `node` has adopted this node's ballot."""
+        """Return whether `node` has adopted this node's ballot, with the engine `line` or a
+        successor of that engine.
+        """
         peer = state.peers[node]
         return peer.line == line and peer.ballot == ballot
 
@@ -329,15 +353,19 @@ def open_share(state: State, now_ns: int) -> None:
 
 
 def vouch(state: State, now_ns: int, request: Request) -> None:
-    """Open the group of a database if `request` is farmd's word that no other node has taken it over."""
+    """Open a database's group in the filter if `request` is farmd's confirmation that this node still runs it.
+
+    That confirmation is a `SetWeight` above 0 for this node; see `record_vouching`. Other requests do nothing.
+    """
     if record_vouching(state, now_ns, request) and state.opened:
         state.opened = False
         open_share(state, now_ns)
 
 
 def expire(state: State, now_ns: int) -> None:
-    """Close all buckets if the lease has expired. Held buckets are kept, in case the lease comes back in this view.
+    """Close this node's own buckets and log the loss if its lease has expired; otherwise do nothing.
 
+    Buckets that are held for old connections are kept, except a database's, in case the lease comes back in this view.
     Until then the new owners leave those connections alone; in another view they may have reset them.
     """
     if state.lease.deadline_ns and state.lease.deadline_ns <= now_ns:

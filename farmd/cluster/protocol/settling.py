@@ -30,7 +30,10 @@ def drop_held(state: State, group: int, buckets: int) -> None:
 
 
 def check_held(state: State, now_ns: int) -> None:
-    """Release all held buckets at a drain's deadline. Until then, tell the peers now and then which are left."""
+    """Give up the buckets that are held for old connections once a drain's deadline has passed.
+
+    Otherwise tells the peers every `CLAIMS_EVERY_NS` in which buckets this node may still have connections.
+    """
     if now_ns >= _deadline_ns(state):
         write_bitmaps(state, tuple(forget_held(bitmaps, bitmaps.held) for bitmaps in state.bitmaps))
     elif now_ns >= next_held_check_ns(state):

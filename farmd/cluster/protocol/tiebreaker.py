@@ -81,10 +81,12 @@ class StoreAgreement:
     """The peer was heard to use this store. The caller keeps this over a restart, until the store changes."""
 
     def may_ask(self, in_force: ConfigId, peer_offers: tuple[ConfigId, ...], *, is_moving: bool) -> bool:
-        """Return whether this server may ask for the vote, which it may once the peer was heard to use the same store.
+        """Update `is_agreed` and return it: whether the peer was heard to use the same tiebreaker store.
 
-        `in_force` is the configuration of the engine's view; NO_CONFIG before its first view. `peer_offers` are the
-        configurations in the peer's last heartbeat. `is_moving`: this server's farm.toml names another store.
+        Only then may this server ask for the vote. `in_force` is the configuration of the engine's view; NO_CONFIG
+        before its first view. `peer_offers` are the configurations in the peer's last heartbeat. `is_moving` says that
+        this server's farm.toml names another store, which cancels the agreement once `in_force` is no longer
+        `config_id`.
         """
         if is_moving and in_force != self.config_id:
             # This server may have told its peer that it uses the new store. An undo of farm.toml does not unsay that.
@@ -101,6 +103,7 @@ class Tiebreaker:
     """
 
     def __init__(self, me: NodeId, clock_error: float) -> None:
+        """Start the protocol for the server `me`. `clock_error` is the largest relative error of a clock's rate."""
         self._me = me
         self._silence_ns = int(GRANT_NS * (1 + clock_error) / (1 - clock_error)) + 1
         self._wanted = False
@@ -155,8 +158,9 @@ class Tiebreaker:
         return [*grants, *self._answered(now_ns, RENEW_NS if grants else 0)]
 
     def failed(self, now_ns: int) -> list[VoteCommand]:
-        """Handle a request that the store did not answer, and schedule a new read. The request may
-        still take effect.
+        """Handle a request that the store did not answer, and schedule a new read. Returns no commands.
+
+        The request may still take effect.
         """
         self._record = None
         self._asked, self.answers = None, False
@@ -179,8 +183,9 @@ class Tiebreaker:
         return [*grants, self._asked]
 
     def _next_request(self, now_ns: int) -> ReadVote | WriteVote | None:
-        """Return the next request to the store: a write that claims, renews or frees the record if allowed, else a
-        read.
+        """Return the next request to the store: a write that claims, renews or frees the record, or else a read.
+
+        The other server's claim is overwritten only when it has been unchanged for longer than a grant lasts.
         """
         record = self._record
         if record is None:
@@ -199,8 +204,8 @@ class Tiebreaker:
         self._record = record
 
     def _grant(self, until_ns: int) -> Iterator[GrantVote]:
-        """Yield the command that grants the engine the vote until `until_ns` (0: ends it), unless
-        it has that already.
+        """Yield the command that grants the engine the vote until `until_ns` (0 ends it); nothing
+        if that is unchanged.
         """
         if until_ns != self._granted_ns:
             self._granted_ns = until_ns
