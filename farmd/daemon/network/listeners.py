@@ -38,7 +38,7 @@ class ListenerMemory:
     """
 
     def __init__(self, folder: Path, rules: Sequence[Rule], set_listened: Callable[[int, bool], None]) -> None:
-        """Load the remembered rules from `folder`, and pass them to the filter through `set_listened`."""
+        """Load the remembered rules from `folder`, and tell the filter by calling `set_listened(rule.index, True)`."""
         self._file = StateFile[list[str]](folder / "listened.json", [], lambda text: sorted(set(json.loads(text))))
         self._rules = rules
         self._set_listened = set_listened
@@ -60,8 +60,8 @@ class ListenerMemory:
         self._store(self._known - {_rule_key(rule) for rule in rules})
 
     def _store(self, known: set[str]) -> None:
-        """Make `known` the keys of the rules that need a listener, and update the filter and the
-        file if they changed.
+        """Make `known` the keys of the rules that need a listener. If that is a change, update the
+        filter and the file.
         """
         if known == self._known:
             return
@@ -108,8 +108,10 @@ class UnservedRules:
             self._listener_memory = ListenerMemory(config.state_dir, config.rules, filter_.generations.set_listened)
 
     async def poll(self) -> None:
-        """Find the rules that have clients but no service on this node, and report changes as
-        events and to the engine.
+        """Find the rules that have clients but no service on this node, and report them to the engine.
+
+        Updates `silent`, `unreported` and `led`. Emits an event when a rule that the engine does not report falls
+        silent, and when it is served again.
         """
         empty = unserved(self._config, self._config.rules, await asyncio.to_thread(self._listeners))
         if self._listener_memory is not None:
@@ -155,7 +157,11 @@ class UnservedRules:
     async def _without_nat_served(
         self, empty: tuple[Rule, ...], has_clients: Callable[[Rule], bool]
     ) -> tuple[Rule, ...]:
-        """Return the rules `empty` without those that NAT leads to a service. Only a test connection can find those."""
+        """Return those of the rules `empty`, which have no socket here, that NAT does not lead to a service either.
+
+        Only a test connection can tell, and its result is remembered for the filter. A module with one owner is tested
+        only if `has_clients` says that its clients come to this node.
+        """
         # Skip a module that runs on another server now: that server would answer.
         testable = [rule for rule in empty if rule.group not in self._moving or has_clients(rule)]
         answers = {rule: await self._answers(rule) for rule in testable}
@@ -166,8 +172,10 @@ class UnservedRules:
         return tuple(rule for rule in empty if rule not in led)
 
     async def _answers(self, rule: Rule) -> bool | None:
-        """Return whether a connection to the VIP of `rule` is accepted; None if that cannot be told. Cached for
-        `_TRY_S`.
+        """Return True if a test connection to the VIP of `rule` is accepted, and False if it is refused.
+
+        Returns None after another error, and for UDP rules and port ranges, which are not tested. The result is cached
+        for `_TRY_S`.
         """
         answered, at_s = self._tried.get(rule, (None, -_TRY_S))
         if monotonic() - at_s >= _TRY_S:
@@ -180,8 +188,9 @@ class UnservedRules:
 
 
 def _has_clients(report: EngineReport, config: FarmConfig) -> Callable[[Rule], bool]:
-    """Return a predicate for whether this node gets clients of a rule. Without clients, a rule
-    needs no service here.
+    """Return a function that says whether this node gets a rule's clients, according to `report`.
+
+    That needs a lease, and a weight in the rule's group. Without clients, a rule needs no service on this node.
     """
     view = report.view if report.has_lease else None
     return lambda rule: view is not None and view.weight(rule.group, config.me.id) > 0

@@ -27,12 +27,11 @@ _AGAIN_S = 20.0
 
 
 def before_vips(config: FarmConfig) -> None:
-    """Route local programs' packets for modules' VIPs to the network, while these VIPs are not on this host yet.
+    """Route local programs' packets for single-owner modules' VIPs to the network, before the VIPs go on lo.
 
-    That is so after a boot.
-
-    No module serves here at such a VIP. Once the VIP is on lo, Linux would otherwise refuse these programs and reset
-    their connections, until `LocalRoutes` knows where the module runs.
+    Only VIPs that are not on this host yet, as after a boot, are routed: no module serves here at such a VIP. Once the
+    VIP is on lo, Linux would otherwise refuse these programs and reset their connections, until `LocalRoutes` knows
+    where the module runs. Kernel errors are ignored.
     """
     rules = _rules_of(config, config.single)
     in_force = {module.name for module in config.modules if is_in_force(config, module)}
@@ -69,7 +68,10 @@ class LocalRoutes(Controller):
         filter_: Filter | None,
         emit: EmitEvent,
     ) -> None:
-        """Manage the routes of `names`, the modules with one owner. A module's routes stay until its place is known."""
+        """Manage the routes to the modules `names`, each of which runs on one node at a time.
+
+        A module's routes stay as they are until it is known whether the module runs on this node.
+        """
         super().__init__(emit)
         self._config, self._engine, self._filter = config, engine, filter_
         self._rules = _rules_of(config, names)
@@ -92,7 +94,7 @@ class LocalRoutes(Controller):
             supervisor.subscribe(lambda: self.set_is_here(name, supervisor.machine.runs))
 
     async def step(self) -> StepResult:
-        """Bring the routes up to date. They stay in the kernel when farmd ends."""
+        """Route local programs' packets to the modules that run on other nodes. The routes stay when farmd ends."""
         wanted = (
             dict(self._is_here),
             WayOut(self._config.interfaces, self._config.me.addresses, await self._destination_mac()),

@@ -44,14 +44,18 @@ class OrphanedClients(Controller):
         self._rounds = asyncio.TaskGroup()
 
     async def run(self) -> None:
-        """Take steps until cancelled. The rounds of waking run beside them, because another node
-        may be lost meanwhile.
+        """Take steps until cancelled, with a task group in which the clients of lost nodes are woken.
+
+        The waking runs beside the steps, because another node may be lost meanwhile.
         """
         async with asyncio.TaskGroup() as self._rounds:
             await super().run()
 
     async def step(self) -> StepResult:
-        """Begin to wake the clients of any node that has left the view since this node last served."""
+        """Start a task that wakes the clients of any node that has left the view since this node last served.
+
+        A woken client sends a packet, gets a reset, and reconnects.
+        """
         report = await self._engine.report()
         view, before = report.view, self._view
         if view is None or not (report.started and report.has_lease and self._engine.goes_by_our_config(report)):
@@ -84,16 +88,17 @@ class OrphanedClients(Controller):
         return rule.group, bucket_of(self._hash_key, rule.affinity, connection.client, connection.client_port)
 
     async def _wake_in_rounds(self, clients: list[ClientConnection]) -> None:
-        """Wake `clients` several times, after each of the pauses `_PAUSES_S`."""
+        """Prompt `clients` to send a packet, so that they get a reset and reconnect: once after each of `_PAUSES_S`."""
         for pause_s in _PAUSES_S:
             await asyncio.sleep(pause_s)
             with suppress(FarmError):  # The engine restarts. The next round may find it.
                 await asyncio.to_thread(self._wake, clients, await self._engine.report())
 
     def _wake(self, clients: list[ClientConnection], report: EngineReport) -> None:
-        """Wake those of `clients` whose bucket is not fresh in `report`.
+        """Prompt `clients` to send a packet, so that those of a lost node get a reset and reconnect.
 
-        In a fresh bucket the filter would take a client's answer as a sign that the old holder serves it.
+        Clients in a bucket that `report` shows as fresh (newly taken over) are skipped: the filter would take their
+        answer as a sign that the old holder serves them.
         """
         due = []
         for client in clients:

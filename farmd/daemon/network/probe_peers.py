@@ -134,8 +134,10 @@ class ProbePeers:
         self.listen(())
 
     def name_hosts(self, sources: Sequence[Address], hosts: Sequence[Address]) -> None:
-        """Broadcast this node's `sources` and the `hosts` that peers can probe in each network: see
-        `ProbePeer.sources`.
+        """Broadcast this node's addresses `sources`, and the `hosts` that peers can probe in each network.
+
+        A dead network cannot carry these, so they go out on all interfaces. A node with only one interface sends
+        nothing.
         """
         near = [_first_addresses(addresses, _MOST_NEAR) for addresses in (sources, hosts)]
         for link in self._wires if self.has_second_way else ():
@@ -148,7 +150,9 @@ class ProbePeers:
         suspect: Collection[int],
         failed: Mapping[int, Outcome],
     ) -> None:
-        """Broadcast which subjects have `passed`, are `suspect` or have `failed` on this node.
+        """Broadcast which subjects (numbers for rules, ports, routers and networks) have which probe result here.
+
+        `passed`, `suspect` and `failed` are the subjects by result.
 
         `addresses` are those from which this node can probe, by interface.
         """
@@ -166,7 +170,9 @@ class ProbePeers:
             self._send(link, _EVERYBODY, message, is_news=message != before)
 
     async def ask(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> list[Outcome] | None:
-        """Have `peer` probe each rule in `ports` on this node, from the address `source` and the rule's client port.
+        """Have `peer` probe each rule in `ports` on this node, from the address `source`.
+
+        The values of `ports` are the client ports to probe from.
 
         Returns the outcomes in the order of `ports`, or None if `peer` does not answer in time.
         """
@@ -193,7 +199,11 @@ class ProbePeers:
             self._handle_message(link, to, mac, message)
 
     def _handle_message(self, link: InterfaceFacts, to: bytes, mac: bytes, message: dict[str, Any]) -> None:
-        """Handle a `message` from the MAC `mac`: a probe request, an answer, hosts, or results. Replays are ignored."""
+        """Handle a peer's `message`, which came on `link` from the MAC `mac` to the MAC `to`.
+
+        It is a probe request, an answer to one, a list of hosts, or the peer's results. Replays, this node's own frames
+        and those for another MAC are ignored.
+        """
         node, run = NodeId(message["node"]), (link.name, message["run"])
         if node == self._config.me.id or to not in (link.mac, _EVERYBODY) or message["n"] <= self._newest.get(run, 0):
             return

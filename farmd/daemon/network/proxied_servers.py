@@ -110,7 +110,11 @@ class ProxiedServers(FormerProxiedServers):
         self._due_s = inf
 
     async def step(self) -> StepResult:
-        """Set the web servers up to see the proxies' clients if their ports or files have changed, or it is due."""
+        """Configure the web servers to see the clients' addresses behind the proxies, when that is needed.
+
+        That is when their ports or files have changed, or the next test is due. Groups that have waited for this may
+        then get clients, once their port is open. Without a proxy, removes farmd's files from the web servers.
+        """
         if not self._wish.schemes:
             return await super().step()
         address = self._wish.own_address
@@ -163,7 +167,10 @@ class ProxiedServers(FormerProxiedServers):
 
 
 def _change_times(patterns: Sequence[str]) -> dict[str, int]:
-    """Return when each file that `patterns` name was changed. For farmd's own file, 0 says that it exists."""
+    """Return the modification time in nanoseconds of each file that the glob `patterns` match, by path.
+
+    farmd's own settings file always has 0, so that only its existence counts.
+    """
     times_ns = {}
     for pattern in patterns:
         for path in glob(pattern):

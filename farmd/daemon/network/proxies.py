@@ -111,7 +111,9 @@ class ModuleProxy:
         self._down_since_s: dict[NodeId, float] = {}
 
     def follow(self, view: View | None) -> None:
-        """Take the servers' weights from a new `view`. With None, the servers stay as they are."""
+        """Take the weights of HAProxy's servers from `view`, and note the nodes that it has lost.
+        None changes nothing.
+        """
         if view is None or view == self._view:
             return
         lost = self._view.members - view.members if self._view else frozenset()
@@ -180,7 +182,11 @@ class ModuleProxy:
         return ProxyData(module=self.site.module, application=self.site.settings.module, seconds=seconds, nodes=nodes)
 
     async def data_with_answers(self) -> ProxyData | None:
-        """Return `data`, and for each node that is being emptied, how many of its answers have begun."""
+        """Return HAProxy's state and request counts for each node behind it; None if HAProxy does not run.
+
+        Unlike `data`, this adds for each node that gets no new requests how many of its open ones it has begun to
+        answer.
+        """
         data = self.data()
         ids = {name: node for node, name in self._names.items()}
         for node_data in data["nodes"] if data else ():
@@ -198,8 +204,9 @@ class ModuleProxy:
         return False
 
     def _record_reading(self, reading: ProxyReading) -> bool:
-        """Record the requests since the last `reading` for the outlier and hang detection. Return whether any are
-        active.
+        """Record HAProxy's counters in `reading`, for the detection of failing and hanging nodes.
+
+        Returns whether any request is waiting, or has ended since the previous reading.
         """
         now_s = monotonic()
         before = self._reading or reading  # What it has counted before farmd began has no time.
@@ -248,7 +255,10 @@ class ModuleProxy:
         return await asyncio.to_thread(files.find, self.site, self._certificates)
 
     async def _write_files(self, wanted: files.ProxyFiles) -> None:
-        """Write the files `wanted`, or only the routing, as far as they have changed. Raises FarmError and OSError."""
+        """Write HAProxy's files as `wanted` if they have changed, or else only its routing file if that has.
+
+        Raises FarmError and OSError.
+        """
         installed = self._installed[0] if self._installed else None
         routing = self._routing
         if installed is None or (installed.digest, installed.links) != (wanted.digest, wanted.links):
@@ -259,8 +269,10 @@ class ModuleProxy:
         self._installed = (wanted, routing)
 
     async def _sync_files(self, reading: ProxyReading) -> None:
-        """Write the files that have changed, and reload HAProxy if `reading` shows old settings.
-        Failures are retried.
+        """Write HAProxy's files that have changed, and reload it if `reading` shows that it runs with old settings.
+
+        A failure is recorded in `outdated`, and a later call tries again after a pause. There is no reload while
+        another program listens on one of HAProxy's ports.
         """
         assert self._files is not None
         digest = self._files.digest
@@ -350,15 +362,18 @@ class NodeProxies(Controller):
                 await self._proxies[module].install()
 
     def measure(self, groups: Collection[int]) -> None:
-        """Begin to count requests for a canary in `groups`, and keep it to its share. With no groups, end that."""
+        """Begin to count the proxies' requests for a canary in `groups`, and keep the canary to its share.
+
+        The counting ends for all other groups, so an empty `groups` ends it everywhere.
+        """
         for proxy in self._proxies.values():
             proxy.trial = proxy.outliers.totals if proxy.group in groups else None
         self.wake()
 
     async def busy_limit_s(self, group: int, heard: Collection[NodeId]) -> float:
-        """Return the proxies' `timeout` if this node's application in `group` may be working on their requests; else 0.
+        """Return the proxies' timeout in seconds if one waits for this node's application in `group`; else 0.
 
-        The proxies of the nodes `heard` are asked.
+        The proxies of the nodes `heard` are asked. Also returns 0 if a service on this node is stalled.
         """
         proxies = {name: proxy for name, proxy in self._proxies.items() if proxy.group == group}
         if not proxies or (await self._stalls())["groups"]:
@@ -373,7 +388,9 @@ class NodeProxies(Controller):
         return limit_s
 
     def statuses(self) -> tuple[Counter[str], Counter[str]]:
-        """Return the requests and the errors that the clients of each proxy have seen so far, as a log would."""
+        """Return (requests, errors) that the clients of each proxy have seen so far, each by the
+        proxy's module name.
+        """
         requests = Counter[str]()
         errors = Counter[str]()
         for name, proxy in self._proxies.items():

@@ -56,7 +56,7 @@ class VipReminders(Controller):
             await super().run()
 
     async def step(self) -> StepResult:
-        """Announce the VIPs whose second has come, if this node owns them.
+        """Announce by ARP or Neighbour Discovery this second's share of the VIPs, as far as this node owns them.
 
         If a VIP is just moving, its new owner announces last.
         """
@@ -70,8 +70,10 @@ class VipReminders(Controller):
         return StepResult()
 
     def _own_vips(self, report: EngineReport) -> set[Address]:
-        """Return the VIPs that this node must announce: its floating ones, and the shared ones if it stands in for a
-        node.
+        """Return the VIPs that this node must announce, according to `report`.
+
+        These are the VIPs of the modules that it owns. In delivery `directed`, the shared VIPs are added while this
+        node stands in for a missing node.
         """
         if report.view is None or not self._engine.goes_by_our_config(report):
             return set()

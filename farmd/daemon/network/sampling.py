@@ -89,7 +89,10 @@ class ClientSampler:
         self._totals = meter.totals(rule.index for rule in self._config.rules if rule.group in self._balanced)
 
     def take(self, meter: TrafficMeter, now_s: float) -> dict[int, GroupNews]:
-        """Take a sample from `meter`, the logs and the sockets, and return the news of each group that has any."""
+        """Sample `meter`, the access logs and the sockets. Return by group what has happened since the last sample.
+
+        Groups without any activity are left out.
+        """
         samples = meter.sample(self._measured)
         active = (meter.active_groups() | samples.keys()) & self._balanced
         if active:
@@ -132,8 +135,9 @@ class ClientSampler:
         return by_group
 
     def _take_logged(self, now_s: float) -> dict[int, tuple[Outcomes, Votes]]:
-        """Return the result of the last background read of the access logs, and start the next one if clients are
-        active.
+        """Return by group what the last background read of the access logs has found, as `_read_logs` gives it.
+
+        Empty if no read has finished since the last call. Starts the next read if clients have been active lately.
         """
         if (last := self._reading) is not None and not last.done():
             return {}
@@ -143,8 +147,9 @@ class ClientSampler:
         return {} if last is None else last.result()
 
     def _read_logs(self) -> dict[int, tuple[Outcomes, Votes]]:
-        """Read the new lines of the access logs, and return by group the clients' outcomes and the
-        error count. Blocks.
+        """Read the new lines of the access logs. Blocks.
+
+        Returns by group the buckets whose clients fared well or badly, and the number of errors among the requests.
         """
         by_group: dict[int, tuple[Outcomes, Votes]] = {}
         for group, log in self._logs:
@@ -158,7 +163,11 @@ class ClientSampler:
         return by_group
 
     def _take_unread(self, now_s: float, active: Collection[int]) -> dict[int, Outcomes]:
-        """Return the result of the last background scan of the sockets, and start the next one if that is due."""
+        """Return by group the buckets with unread requests that the last background scan of the sockets has found.
+
+        Empty if no scan has finished since the last call. Starts the next scan if it is due; that covers the groups in
+        `active`, and those that had unread requests before.
+        """
         self._unscanned.update(active)
         if (last := self._scanning) is not None and not last.done():
             return {}
@@ -171,8 +180,10 @@ class ClientSampler:
         return {} if last is None else last.result()
 
     def _scan_unread(self, groups: Collection[int]) -> dict[int, Outcomes]:
-        """Return for each of `groups` the buckets whose requests the application has left unread
-        for a second. Blocks.
+        """Return for each of `groups` the buckets whose requests the application has left unread for a second.
+
+        These are the `bad` outcomes; a group with no unread request gets one `good` outcome. Blocks. Returns {} if the
+        sockets cannot be listed.
         """
         began_s = thread_time()
         by_group = {}

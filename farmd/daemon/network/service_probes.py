@@ -75,7 +75,10 @@ class ServiceProbes(Controller):
         emit: EmitEvent,
         is_link_full: Callable[[], bool],
     ) -> None:
-        """Set up the probes. `links` returns the client interfaces, and `served` the ports that a socket or NAT serves.
+        """Set up the probes, whose frames are authenticated with `key`.
+
+        `links` returns the client interfaces, and `served` the ports that a socket or NAT serves. While `is_link_full`
+        returns True, an unanswered probe does not count.
 
         `leave` gets the modules with one owner for which this node should make way, and why.
         """
@@ -143,8 +146,10 @@ class ServiceProbes(Controller):
         return StepResult([*self._findings(report), *self._nftables_findings], data)
 
     def _on_news(self, suspect: frozenset[int]) -> None:
-        """Probe again at once, because a peer is new or reports the subjects `suspect`, whose passes here no longer
-        count.
+        """Probe again at once, because a peer is new or has reported new failing probes.
+
+        `suspect` are the subjects (rules, ports or routers) of those probes. This node's earlier passes of them no
+        longer count.
         """
         self._verdicts.forget(suspect & self._verdicts.passed)
         self._due_s = 0.0
@@ -236,7 +241,11 @@ class ServiceProbes(Controller):
                 self._verdicts.record_outcome(port_subject(rule), counted.for_client)
 
     async def _rules_to_probe(self, report: EngineReport) -> tuple[list[Rule], list[Rule]]:
-        """Return the rules that should get clients here and look served from inside, and the `OwnerPorts` to probe."""
+        """Return (rules, owner ports) that peers should probe on this node now.
+
+        The rules are those that get clients here and look served from inside. The owner ports are single ports of
+        floating VIPs, which `OwnerPorts` chooses. Both are empty without a view of this configuration.
+        """
         view = report.view
         if view is None or not self._engine.goes_by_our_config(report):
             return [], []
@@ -247,10 +256,9 @@ class ServiceProbes(Controller):
         return rules, self._ports.wanted(served, time.monotonic(), rules)
 
     def _client_of(self, vip: Address) -> tuple[ProbePeer, Address] | None:
-        """Choose a peer and its address to probe `vip` from, preferably in the VIP's own network; None if there is
-        none.
+        """Return a peer and its address from which to probe `vip`, or None if no peer is in a suitable network.
 
-        The choice rotates among the peers, because one may be banned.
+        An address in the VIP's own network is preferred. The choice rotates among the peers, because one may be banned.
         """
         candidates = [
             (vip in own.network, peer, address)
@@ -273,8 +281,10 @@ class ServiceProbes(Controller):
             self._nftables_findings = [UDP_UNPROBED(me=self._config.me.name, cause=error.cause)]
 
     async def _probe_by_peer(self, peer: ProbePeer, source: Address, ports: Mapping[Rule, int]) -> dict[Rule, Outcome]:
-        """Have `peer` probe the rules in `ports` from `source`, and return the outcomes by rule, as far as they are
-        known.
+        """Have `peer` probe the rules in `ports` on this node from the address `source`. Return the outcomes by rule.
+
+        The values of `ports` are the client ports to probe from. Rules whose outcome is unknown are left out; all of
+        them if `peer` does not answer.
         """
         probes = {rule: probe_of(rule, source, port) for rule, port in ports.items()}
         probes = {rule: probe for rule, probe in probes.items() if probe.is_answerable or not self._nftables_findings}
@@ -317,7 +327,11 @@ class ServiceProbes(Controller):
         return [peer for peer in self._peers.latest if report.view is not None and peer.node in report.view.members]
 
     async def _give_up_failing(self, report: EngineReport) -> None:
-        """Give up the modules and rules whose probes fail on this node and pass on another."""
+        """Hand over to other nodes the modules and rules whose probes fail on this node and pass on another.
+
+        Modules with one owner go to the `leave` callback, and shared rules to the engine. Each call also withdraws what
+        no longer fails, and saves the list for the next farmd.
+        """
         others = self._peers_in_view(report)
         now_s = time.monotonic()
         is_young = now_s - self._began_s < _INHERITED_S * self._config.timing.slack
