@@ -321,6 +321,10 @@ class TimedSwaps(Controller):
     """
 
     def __init__(self, config: FarmConfig, modules: ModulesHere, nodes: ClusterNodes) -> None:
+        """Give the command `verb`, such as "swap", to the module `name` on this node. Raises FarmError.
+
+        `cause` is empty for a planned command. A stop or restart with a `cause` counts as a failure.
+        """
         super().__init__()
         self.name = "timed swaps"
         path = "/v1/drills/{module}/swap"

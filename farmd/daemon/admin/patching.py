@@ -61,7 +61,10 @@ class Patching(Controller):
         self._may_go_on = True
 
     async def step(self) -> StepResult:
-        """Resume a patch that has rebooted this node, and report a patch that is under way or has stopped."""
+        """Resume a `farmctl patch` run that has rebooted this node, and report one that is under way or has stopped.
+
+        Only farmd's first step resumes. A stopped run is a warning for `_SHOWN_S` seconds.
+        """
         async with self._one_at_a_time:
             record = await asyncio.to_thread(read_record, self._folder)
             if record is None or record.is_done:
@@ -100,7 +103,10 @@ class Patching(Controller):
         return Operation(accepted=True, text="the nodes are patched one after the other")
 
     def _store_new_patch(self, record: PatchRecord) -> None:
-        """Store `record` as the new patch, taking over the list of nodes that the previous patch left drained."""
+        """Store `record` as the state of a new `farmctl patch` run, and delete files older than `_KEPT_S`.
+
+        The nodes that the previous run left drained are copied into `record`.
+        """
         if last := read_record(self._folder):  # Such as the same patch with a mistyped command.
             record.drained = last.drained
         self._prepare_folder()
@@ -138,7 +144,9 @@ class Patching(Controller):
         """
 
         def new_output() -> Path:
-            """Create and return the next numbered output file, and drop a request to cancel unless it is kept."""
+            """Create and return the next numbered output file; delete an earlier request to cancel, unless
+            `keeps_cancel`.
+            """
             with writing(self._folder, "Make room there"):
                 if not keeps_cancel:
                     cancel_file(self._folder / RECORD).unlink(missing_ok=True)
@@ -241,9 +249,10 @@ class Patching(Controller):
 
 
 def _read_lines(log: Path, offset: int, *, is_whole: bool) -> bytes:
-    """Return up to `_PIECE_BYTES` of `log` from `offset` on.
+    """Return up to `_PIECE_BYTES` of the file `log` from byte `offset` on; nothing if it cannot be read.
 
-    Unless the log `is_whole`, a last line that is still being written is left for a later call.
+    `is_whole` says that the writer has ended. Otherwise an unfinished last line is left for a later call, unless the
+    piece has its full size.
     """
     piece = b""
     with suppress(OSError), log.open("rb") as file:

@@ -40,9 +40,10 @@ class RenewalStep(Enum):
 
 
 def standby_step(agent: AgentStatus, *, is_upgrading: bool) -> RenewalStep:
-    """Decide what to do about a standby's mirror agent that runs old code.
+    """Decide whether to restart a standby's mirror agent that runs old code, given its status `agent`.
 
-    `is_upgrading` means that this node may still go back to the old version, so the restart must wait.
+    Return LEAVE if it is not connected to its peer, RESTART if it is an idle secondary, and else WAIT. `is_upgrading`
+    means that this node may still go back to the old version, so the restart must wait.
     """
     if not agent["peer"].get("connected"):
         return RenewalStep.LEAVE
@@ -56,8 +57,11 @@ def primary_step(
 ) -> RenewalStep:
     """Decide whether to switch a module over so that its primary's outdated mirror agent can be restarted.
 
-    `here` and `there` are the two nodes' answers at /v1/upgrade, and `standby` is the other agent's status. The last
-    two are empty while the other node does not answer, as when its own upgrade restarts its farmd.
+    Return SWITCH_OVER if both nodes run the same version, the standby's agent is renewed, and the module `can_move`.
+    Return LEAVE if no upgrade runs or has ended within `_AFTER_UPGRADE_S`, and else WAIT.
+
+    `here` and `there` are this node's and the other node's answers at /v1/upgrade, and `standby` is the other agent's
+    status. The last two are empty while the other node does not answer, as when its own upgrade restarts its farmd.
     """
     if here["runs"] or there.get("runs"):
         return RenewalStep.WAIT
@@ -119,7 +123,8 @@ class MirrorRenewal(Controller):
     async def _switch_over_if_ready(self, name: str) -> RenewalStep:
         """Switch the module `name` over to its standby, at most once, if both nodes have just been upgraded.
 
-        Returns the step that was chosen.
+        Return the step that was chosen. That is LEAVE for a mirror without a module, and for a module that is paused or
+        does not fail over by itself. A refused switchover is logged as an event.
         """
         supervisor = self._modules.supervisors.get(name)
         if not (supervisor and supervisor.config.pair and supervisor.config.pair.by_itself) or supervisor.is_paused:

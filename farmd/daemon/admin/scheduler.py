@@ -58,6 +58,10 @@ class Scheduler(Controller):
     def __init__(
         self, config: FarmConfig, nodes: ClusterNodes, accounts: Callable[[], Accounts], emit: EmitEvent
     ) -> None:
+        """Declare the routes, and load the scheduled commands from this node's disk.
+
+        `accounts` returns the current user accounts: a command runs with the role that its planner has by then.
+        """
         super().__init__(emit)
         control = AccessRole.CONTROL
         self.routes = (
@@ -91,9 +95,10 @@ class Scheduler(Controller):
         )
 
     async def _run_command(self, command: ScheduledCommand, now_s: float) -> None:
-        """Send the API requests of `command` as the user who planned it, unless it is overdue by more than `_LATE_S`.
+        """Send the API requests of `command` to this node, in the name and present role of the user who planned it.
 
-        A missed or failed command is logged as an event.
+        Nothing is sent if at `now_s` (Unix time) the command is overdue by more than `_LATE_S`. A missed command is
+        logged as an event, and so is a failed request, which ends the command.
         """
         details = {"by": command.by}
         if now_s - command.at_s > _LATE_S:
@@ -151,7 +156,7 @@ class Scheduler(Controller):
 
 
 def _is_valid_call(call: Any) -> bool:
-    """Return whether `call` is a well-formed API request with a method, path and body.
+    """Return whether `call` is a dict of exactly a `method` (POST, PUT or DELETE), a /v1/ `path` and a `body`.
 
     This matters: on the local socket, a request without credentials counts as root's.
     """

@@ -123,7 +123,10 @@ class Stories(Controller):
         self.wake()
 
     async def step(self) -> StepResult:
-        """Read the new events, and write the stories that are due."""
+        """Add this node's new events to the stories of failovers, and save and send the stories that are due.
+
+        Stored stories are revised when a node rejoins or a mirror is in sync again.
+        """
         events = self._daemon.events.since(self._after, _MOST_EVENTS)
         if len(events) == _MOST_EVENTS:  # There may be more.
             self.wake()
@@ -150,7 +153,10 @@ class Stories(Controller):
     # -- writing ----------------------------------------------------------------------------------------------------
 
     async def announce_verdict(self, change: VerdictChange, health: ClusterDiagnosis) -> None:
-        """Log a change of the cluster's verdict, and store and send it as a story unless other stories cover it."""
+        """Log a `change` of the cluster's verdict as an event, and if it is news, save it as a story and notify people.
+
+        It is no news if other stories cover it. `health` is the diagnosis after the change.
+        """
         codes = list(dict.fromkeys(cause.code for cause in change.causes))
         data = {"healthy": health.is_healthy, "codes": codes}
         if not change.is_news:
@@ -197,9 +203,9 @@ class Stories(Controller):
         self._send_again_ms = _now_ms() + max(_RETRY_MS, _now_ms() - utc_ms(story["at"]))
 
     async def _publish_story(self, draft: Draft) -> None:
-        """Compose the story of `draft` from all nodes and save it, then notify people of what is new in it.
+        """Compose the story of `draft` from all nodes' events and save it, then notify people of what is new in it.
 
-        Nobody is notified of a story that a command began.
+        Nobody is notified of a story that a command began, or of one about this node that another node tells too.
         """
         story = await self._compose(draft)
         await asyncio.to_thread(self._save_story, story)
@@ -220,9 +226,9 @@ class Stories(Controller):
         )
 
     async def _gather_moments(self, draft: Draft, *, ask: bool) -> tuple[list[Moment], set[str]]:
-        """Collect what the nodes did during the story `draft`. Without `ask`, no other node is asked.
+        """Collect what the nodes did during the unfinished story `draft`; without `ask`, only what this node did.
 
-        Returns the moments in order of time, and the names of the nodes that answered.
+        Return their events as moments in order of time, and the names of the nodes that answered, including this node.
         """
         since_ms, until_ms = draft.began_ms - BEFORE_MS, _now_ms()
         me = self._config.me.name
@@ -259,7 +265,10 @@ class Stories(Controller):
         return moments, {me, *answers}
 
     async def _current_diagnosis(self, *, ask: bool = True) -> ClusterDiagnosis | None:
-        """Return the cluster's verdict; None if this node has no status. Without `ask` no other node is asked."""
+        """Return the cluster's diagnosis, or None if this node's own status cannot be fetched.
+
+        With `ask` the other nodes' statuses are fetched too; without, the diagnosis rests on this node's alone.
+        """
         if isinstance(own := await _status_of(self._nodes, self._config.me.name), str):
             return None
         return await diagnose_cluster(self._nodes, own) if ask else diagnose(own)
@@ -316,7 +325,10 @@ class Stories(Controller):
         return health.updated(story) if health and draft.is_over else story
 
     async def _revise_stories(self, node: str = "", mirror: str = "") -> None:
-        """Rewrite the stored stories that lack the news that `node` is back, or that `mirror` is in sync again."""
+        """Rewrite the stored stories that lack the news that the node `node` is back, or `mirror` is in sync again.
+
+        A story stays as it is if its first event has left the log, or if the node has gone again since.
+        """
         member_events = (event for event in self._events_between(0, _now_ms()) if event["type"].startswith("member."))
         moves = moments_of(self._config.me.name, member_events, self._names)
         for story in self._stored_stories():
@@ -338,7 +350,11 @@ class Stories(Controller):
                 await asyncio.to_thread(self._save_story, await self._compose(draft, earlier=story))
 
     async def _send(self, story: StoryData) -> bool:
-        """Send `story` by mail and to the webhooks. Return False only if every delivery failed."""
+        """Send `story` by mail and to the webhooks. Return False only if every delivery failed.
+
+        Without configured notifications, do nothing and return True. Failures are logged as an event and shown in the
+        status.
+        """
         notify = self._config.notify
         if notify is None:
             return True
@@ -485,7 +501,7 @@ def _first_event_id(ident: str) -> int:
 
 
 def _awaits_return(story: StoryData, node: str) -> bool:
-    """Return whether `story` tells of a planned departure of `node` that is not yet known to be a reboot."""
+    """Return whether `story` tells that `node` departed, and does not yet know that this was a reboot."""
     story = completed_story(story)
     return bool(node) and story["departed"] == node and not story["was_rebooted"]
 

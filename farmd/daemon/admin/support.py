@@ -65,7 +65,11 @@ class SupportRoutes(Controller):
     """The API routes that run diagnostic commands on every node and pack their output into a support file."""
 
     def __init__(self, api_socket: Path, farm_toml: Path, server: str, nodes: ClusterNodes | None) -> None:
-        """Declare the routes and commands. `server` is this server's name; `nodes` is None outside a cluster."""
+        """Declare the support routes, and build the diagnostic commands that they run.
+
+        farmctl is run against `api_socket`, and its doctor against `farm_toml`. `server` is this server's name; `nodes`
+        is None outside a cluster.
+        """
         super().__init__()
         self.name = "support"
         self.routes = (
@@ -113,7 +117,10 @@ class SupportRoutes(Controller):
 
 
 async def _command_output(argv: list[str], left_s: float) -> str:
-    """Run `argv` for at most `left_s` seconds, and return its redacted output, or a line that says why it failed."""
+    """Run `argv`, and return the end of its output with private parts hidden, or a line on why it did not finish.
+
+    The command gets `left_s` seconds, but at most `_COMMAND_S`. It is not run if `left_s` is not positive.
+    """
     if left_s <= 0:
         return f"{argv[0]} was not run: this node was too slow\n"
     try:

@@ -88,7 +88,10 @@ class PackageUpgrade(Controller):
         return StepResult()
 
     def _emit_end(self, record: OperationRecord) -> None:
-        """Emit `upgrade.ended` with the operation's result, or with its last line of output if it was killed."""
+        """Emit `upgrade.ended` with the result in `record`, or with its last line of output if the upgrade was killed.
+
+        No event is emitted if there is neither.
+        """
         if end := record.end:
             self._emit("upgrade.ended", end["text"], {"outcome": end["outcome"]})
         elif text := record.text.strip():  # It was killed.
@@ -164,12 +167,18 @@ class PackageUpgrade(Controller):
         return {"version": (await _installed_version())[0], "state": "starting"}
 
     def _prepare_cluster_upgrade(self, sha256: str) -> list[str]:
-        """Set the uploaded package aside for an upgrade of all nodes, and return that operation's arguments."""
+        """Set the uploaded package aside for an upgrade of all nodes, and return the arguments for `start_operation`.
+
+        Raises Refused unless the package's checksum is `sha256`.
+        """
         self._verified_package(sha256).rename(self._folder / _ALL)
         return ["upgrade", str(self._folder / _ALL)]
 
     def _prepare_node_upgrade(self, sha256: str) -> list[str]:
-        """Put the uploaded package and the upgrade script in place, and return the command that upgrades this node."""
+        """Put the uploaded package and the upgrade script in place, and return the command that upgrades this node.
+
+        Also sets the upgrade's state file to "starting". Raises Refused unless the package's checksum is `sha256`.
+        """
         kind = layout.installed_kind()
         self._verified_package(sha256).rename(self._folder / f"new.{kind}")
         script = self._folder / _SCRIPT.name

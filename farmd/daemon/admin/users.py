@@ -53,6 +53,10 @@ class Users(Controller):
     every_s = _COMPARE_S
 
     def __init__(self, folder: Path, guard: Authenticator, nodes: ClusterNodes, emit: EmitEvent) -> None:
+        """Declare the routes, and load the accounts from their file in `folder` into the authenticator `guard`.
+
+        An unreadable file is logged as an event; the accounts then come from another node.
+        """
         super().__init__(emit)
         nobody, admin = AccessRole.NOBODY, AccessRole.ADMIN
         self.routes = (
@@ -80,7 +84,10 @@ class Users(Controller):
             self._emit("users.unreadable", f"{self._file} cannot be read: {reason(error)}")
 
     async def step(self) -> StepResult:
-        """Ask a random peer for changes that this node has missed."""
+        """Fetch a random other node's accounts and merge them in, and log the failed logins that are due.
+
+        So this node learns of changes that it has missed.
+        """
         self._emit_failed_logins()
         if others := self._nodes.others:
             with suppress(FarmError, OSError):

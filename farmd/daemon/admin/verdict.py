@@ -85,7 +85,9 @@ class VerdictKeeper(Controller):
         self._is_asked = False
 
     def on_event(self, kind: str, data: Mapping[str, Any]) -> None:
-        """Wake this controller, because almost any event may change this node's status."""
+        """Wake this controller on any event but a request for a vote or for traffic: it may change
+        this node's status.
+        """
         if kind not in (VOTE_WANTED, TRAFFIC_WANTED):
             self.wake()
 
@@ -95,7 +97,10 @@ class VerdictKeeper(Controller):
         return await super().poll()
 
     async def show(self) -> ControllerStatus:
-        """Return the record of the faults that people were notified of. A new reporter reads it from the statuses."""
+        """Return a status whose data list the faults that people have been notified of.
+
+        A node that takes over the reporting of the cluster's verdict reads them from the other nodes' statuses.
+        """
         return ControllerStatus([to_json(self._told)])
 
     def add_cluster_verdict(self, status: FarmStatus) -> FarmStatus:
@@ -116,7 +121,11 @@ class VerdictKeeper(Controller):
         return {**status, "verdicts": verdicts, "healthy": False, "unhealthy_because": cluster["unhealthy_because"]}
 
     async def step(self) -> StepResult:
-        """Have the reporter judge the cluster if this node's status has changed, a peer asks, or a round is due."""
+        """Have the cluster's verdict renewed if this node's status has changed, a peer asks, or a renewal is due.
+
+        One node, the reporter, makes the verdict. If that is this node, it diagnoses the cluster, publishes the verdict
+        and notifies people; otherwise it wakes the reporter.
+        """
         status = await self._own_status()
         fingerprint = _verdict_fingerprint(status)
         is_due = self._is_asked or time.monotonic() >= self._next_round_s
@@ -131,9 +140,11 @@ class VerdictKeeper(Controller):
         return StepResult(again_s=None if self._watch.is_settled else to_next(1.0))
 
     async def _wake_reporter(self, status: FarmStatus) -> bool:
-        """Ask the reporter to judge the cluster now. Return False if this node is the reporter itself.
+        """Ask the reporter, the node that makes the cluster's verdict, to renew it now, and return True.
 
-        Raises FarmError if the reporter cannot be reached. It can probably still send, so this node stays silent.
+        The reporter is the first member that runs according to this node's `status`. Return False if that is this node.
+        Raises FarmError if the reporter cannot be reached: it can probably still notify people, so this node stays
+        silent.
         """
         running = nodes_to_ask(status)
         for node in self._before_me:
@@ -146,7 +157,10 @@ class VerdictKeeper(Controller):
         return False
 
     async def _publish_verdict(self, diagnosis: ClusterDiagnosis) -> None:
-        """Send the verdict of `diagnosis` to the other nodes, and notify people of what has changed."""
+        """Cache the cluster's verdict from `diagnosis`, notify people of changes, and send it to the other nodes.
+
+        Also stores which faults people have been told of, and schedules the next diagnosis.
+        """
         for status in diagnosis.statuses.values():
             for told in status.get("verdict", ()):
                 self._store_told_faults(from_json(ToldFaults, told, is_strict=True))
@@ -219,7 +233,7 @@ def _verdict_fingerprint(status: FarmStatus) -> object:
 
 
 def _clients_fail(status: FarmStatus) -> bool:
-    """Return whether, by a node's `status`, at least half of a service's clients get errors, or clients queue up.
+    """Return whether a node's `status` shows that half or more of a service's clients get errors, or a slowdown.
 
     That may be a problem only together with the other nodes.
     """

@@ -46,9 +46,10 @@ class ServerBackend:
         return EventList(events=await self._events.wait(after, limit, wait_s))
 
     async def reload(self) -> Operation:
-        """Put the present farm.toml in force. Raises ConfigError if it is not valid.
+        """Validate the present farm.toml and put it in force. Raises ConfigError if it is not valid.
 
-        `accepted` is False if farmd has put an edit aside.
+        The result's `accepted` is False if farmd had earlier moved somebody's edit to another file, so that the edit
+        was not reloaded.
         """
         warning_text = await self._daemon.reload_edit()
         lost = [
@@ -105,7 +106,10 @@ class ServerBackend:
         raise self.no_cluster_error()
 
     async def ready(self, member: str, *, alone: bool = False) -> Operation:
-        """Make this node rejoin the cluster that it has left. In any other case, raise Refused."""
+        """Make this node, named `member`, rejoin the cluster that it has left, after reloading its configuration.
+
+        Raise Refused if it has left no cluster, if `member` is another node, or with `alone`.
+        """
         if alone or member != self.name or not self._daemon.left:
             raise self.no_cluster_error()
         await self._daemon.reload_edit()
@@ -136,7 +140,10 @@ class ServerBackend:
 
 
 def with_controllers(status: FarmStatus, shown: Mapping[str, ControllerStatus]) -> FarmStatus:
-    """Return `status` with each controller's data added under its name, and with the resulting verdict."""
+    """Return a node's `status` with each controller's data from `shown` added under the controller's name.
+
+    The verdict (health and service states) is computed anew from the combined status.
+    """
     controller_data = {name: list(controller.data) for name, controller in shown.items()}
     combined = cast(FarmStatus, {**status, **controller_data})
     return cast(FarmStatus, {**combined, **diagnose(combined).as_data()})

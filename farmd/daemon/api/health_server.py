@@ -48,9 +48,10 @@ class HealthChecks:
         clock_ns: Callable[[], int],
         module: Callable[[str], ModuleHere | None],
     ) -> None:
-        """Set up the cached sources of the answers.
+        """Set up the sources from which the health URLs are answered, with short caches.
 
-        `listeners` may block, so it is called in a thread. `clock_ns` reads CLOCK_BOOTTIME.
+        `report` fetches the engine's report. `listeners` lists this node's listening sockets; it may block, so it is
+        called in a thread. `clock_ns` reads CLOCK_BOOTTIME, and `module` returns a module's state on this node by name.
         """
         self._config, self._module = config, module
         self._clock_ns = clock_ns
@@ -69,7 +70,10 @@ class HealthChecks:
         return self._config.me.name
 
     async def health_at(self, path: str) -> Health | None:
-        """Return the health of the module or rules that the URL `path` names, or None for an unknown path."""
+        """Return the health of the module or rules that the URL `path` names, or None for an unknown path.
+
+        The result is unhealthy, with the reason, while farmd stops or the engine does not answer.
+        """
         target = health.module_at(path, self._config) or health.rules_at(path, self._config)
         if target is None:
             return None
