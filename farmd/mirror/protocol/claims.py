@@ -37,7 +37,10 @@ from farmd.model.runtime.events import MirrorEventType
 
 
 def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None:
-    """Repeat the open claim, or make one and record that the peer may be stale (rule 3 in `core`)."""
+    """Ask the arbiter to grant this node a new generation, for `reason`, or repeat a claim that is still unsettled.
+
+    A new claim is first written to the node's record, with a note that the peer may be stale (rule 3 in `core`).
+    """
     record = state.record
     if record.claim is None:
         generation = record.generation
@@ -47,9 +50,10 @@ def claim_register(state: MirrorState, now_ns: int, reason: ClaimReason) -> None
 
 
 def ask_arbiter(state: MirrorState, now_ns: int) -> None:
-    """Send the open claim to the arbiter, or only read the register if this node no longer wants to be primary.
+    """Send the arbiter this node's unsettled claim of a new generation, and schedule a retry after `claim_retry_ns`.
 
-    Does nothing without an open claim. `MirrorCore.tick` repeats the call after `claim_retry_ns`.
+    If this node no longer wants to be primary, only read the arbiter's register instead. Without an unsettled claim,
+    only cancel the retry.
     """
     if state.record.claim is None:
         state.claim_at_ns = FAR_NS
@@ -68,7 +72,11 @@ def _wants_register(state: MirrorState) -> bool:
 
 
 def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: RegisterAnswer) -> None:
-    """Act on the arbiter's `answer` to the claim `answered`, unless that claim is no longer open."""
+    """Act on the arbiter's `answer` to the claim `answered`, unless that claim is already settled.
+
+    A grant begins the new generation. A denial usually makes a primary step down, and refuses a promotion; a promotion
+    with `--accept stale` claims again by force.
+    """
     if answered != state.record.claim:
         return
     state.claim_at_ns = FAR_NS
@@ -84,7 +92,11 @@ def on_answer(state: MirrorState, now_ns: int, answered: Claim, answer: Register
 
 
 def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: Register) -> None:
-    """Handle a denial of the primary's `claim`: step down, unless the peer cannot have taken over."""
+    """Handle a denial of the primary's `claim`: step down, unless the peer cannot have taken over.
+
+    `register` is the value that the arbiter holds. A primary that stays claims again if it needs a grant to go on
+    alone.
+    """
     if claim.forced and state.gate is AckGate.ALONE:
         # The peer has no consistent replica. Only the claim's epoch was too low, so claim again with a higher epoch.
         claim_by_force(state, now_ns, ClaimReason.ALONE, register)
@@ -104,11 +116,14 @@ def _denied_to_primary(state: MirrorState, now_ns: int, claim: Claim, register: 
 
 
 def on_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Act on a reading of the `register`: step down if overruled, rewrite it if lost, or settle the open claim.
+    """Act on the value `register` that was read from the arbiter.
 
-    A node that wants the register waits for the answer to its claim instead. If it did not wait: 1. the
-    node reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant,
-    and the node takes that reading for a denial.
+    Without an unsettled claim, a primary steps down if the peer has taken over, and claims the register again if it has
+    lost its value. With an unsettled claim, a changed value counts as the claim's grant or denial.
+
+    A node that is primary or being promoted waits for the answer to its claim instead. If it did not wait: 1. the node
+    reads the register, then claims it, and the claim is granted; 2. the older reading arrives before the grant, and the
+    node takes that reading for a denial.
     """
     claim = state.record.claim
     if claim is None and _is_overruled(state, register):
@@ -157,10 +172,11 @@ def _claim_if_register_is_lost(state: MirrorState, now_ns: int, register: Regist
 
 
 def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim `register` with a new generation. During a resync do nothing: `AddressMonitor` repeats its event.
+    """Claim the arbiter's outdated `register` for a new generation, once the peer cannot have taken over.
 
-    A primary with a peer first waits until the peer confirms that it is still secondary. The peer may have taken over,
-    and this register would not show it.
+    A primary that serves alone claims at once. One with a peer in sync first waits until the peer confirms that it is
+    still secondary: this register would not show a takeover. During a resync do nothing: `AddressMonitor` repeats its
+    event.
     """
     if state.peer_sync is PeerSync.SYNCED:
         send_done(state, now_ns, lost=register)
@@ -169,7 +185,7 @@ def _rewrite_when_safe(state: MirrorState, now_ns: int, register: Register) -> N
 
 
 def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> None:
-    """Claim a register that has lost this primary's generation, or belongs to a new arbiter.
+    """Claim a new generation in an arbiter's `register` that has lost this primary's generation, or is new.
 
     The arbiter denies the claim if the register has changed since this node read it.
     """
@@ -179,9 +195,10 @@ def rewrite_register(state: MirrorState, now_ns: int, register: Register) -> Non
 
 
 def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> None:
-    """Send `Done` to a peer that has all data, and wait for its `Consistent`.
+    """Tell the peer with `Done` that it has all data of this generation, and set a deadline for its confirmation.
 
-    `lost`: a register for `rewrite_register`. This node claims it after the peer's `Consistent`.
+    `lost` is the value of an arbiter's register that has lost this node's generation. If given, this node claims that
+    register again after the peer's `Consistent`.
     """
     state.peer_sync, state.lost_register = PeerSync.CONFIRMING, lost
     state.peer_due_ns = now_ns + state.settings.answer_ns
@@ -189,7 +206,12 @@ def send_done(state: MirrorState, now_ns: int, lost: Register | None = None) -> 
 
 
 def drop_outdated_claim(state: MirrorState) -> None:
-    """Drop a claim that can never be granted: the peer has already moved the register on from `expected`."""
+    """Drop this node's unsettled claim if the peer's `Hello` shows that the arbiter can never grant it.
+
+    The peer has then moved the register past the generation that the claim expects. A promotion that waits for the
+    claim is refused. A forced claim stays, and so does that of a promotion with `--accept stale` while the peer is not
+    primary.
+    """
     claim, peer_hello = state.record.claim, state.peer_hello
     if claim is None or peer_hello is None or peer_hello.generation in (claim.expected, claim.new):
         return
@@ -203,7 +225,9 @@ def drop_outdated_claim(state: MirrorState) -> None:
 
 
 def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> None:
-    """Stop being primary at once. Operations without an answer fail; the activity log keeps what they touched.
+    """Stop being primary at once, and publish an event with the reason `why`.
+
+    Operations without an answer fail; the activity log keeps what they touched.
 
     This node stops serving first, and then sends `message` to the peer. If `message` is None, this node disconnects a
     peer that is its target or its secondary.
@@ -220,9 +244,10 @@ def step_down(state: MirrorState, why: str, message: Resigned | None = None) -> 
 
 
 def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
-    """Handle a failure of the primary's disk: hand over to the peer if it is in sync and can write.
+    """Handle a failure of the primary's disk with `cause`: hand over to the peer if it is in sync and can write.
 
-    Without such a peer the primary goes on serving. But it steps down if the activity log cannot be written (`is_log`).
+    This replica then stops counting as consistent. Without such a peer the primary goes on serving. But it steps down
+    if the activity log cannot be written (`is_log`).
     """
     text = f"the disk of this replica failed: {cause}"
     if state.phase is MirrorPhase.PRIMARY and state.can_peer_take_over:
@@ -244,7 +269,10 @@ def on_disk_failed(state: MirrorState, cause: str, *, is_log: bool) -> None:
 
 
 def _on_granted(state: MirrorState, now_ns: int, claim: Claim) -> None:
-    """Begin the claimed generation, if this node still wants the register or has claimed it by force."""
+    """Begin the generation of the granted `claim`: a primary goes on, and a node being promoted becomes primary.
+
+    In any other phase only a forced claim begins its generation; other claims stay unsettled.
+    """
     if state.phase is MirrorPhase.PRIMARY:
         state.begin_generation(now_ns, claim, Cause.ALONE)
         _go_on(state, now_ns)
@@ -296,11 +324,12 @@ def _become_primary(state: MirrorState, now_ns: int, claim: Claim) -> None:
 
 
 def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, register: Register | None = None) -> None:
-    """Claim the register whatever it holds: the administrator accepts the loss, or the peer has no consistent replica.
+    """Ask the arbiter for a new generation, for `reason`, whichever generation its register names.
 
-    The arbiter denies even this claim if the register's epoch is not lower. A primary, or a promotion that accepts a
-    loss, then calls this again with the `register` of that denial, and the new claim has a higher epoch. A promotion
-    with `--accept first` is refused instead.
+    This is for when the administrator accepts the loss, or the peer has no consistent replica. The arbiter denies even
+    this claim if the register's epoch is not lower. A primary, or a promotion that accepts a loss, then calls this
+    again with the `register` of that denial, and the new claim has a higher epoch. A promotion with `--accept first` is
+    refused instead.
     """
     own_generation = state.record.generation
     seen = register.generation.epoch if register else 0
@@ -310,7 +339,10 @@ def claim_by_force(state: MirrorState, now_ns: int, reason: ClaimReason, registe
 
 
 def _on_denied(state: MirrorState, register: Register) -> None:
-    """Close the open claim after a denial, and refuse the promotion that waited for it."""
+    """Drop the claim that the arbiter has denied, and refuse any promotion that waited for it.
+
+    `register` is the value that the arbiter holds, for the refusal's text.
+    """
     if state.record.claim is not None:
         state.persist(claim=None)
     if state.phase is MirrorPhase.CLAIMING:

@@ -107,7 +107,11 @@ class MirrorCore:
     """One node's core. `handle` and `tick` take the time and return the commands for the agent, in order."""
 
     def __init__(self, settings: MirrorSettings, record: MirrorRecord | None, draw_tag: Callable[[], int]) -> None:
-        """Start from the `record` on the node's disk, which is None if this node was never part of the mirror."""
+        """Start from the `record` on the node's disk, which is None if this node was never part of the mirror.
+
+        `draw_tag` returns a random number for each new generation. Raises ValueError if `record` belongs to another
+        mirror or node.
+        """
         record = record or MirrorRecord(settings.mirror, settings.me)
         if (record.mirror, record.node) != (settings.mirror, settings.me):
             raise ValueError("the record on disk belongs to another mirror or to the other node")
@@ -177,7 +181,7 @@ class MirrorCore:
         return self._collect_commands(now_ns)
 
     def next_wakeup_ns(self) -> int:
-        """Return the time of the next timer, at which the caller must call `tick`."""
+        """Return the time of the next timer, at which the caller must call `tick`; `FAR_NS` if no timer is set."""
         state = self._state
         return min(state.claim_at_ns, state.step_down_at_ns, state.peer_due_ns)
 
@@ -202,7 +206,7 @@ class MirrorCore:
 
     @property
     def record(self) -> MirrorRecord:
-        """The node's record, which is on disk once the agent has executed all commands returned so far."""
+        """The node's durable state, which is on disk once the agent has executed all commands returned so far."""
         return self._state.record
 
     # ---- events ----
@@ -231,7 +235,10 @@ class MirrorCore:
                 resigning.on_disk_hangs(self._state, now_ns, event)
 
     def _on_recovered(self, now_ns: int, log_usable: bool) -> None:
-        """Finish the start: settle an open claim, connect to the peer, and wait for a role."""
+        """Finish the start: ask the arbiter about an unsettled claim, connect to the peer, and wait for a role.
+
+        `log_usable` says that the activity log is readable, and lists everything in which the replica may differ.
+        """
         state = self._state
         state.phase, state.log_usable = MirrorPhase.WAITING, log_usable
         if state.record.claim is not None:
@@ -240,7 +247,10 @@ class MirrorCore:
         state.publish(MirrorEventType.STARTED, "this node has started", generation=str(state.record.generation))
 
     def _on_connected(self, now_ns: int, session: int) -> None:
-        """Adopt the new connection `session` to the peer, and send this node's `Hello`."""
+        """Adopt the connection numbered `session` to the peer, and send this node's `Hello`.
+
+        An earlier connection that is still open counts as lost. A `session` that is not newer than the last is ignored.
+        """
         state = self._state
         if session <= state.last_session:
             return
@@ -296,7 +306,7 @@ class MirrorCore:
                 target.on_resigned(state, now_ns, message)
 
     def _on_failure(self, cause: str) -> None:
-        """Handle a local failure: a primary steps down, and any other node disconnects its peer."""
+        """Handle a local failure with `cause`: a primary steps down, and any other node disconnects its peer."""
         state = self._state
         if state.is_primary:
             claims.step_down(state, cause)
@@ -311,7 +321,11 @@ class MirrorCore:
             self._act_on_peer(now_ns)
 
     def _on_disk_failed(self, event: DiskFailed) -> None:
-        """Handle a failed disk: a primary hands over if it can, and a secondary's replica stops being consistent."""
+        """Handle a failed disk: a primary hands over if it can; another node marks its replica inconsistent.
+
+        That node also disconnects its peer, and refuses a running promotion that does not accept an inconsistent
+        replica. The replica of a former primary stays consistent, because the peer may lack its writes.
+        """
         state, cause = self._state, event.cause
         if state.is_primary:
             claims.on_disk_failed(state, cause, is_log=event.is_log)
@@ -335,8 +349,9 @@ class MirrorCore:
     # ---- the handshake ----
 
     def _handshake(self) -> HandshakeResult:
-        """Compare both nodes' `Hello`, and return what this node should do; WAIT until it has started and has the
-        peer's.
+        """Compare both nodes' `Hello`, and return what this node should do, such as resync the peer or step down.
+
+        The result is WAIT while this node is starting, or has no `Hello` from the peer.
         """
         state = self._state
         if state.peer_hello is None or state.phase is MirrorPhase.STARTING:
@@ -344,7 +359,10 @@ class MirrorCore:
         return shake_hands(state.hello(), state.peer_hello, alone=state.gate is AckGate.ALONE)
 
     def _act_on_peer(self, now_ns: int) -> None:
-        """Decide what to do about the peer. Called after a `Hello`, an arbiter's answer, or when the disk has room."""
+        """Act on the peer's last `Hello`: begin or finish a resync, step down, refuse the peer or note a split brain.
+
+        Called after a `Hello`, an arbiter's answer, or when the disk has room again.
+        """
         state = self._state
         claims.drop_outdated_claim(state)
         source.finish_resync(state, now_ns)
@@ -363,7 +381,11 @@ class MirrorCore:
         self._note_split_brain(result is HandshakeResult.SPLIT_BRAIN)
 
     def _note_split_brain(self, split: bool) -> None:
-        """Record whether the nodes have a split brain, and publish an event with both histories when one begins."""
+        """Record whether the nodes have a split brain (`split`), and publish an event with both histories when one
+        begins.
+
+        Does nothing without a `Hello` from the peer.
+        """
         state = self._state
         if split and not state.split_brain and state.peer_hello is not None:
             own_history, peer_history = listed(state.record.history), listed(state.peer_hello.history)

@@ -44,7 +44,10 @@ def on_request(state: MirrorState, now_ns: int, request: MirrorRequest) -> None:
 
 
 def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
-    """Begin a promotion by claiming the register, or refuse it. On a primary the request succeeds at once."""
+    """Begin the promotion `request` by asking the arbiter for a new generation, or refuse it.
+
+    On a node that is primary already, the request succeeds at once.
+    """
     error = _promotion_refusal(state, request)
     if error is not None:
         state.refuse(request, error)
@@ -62,7 +65,10 @@ def _promote(state: MirrorState, now_ns: int, request: Promote) -> None:
 
 
 def on_hello(state: MirrorState) -> None:
-    """Refuse a promotion under way, if the peer's `Hello` shows only now that this node's server was restored."""
+    """Refuse a promotion under way, if the peer's `Hello` shows only now that this server was set back in time.
+
+    That happens when a VM snapshot is restored. A promotion with `--accept stale` goes on.
+    """
     request = state.promotion
     if request is None or state.phase is not MirrorPhase.CLAIMING:
         return
@@ -159,7 +165,10 @@ def _refusal_by_own_register(state: MirrorState) -> FarmError | None:
 
 
 def _resync(state: MirrorState, request: ResyncRequest) -> None:
-    """Order a full comparison with the peer. Refuse unless this node is primary, and there is no split brain."""
+    """Carry out `request` for a resync that compares all files with the peer's.
+
+    The request is refused unless this node is primary, and there is no split brain.
+    """
     if state.phase is not MirrorPhase.PRIMARY:
         state.refuse(request, refusals.wrong_role("resync", str(state.phase), "Give the command to the primary."))
         return
@@ -183,7 +192,10 @@ def _verify(state: MirrorState, request: VerifyRequest) -> None:
 
 
 def _give_up(state: MirrorState, request: GiveUp) -> None:
-    """Make this replica blank, so that the peer may overwrite it. Refuse unless this node is WAITING."""
+    """Mark this replica as blank in the node's record, so that the peer may overwrite it. This ends a split brain.
+
+    `request` is refused unless this node is WAITING. No file is deleted here.
+    """
     if state.phase is not MirrorPhase.WAITING:
         follows = state.phase in {MirrorPhase.SECONDARY, MirrorPhase.TARGET}
         serves = (

@@ -75,9 +75,10 @@ def compare(mine: Hello, theirs: Hello) -> Relation:
 
 
 def _was_begun_anew(candidate: Hello, other: Hello) -> bool:
-    """Return whether a person made `candidate` the first content, although the half-synced `other` has an earlier one.
+    """Return whether a person made the replica `candidate` the mirror's first content, unrelated to that of `other`.
 
-    `other` may have the only snapshot of that content. A replica that was given up has no such protection.
+    This is true only if `candidate` is consistent and `other` is half-synced: `other` may have the only snapshot of the
+    earlier content. A replica that was given up has no such protection.
     """
     if other.consistent or other.generation == BLANK:
         return False
@@ -85,13 +86,18 @@ def _was_begun_anew(candidate: Hello, other: Hello) -> bool:
         return False
     if other.history:
         return not any(knows(other.history, entry.generation) for entry in candidate.history)
-    # A comparison of everything has erased the history. A resync's source adopts its target's tally, so with
-    # tally 0 `one` cannot have begun that comparison.
+    # A comparison of everything has erased the history. A resync's source adopts its target's tally, so with tally 0
+    # `candidate` cannot have begun that comparison.
     return candidate.tally == 0 and candidate.is_restored(other)
 
 
 def _as_primary(theirs: Hello, standing: Relation, *, alone: bool) -> HandshakeResult:
-    """Decide what a primary does about the peer that sent `theirs`, given how its own replica relates to the peer's."""
+    """Return what a primary must do about the peer that sent `theirs`: resync it, wait, step down or report a split
+    brain.
+
+    `standing` is how the primary's replica relates to the peer's. `alone` says that the primary acknowledges writes
+    without its peer.
+    """
     if standing is Relation.BEHIND:
         return HandshakeResult.SPLIT_BRAIN if alone else HandshakeResult.STEP_DOWN
     if theirs.primary:

@@ -90,7 +90,11 @@ class Hello(CoreMessage, name="hello"):
     """Programs may have changed the node's replica without the mirror."""
 
     def is_restored(self, other: Hello) -> bool:
-        """Return whether the sender is new or its server was restored: its tally is far behind the tally in `other`."""
+        """Return whether this message's sender is new, or its server was set back to an earlier state.
+
+        That shows in its `tally`, a counter that both nodes raise together: it is two or more behind that in the peer's
+        message `other`.
+        """
         return self.tally + RESTORED_GAP <= other.tally
 
 

@@ -72,7 +72,7 @@ class MirrorRecord:
 
     @property
     def is_blank(self) -> bool:
-        """Whether the replica is new or was given up, and no claim is open."""
+        """Whether the replica is new or was given up, and the node has no unsettled claim at the arbiter."""
         return self.generation == BLANK and self.claim is None
 
     @property

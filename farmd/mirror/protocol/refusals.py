@@ -167,7 +167,10 @@ def half_synced(state: MirrorState, request: Promote) -> FarmError:
 
 
 def keep_whole_files(state: MirrorState, blank_node: str, mixed_node: str) -> str:
-    """Return the advice for when one replica is blank and the other half-synced: the blank one may be the whole one."""
+    """Return the advice for when one replica is blank and the other half-synced: the blank one may have whole files.
+
+    `blank_node` and `mixed_node` are the words for the two nodes, such as "this node".
+    """
     return (
         f"The replica of {blank_node} is new or was given up, but may still have whole files: look at those first. "
         f"If they are all there, run {give_up_command(state)} on {mixed_node}, and promote {blank_node} with "
@@ -235,7 +238,10 @@ def given_up_mixed(state: MirrorState, request: Promote) -> FarmError:
 
 
 def accept_for_blank_replicas(state: MirrorState) -> str:
-    """Return the word for `--accept` while both replicas are blank: `stale` if a shared register remembers data."""
+    """Return the value of `--accept` that promotes a node while both replicas are blank: "first" or "stale".
+
+    It is "stale" if the mirror has had data, which a shared arbiter still remembers.
+    """
     had_data = state.record.tally or (state.peer_hello is not None and state.peer_hello.tally)
     return (Accept.STALE if had_data and not state.settings.by_operator else Accept.FIRST).word
 
@@ -316,5 +322,5 @@ def wrong_role(verb: str, role: str, next_step: str) -> FarmError:
 
 
 def listed(history: History) -> str:
-    """Return the last four generations of `history` as text, newest last."""
+    """Return the last four generations of `history` as text, newest last; the blank generation if there is none."""
     return ", ".join(str(entry.generation) for entry in history[-4:]) or str(BLANK)
