@@ -47,12 +47,14 @@ class HttpCheck(ModuleProbe):
     ) -> None:
         """Set up a check of the page at `url`.
 
-        Without `status`, 200 to 399 are good. `text`, `slow_s` and `lasts_s` are not checked if they are None.
+        Without `status`, 200 to 399 are good. The page must contain `text` and come within `slow_s`, and its
+        certificate must be valid for `lasts_s` more; None leaves each of these unchecked. `reached` maps the URL's host
+        to the address to connect to.
 
-        `lasts_s`: how long the certificate must still be valid. `reached`: see `CheckContext`.
-        `host`: the site's name, for the Host header and SNI, if it is not that in `url`. Without `status`, redirects
-        within that site are followed: many applications answer / before they have loaded their code.
-        `entry`: ask with the Host and the forwarded headers that a proxy would pass on for a visitor who came by it.
+        `host` is the site's name, for the Host header and SNI, if it is not that in `url`. With it and without
+        `status`, redirects within that site are followed: many applications answer / before they have loaded their
+        code. With `entry`, the request has the Host and the forwarded headers that a proxy would pass on for a visitor
+        who came by that entry.
         """
         parts = urlsplit(url)
         self._secure = parts.scheme == "https"
@@ -102,9 +104,10 @@ class HttpCheck(ModuleProbe):
         return f"{status} in {took_s * 1000:.0f} ms"
 
     def _note_redirect(self, path: str, answer: HttpAnswer) -> None:
-        """Set `blinding_redirect` from a good poll's last `answer`, which was for `path`.
+        """Set `blinding_redirect` to the redirect's target once `_BLIND_POLLS` good polls in a row ended in a redirect.
 
-        A check with `status` or `text` is taken to expect its redirect.
+        Otherwise clear it. `answer` is a good poll's last answer, which was for `path`. A check with `status` or `text`
+        is taken to expect its redirect.
         """
         is_blind = 300 <= answer.status < 400 and self._status is None and self._text is None
         self._redirected_polls = self._redirected_polls + 1 if is_blind else 0

@@ -16,6 +16,7 @@ class InterfaceCheck(ModuleProbe):
     """Looks at the flags of one interface."""
 
     def __init__(self, target: str) -> None:
+        """Prepare to check the interface that `target` names, by its name or by one of its IP addresses."""
         self._target = target
         self._name = "" if _is_address(target) else target
 

@@ -35,14 +35,20 @@ def build(check: ModuleCheck, around: CheckContext) -> ModuleProbe:
 
 
 def subject_of(check: ModuleCheck) -> str:
-    """Return what messages call the check's target. A command line or a URL may hold a password."""
+    """Return the words by which messages name the target of `check`, without exposing a password.
+
+    A command is called by the check's name, and a URL loses its login and has its query marked as private.
+    """
     if check.kind is CheckKind.COMMAND:
         return check.name
     return with_private_query(check.target) if check.kind is CheckKind.HTTP else check.target
 
 
 async def poll_once(check: ModuleCheck, around: CheckContext) -> str:
-    """Run `check` once, and return its message. Raises CheckFailed, also at the check's timeout."""
+    """Run `check` once, with its module's context `around`, and return its message.
+
+    Raises CheckFailed, also at the check's timeout, and CheckNotRun if the check cannot be run.
+    """
     try:
         async with asyncio.timeout(check.timeout_s):
             return await build(check, around).poll()

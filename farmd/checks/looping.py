@@ -42,7 +42,8 @@ class LoopingScript:
     ) -> None:
         """Start the checker script `argv` in the control group `group`, which nothing else uses.
 
-        `news` is called at each change. For `first_s`, see `PollPace`.
+        `news` is called at each change. A "down" within the first `first_s` seconds counts only when they are over.
+        `was_held` says whether farmd has lately held up the application's writes; a "down" waits until it has not.
         """
         self._argv = argv
         self._group = group

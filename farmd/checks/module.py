@@ -13,6 +13,7 @@ class ModuleStateCheck(ModuleProbe):
     """Checks that another module, which this one needs, is ready on this node."""
 
     def __init__(self, name: str, state: Callable[[str], OtherModule]) -> None:
+        """Prepare to check the module `name`. `state` returns a module's state on this node, by its name."""
         self._name = name
         self._state = state
 

@@ -30,7 +30,11 @@ class SteadyPercentage:
         self._last: deque[int] = deque(maxlen=_RUNS)
 
     def add(self, printed: int) -> int:
-        """Record the percentage that one run has `printed`, and return the steadied percentage."""
+        """Record the percentage that one run has `printed`, and return the steadied percentage.
+
+        That follows the lowest of the last `_RUNS` values, if it differs by `_DEAD_BAND`, if either is 0, or if all
+        runs agree.
+        """
         self._last.append(printed)
         lowest = min(self._last)
         is_far = abs(lowest - self.percent) >= _DEAD_BAND
@@ -43,6 +47,7 @@ class PercentageCheck(ModuleProbe):
     """A script or command whose percentage goes to `on_change`. A run that fails changes nothing."""
 
     def __init__(self, check: ModuleProbe, on_change: Callable[[int], None]) -> None:
+        """Wrap `check`, and call `on_change` with the steadied percentage that it prints, whenever that changes."""
         self._check = check
         self.keeps_time = check.keeps_time
         self._on_change = on_change

@@ -27,7 +27,11 @@ class PostgresqlCheck(DatabaseProbe):
     title = "PostgreSQL"
 
     async def ask(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Send a login, and wait until PostgreSQL accepts it, asks for a password, or refuses."""
+        """Send a login to PostgreSQL, and return once it accepts, asks for a password, or refuses in a healthy way.
+
+        A refused login, an unknown database and too many clients count as healthy. Raises ComingBack while PostgreSQL
+        starts or recovers, and CheckFailed for any other error.
+        """
         writer.write(struct.pack("!II", len(_LOGIN) + 8, _PROTOCOL) + _LOGIN)
         while True:
             kind, length = struct.unpack("!cI", await reader.readexactly(5))

@@ -28,6 +28,7 @@ class CheckFailed(Exception):
     """What was looked at is not healthy. Its text is the end of a sentence: "nothing listens on 192.0.2.1:80"."""
 
     def __init__(self, text: str, symptom: CheckSymptom = CheckSymptom.UNKNOWN) -> None:
+        """Make a failure with the reason `text`. `symptom` says what the poll has seen of the application."""
         super().__init__(text)
         self.symptom = symptom
 

@@ -16,6 +16,10 @@ class ProcessCheck(ModuleProbe):
     """Counts processes whose name matches, and whose command line does if `arguments` is given."""
 
     def __init__(self, name: str, arguments: re.Pattern[str] | None, at_least: int, at_most: int | None) -> None:
+        """Prepare to count the processes that match the regular expression `name` and, if given, `arguments`.
+
+        The check passes with `at_least` to `at_most` of them; None sets no upper limit.
+        """
         self._name = re.compile(name)
         self._arguments = arguments
         self._at_least = at_least

@@ -24,14 +24,16 @@ class ProgramCheck(ModuleProbe):
     keeps_time = True
 
     def __init__(self, name: str, call: RunProgram) -> None:
+        """Prepare to run `call` at each poll. `name` is what messages call the program."""
         self._name = name
         self._call = call
         self._has_failed = False
 
     async def poll(self) -> str:
-        """Run the check's program, and return its last line. Raises CheckFailed if it fails.
+        """Run the check's program, and return its last line. Raises CheckFailed if it fails, or TimeoutError.
 
-        Many checks ask `systemctl`, which fails or hangs while systemd reloads. Such a run is repeated.
+        Many checks ask `systemctl`, which fails or hangs while systemd reloads. So a first failure during a reload is
+        not counted, and the run is repeated.
         """
         now_s = asyncio.get_running_loop().time
         until_s = None
@@ -61,6 +63,9 @@ class ScriptCheck(ProgramCheck):
     """A script of the module, run as root in its own folder."""
 
     def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
+        """Prepare to run the script that `check` names, in the script folder and control group of its module
+        (`around`).
+        """
         self._path = around.scripts / check.target
         argv = around.group.command([str(self._path), *check.argument_words()])
         call = RunProgram(argv, dict(around.environment), str(self._path.parent), around.group.name, check.timeout_s)
@@ -77,5 +82,6 @@ class CommandCheck(ProgramCheck):
     """A command line. People know it by the check's name, because the line may hold a password."""
 
     def __init__(self, check: ModuleCheck, around: CheckContext) -> None:
+        """Prepare to run the command line of `check` as its user, in the control group of its module (`around`)."""
         argv, environment = shell.launcher(check.target, check.user, around.group, around.environment)
         super().__init__(check.name, RunProgram(argv, environment, "/", around.group.name, check.timeout_s))

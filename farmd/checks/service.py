@@ -24,7 +24,11 @@ class ServiceCheck(ModuleProbe):
         self._last_good: systemd.UnitState | None = None
 
     async def poll(self) -> str:
-        """Check that the unit is active, and return a message with its main process. Raises CheckFailed otherwise."""
+        """Check that the systemd unit runs, and return a message with its main process.
+
+        Raises CheckFailed if it does not, and the subclass ComingBack while it is starting or stopping. If systemd does
+        not answer, the check passes while the known main process lives; if none is known, it raises CheckNotRun.
+        """
         lives = bool(self._pid and processes.find(self._pid))
         try:
             async with asyncio.timeout(_ANSWER_S if lives else None):

@@ -30,7 +30,8 @@ class SharedCommands:
     def join(self, module: ModuleConfig, check: ModuleCheck, own: ModuleProbe, search_path: str) -> ModuleProbe:
         """Return a probe for the command `check` of `module` that shares its runs with other modules' equal checks.
 
-        `own` is the module's unshared probe, which is used if the results may differ.
+        `own` is the module's unshared probe, which is used if the results may differ between modules. `search_path` is
+        the command's PATH, in which its programs are looked up to find that out.
         """
         variables = frozenset(module.environment.items())
         key = (check.name, check.target, check.user, check.interval_s, check.timeout_s, check.phase, variables)
@@ -43,6 +44,9 @@ class _CommonRuns:
     """The runs of one command, one at a time."""
 
     def __init__(self, probe: ModuleProbe, question: MayReadModule) -> None:
+        """Prepare to share the runs of `probe`. `question` asks the check runner whether results
+        may differ by module.
+        """
         self.modules: set[str] = set()
         self.count = 0
         """How many runs have begun."""
@@ -90,6 +94,7 @@ class _SharedProbe(ModuleProbe):
     """One module's probe for a command check that other modules may have too."""
 
     def __init__(self, runs: _CommonRuns, own: ModuleProbe) -> None:
+        """Prepare to take results from the shared `runs`, or from the module's `own` probe if they cannot be shared."""
         self._runs = runs
         self._own = own
         self.keeps_time = own.keeps_time

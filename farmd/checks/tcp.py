@@ -114,7 +114,10 @@ def _loopback(host: str) -> tuple[str, int]:
 
 
 async def connect(host: str, port: int, **options: object) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-    """Open a TCP connection to `host` and `port`. Raises CheckFailed with the reason in words."""
+    """Open a TCP connection to `host` and `port`, and return its reader and writer.
+
+    `options` go to `asyncio.open_connection`. Raises CheckFailed with the reason in words.
+    """
     try:
         return await asyncio.open_connection(host, port, **options)  # type: ignore[arg-type]
     except OSError as error:

@@ -122,7 +122,11 @@ class CheckWatch:
         subject: str = "it",
         was_held: WasHeld = never_held,
     ) -> None:
-        """Start polling `check` at `pace`. `subject` names what the check tests, for messages."""
+        """Start a task that polls `check` at `pace`, and calls `news` whenever the result changes.
+
+        `subject` names what the check tests, for messages. `was_held` says whether farmd has held up the application's
+        writes within so many seconds; a bad poll then does not count.
+        """
         self._check = check
         self._subject = subject
         self._was_held = was_held
@@ -214,9 +218,10 @@ class CheckWatch:
             await self._pause(_LEAST_S if loop.time() < patient_until else None)
 
     async def _poll(self) -> tuple[bool, str, bool]:
-        """Poll the check, and return whether it passes, its message, and whether the subject is coming back.
+        """Poll the check, and return whether it passes, its message, and whether its subject is coming back.
 
-        A bad poll is repeated if farmd's own event loop stood still during it.
+        "Coming back" means that the check raised ComingBack, as while a service restarts. A bad poll is repeated, up to
+        `_TRIES` in all, if farmd's own event loop stood still during it.
         """
         went_s = 0.0
         for _ in range(_TRIES):
@@ -230,9 +235,10 @@ class CheckWatch:
         return outcome
 
     async def _poll_once(self) -> tuple[bool, str, bool]:
-        """Run the probe with its timeout, and return whether it passes, its message, and whether it is coming back.
+        """Run the check with its timeout, and return whether it passes, its message, and whether it raised ComingBack.
 
-        While the check cannot be run at all, this keeps trying.
+        Records the duration or the symptom. Any exception counts as a failure, but while the check cannot be run at
+        all, this sets `not_run` and keeps trying.
         """
         now_s = asyncio.get_running_loop().time
         while True:

@@ -142,7 +142,10 @@ def _show_blocks(session: Session, clients: Sequence[str], name: str | None, jai
 def _filter_blocks(
     entries: list[BlockData], around: Set[str], source: tuple[SourceKind, str] | None
 ) -> list[BlockData]:
-    """Return the entries of `source`, reduced to their networks in `around`. An empty filter selects everything."""
+    """Return the block `entries` of `source` (its kind and name), each reduced to its networks that are in `around`.
+
+    Entries without such a network are dropped. An empty `around`, or a `source` of None, does not filter.
+    """
     selected = []
     for entry in entries:
         networks = [network for network in entry["networks"] if network in around] if around else entry["networks"]

@@ -91,8 +91,9 @@ def certbot(
 
 
 def _certbot_command(folder: Path, arguments: Sequence[str]) -> list[str]:
-    """Build the `certbot certonly` command line, with farmctl's hooks and `folder` as certbot's directory.
+    """Return the `certbot certonly` command line, with farmctl's hooks and `folder` as certbot's directory.
 
+    The user's `arguments` come last; if they choose an authenticator, the hooks for HTTP-01 tokens are left out.
     certbot stores the hooks with the certificate, so a plain `certbot renew` uses them, too.
     """
     words = ["certbot", "certonly", "--config-dir", str(folder), "--deploy-hook", f"{_HOOK} deploy"]
@@ -140,7 +141,8 @@ def _add_certbot_module(session: Session, yes: bool) -> None:
 def _run_hook(session: Session, hook: str) -> None:
     """Run certbot's `auth`, `cleanup` or `deploy` hook, and publish the changed files to all nodes.
 
-    Prints nothing, since certbot reports all output of a hook.
+    `auth` writes the HTTP-01 token and `cleanup` deletes it; both publish only after certbot's last challenge. Prints
+    nothing, since certbot reports all output of a hook.
     """
     if (folder := _certbot_directory(session)) is None:
         raise CERTBOT_NOT_SHARED.error()

@@ -41,9 +41,11 @@ async def run_outside(call: RunProgram) -> tuple[int, str]:
 
 
 async def ask_runner(call: RunnerCall[Reply], within_s: float, *, kills_if_silent: bool = False) -> Reply:
-    """Send `call` to the check runner, and return its reply. Raises CheckNotRun and TimeoutError.
+    """Send `call` to the check runner (farm-checks.service), and return its reply.
 
-    The runner's start does not count towards `within_s`. With `kills_if_silent`, a timeout ends the runner.
+    A farmd without a sandbox carries the call out itself. Raises CheckNotRun if the runner does not start or keeps
+    ending, and TimeoutError after `within_s`, towards which the runner's start does not count. With `kills_if_silent`,
+    a timeout also kills the runner.
     """
     if not _is_sandboxed():
         async with asyncio.timeout(within_s):

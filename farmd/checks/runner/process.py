@@ -33,7 +33,10 @@ async def run_program(call: RunProgram) -> RunOutcome:
 
 
 async def _run(call: RunProgram) -> RunOutcome:
-    """Run the program of `call`, collect its output, and then kill what is left in its control group."""
+    """Run the program of `call`, and return its status and output, or the errno if it cannot be started.
+
+    Afterwards all that is left in its control group is killed, except daemons if `call.keeps_daemons` is set.
+    """
     group = ControlGroup(call.group)
     group.end()  # A runner that was killed has left its last run behind.
     try:
@@ -78,7 +81,8 @@ def _spawn(call: RunProgram) -> subprocess.Popen[bytes]:
 def _keep_daemons(process: subprocess.Popen[bytes], group: ControlGroup, output: _OutputTail) -> None:
     """Move the daemons that `process` has started out of its control `group`, so that they are not killed.
 
-    Of a finished program, all that is left counts; of an unfinished one, only what has detached itself.
+    Of a finished program, all that is left counts; of an unfinished one, only what has detached itself. If they still
+    hold the pipe of `output`, a `cat` is started to drain it.
     """
     home = group.release_daemons(process.pid if process.returncode is None else None)
     if home is not None and output.is_open:
@@ -101,6 +105,7 @@ class _OutputTail:
     """Reads a pipe until `stop`, and keeps the end."""
 
     def __init__(self, pipe: int) -> None:
+        """Start reading the descriptor `pipe` in the running event loop. This makes it non-blocking."""
         self._pipe = pipe
         self.kept = bytearray()
         self.is_open = True
