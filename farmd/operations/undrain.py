@@ -23,7 +23,10 @@ _SHUTDOWN_S = 5.0
 
 
 def undrain_node(cluster: Clients, node: str, *, alone: bool = False) -> Steps[None]:
-    """Let `node` have new clients again; with `alone`, even without a quorum."""
+    """End the drain or leave of `node`, so that it gets new clients again; with `alone`, even without a quorum.
+
+    Without `alone`, waits for a node that had left to come back. Raises FarmError if the nodes do not agree to it.
+    """
     client = cluster.client()
     answer = client.ready(node, alone=True) if alone else _undrain_and_wait(client, node)
     yield from answered("undrain", answer)
@@ -50,9 +53,10 @@ def warn_of_old_replicas(client: Client, node: str) -> Steps[bool]:
 
 
 def give_up_lost(cluster: Clients) -> Steps[None]:
-    """For `--alone`: if this node has no quorum, have it serve alone, and wait for its lease.
+    """Have the local node serve alone if half or more of the voters are silent, and wait for its lease.
 
-    Otherwise this node would wait for the lost servers after its next reboot.
+    This is for `--alone`: otherwise the node would wait for the lost servers after its next reboot. Warns first of
+    mirrors that may lose writes.
     """
     client = cluster.client()
     members = client.status().data["members"]

@@ -48,7 +48,11 @@ _DONE, _FAILURES = "done", ("went back", "failed")
 
 
 def upgrade_all(cluster: Clients, files: Sequence[Path], *, force: bool = False) -> Steps[None]:
-    """Upgrade the nodes one at a time, each with the package in `files` that fits it, unless it has that version."""
+    """Upgrade the nodes one at a time, each with the package in `files` that fits it, unless it has that version.
+
+    Refuses an unhealthy cluster unless `force` is set. Nodes that are away are skipped, and the local node comes last.
+    The first failure raises FarmError.
+    """
     offered = _read_packages(files)
     status = cluster.client().status().data
     health = diagnose(status, cluster.client().other_statuses(status))
@@ -154,7 +158,10 @@ def _state_of(client: Client) -> dict[str, Any]:
 
 
 def _follow(client: Client, name: str) -> Steps[str]:
-    """Wait for a server's upgrade, and return its new version. Raises FarmError if the upgrade fails or is undone."""
+    """Yield the states of the upgrade on the node `name` until it ends, and return the node's new version.
+
+    Raises FarmError if the upgrade fails, is undone, or stays in one state for `_STEP_S`.
+    """
     state = version = code = ""
 
     def has_moved_on() -> bool:

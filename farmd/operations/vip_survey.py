@@ -41,6 +41,7 @@ class VipAnswers:
     answered: frozenset[str]
 
     def __sub__(self, other: VipAnswers) -> VipAnswers:
+        """Return the VIPs and services that these answers have, and `other` lacks."""
         return VipAnswers(
             self.resolved - other.resolved, self.listening - other.listening, self.answered - other.answered
         )
@@ -102,14 +103,21 @@ class VipSurvey:
         return answers
 
     def lost(self, before: VipAnswers) -> Steps[list[str]]:
-        """Return the names of the services in `before` that do not answer, both now and a little later."""
+        """Return the names of the services in the baseline `before` that no longer answer; [] if all do.
+
+        Each gets `_WITHIN_S` to answer. If all do, they are tried again a little later, because a hook may still stop
+        one.
+        """
         if missing := (yield from self.missing(before)):
             return missing
         time.sleep(_HOOKS_S)
         return (yield from self.missing(before))
 
     def missing(self, missing: VipAnswers) -> Steps[list[str]]:
-        """Wait until each service in `missing` has answered once, and return the names of those that never did."""
+        """Wait up to `_WITHIN_S` until each service in `missing` has answered once, and return the names of the rest.
+
+        A service that no node can probe over the wire counts as answered.
+        """
 
         def is_complete() -> Steps[bool]:
             """Probe the services that are still missing, and return whether none is left."""
@@ -163,7 +171,10 @@ class VipSurvey:
         )
 
     def _listening(self, seen: Mapping[str, VipSurveyData]) -> set[str]:
-        """Return the services that have a socket on a real server, or on the node that has their floating VIP."""
+        """Return the services that have a socket on a real server, or on the node that has their floating VIP.
+
+        `seen` has each node's survey. Only ports of the modules' rules count, and none that is `ignored`.
+        """
         services = set()
         for node, data in seen.items():
             serving = {

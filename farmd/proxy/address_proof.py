@@ -28,7 +28,10 @@ class AddressProof:
     """The sites that one proxied port of this node leads to."""
 
     def __init__(self, sites: Sequence[VirtualHost], address: str, port: int, scheme: str) -> None:
-        """`address` is this node's own, and `scheme` the one by which visitors come."""
+        """Select those of a web server's `sites` that listen on `port`.
+
+        `address` is this node's own, to which the test requests go. `scheme` is `http` or `https`, as visitors use it.
+        """
         self.sites = [site for site in sites if any(listener.port in (0, port) for listener in site.listeners)]
         self._asked_sites = [site for site in self.sites if site.name][:_MOST_SITES] or self.sites[:1]
         self._address = address
@@ -36,7 +39,7 @@ class AddressProof:
         self._scheme = scheme
 
     def looping_sites(self) -> set[str]:
-        """Return the names of the sites whose page / redirects a visitor to itself."""
+        """Request the page / of each site, and return the names of the sites that redirect it to itself."""
         looping = set()
         for site in self._asked_sites:
             if self._ask(site, _made_up_client()) == f"{self._scheme}://{self._host_of(site)}/":
@@ -48,7 +51,11 @@ class AddressProof:
         return any(_full_logs(site) for site in self._asked_sites)
 
     def unproven_log(self, flush_logs: Callable[[], None]) -> str:
-        """Return the log of a site that does not show a made-up client's address; "" if all with a log show it."""
+        """Test whether the sites log the client's address that a proxy forwards, by requests for made-up clients.
+
+        Return the path of a log that never shows the address, or "" if all sites with a log show it. `flush_logs` makes
+        the web server write its buffered lines. The retries block for some seconds.
+        """
         unproven = [site for site in self._asked_sites if _full_logs(site)]
         for pause_s in _PAUSES_S:
             ends = {log.target: _size_of(log) for site in unproven for log in site.logs + site.part_logs}
@@ -69,7 +76,10 @@ class AddressProof:
         return site.name or (f"[{self._address}]" if ":" in self._address else self._address)
 
     def _ask(self, site: VirtualHost, client: IPv6Address) -> str:
-        """Ask for the page / in the name of `client`, and return the answer's Location, or ""."""
+        """Request the page / of `site` as a proxy would for `client`, and return the answer's Location header.
+
+        Return "" if there is no such header, or no answer.
+        """
         # With leading zeros, so that a log which only repeats the header does not have the address's short form.
         headers = forwarded_headers(client.exploded, self._scheme)
         headers |= {"Host": self._host_of(site), "User-Agent": "farmd"}

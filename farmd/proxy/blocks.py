@@ -31,13 +31,17 @@ class NetworkMap:
         self._pid = 0
 
     async def write_file(self, networks: Set[PackedNetwork]) -> None:
-        """Write the map's file, if it has other networks. Raises OSError."""
+        """Write `networks` to the map's file, unless this same set object was written last. Raises OSError."""
         if networks is not self._in_file:
             await asyncio.to_thread(self._write_file, networks)
             self._in_file = networks
 
     async def tell_process(self, networks: Set[PackedNetwork]) -> None:
-        """Give the running HAProxy these networks. Raises OSError; the next call then replaces the whole map."""
+        """Make the running HAProxy's map hold exactly `networks`.
+
+        Only the difference is sent, unless the process is new. Raises OSError; the next call then replaces the whole
+        map.
+        """
         before, self._in_process = self._in_process, None
         pid = int(await self._answer_part("show info", r"^Pid: (\d+)"))
         # A new process may have read the file just before its last change.
@@ -67,7 +71,10 @@ class NetworkMap:
             await self._order(f"del map {self._name} {network_text(network)}")
 
     async def _replace(self, networks: Set[PackedNetwork]) -> None:
-        """Fill a new version of the map, and switch to it in one step. So no block lapses meanwhile."""
+        """Replace the running HAProxy's whole map with `networks`. Raises OSError.
+
+        A new version of the map is filled and then committed in one step, so no block lapses meanwhile.
+        """
         lines = await asyncio.to_thread(list, _whole_map(networks))
         version = await self._answer_part(f"prepare map {self._name}", r"^New version created: (\d+)")
         await self._add(f"@{version} {self._name}", lines)

@@ -41,7 +41,10 @@ class ProxyCertificate:
 
 
 def read_certificate(source: CertificateSource) -> ProxyCertificate:
-    """Return the certificate in a PEM file or a folder of certbot, with its key."""
+    """Read the certificate in the PEM file or certbot folder that `source` names, and find its key.
+
+    An unreadable certificate is no error: it has no names and counts as valid, so that HAProxy names its fault.
+    """
     place = Path(source.path)
     chain = place / "fullchain.pem" if os.path.isdir(place) else place
     usual_keys = (place / "privkey.pem", Path(f"{place}.key"), place.with_suffix(".key"))
@@ -53,9 +56,9 @@ def read_certificate(source: CertificateSource) -> ProxyCertificate:
 
 
 def served_certificates(certificates: Sequence[ProxyCertificate], now_s: float) -> Sequence[ProxyCertificate]:
-    """Return the valid certificates, or all if none is valid.
+    """Return the `certificates` that are valid at the Unix time `now_s`, or all if none is valid.
 
-    An order would not do: HAProxy chooses by the type of the key and by the name, whatever the dates.
+    Sorting them would not do: HAProxy chooses by the type of the key and by the name, whatever the dates.
     """
     return [certificate for certificate in certificates if certificate.is_valid(now_s)] or certificates
 
@@ -111,7 +114,10 @@ def _fingerprint(file: Path) -> tuple[int, ...]:
 
 @lru_cache(maxsize=8192)
 def _parse(chain: Path, key: Path | None, _fingerprints: object) -> ProxyCertificate:
-    """Read both files. `_fingerprints` only keys the cache. Raises OSError."""
+    """Parse the PEM certificate in the file `chain`, and hash it together with the file `key`. Raises OSError.
+
+    A certificate that cannot be parsed gets no names and no dates. `_fingerprints` only keys the cache.
+    """
     from cryptography import x509  # Slow to import.
 
     chain_pem = chain.read_bytes()

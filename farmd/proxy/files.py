@@ -92,7 +92,10 @@ def _challenges() -> Iterator[tuple[str, str]]:
 
 
 def check(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) -> None:
-    """Raise a FarmError unless HAProxy accepts the configuration for `site`, written to a temporary folder."""
+    """Raise a FarmError unless HAProxy accepts the configuration for `site`, written to a temporary folder.
+
+    Also raises if HAProxy is not installed, or HTTPS lacks a certificate. `me` is this node's name, for the error.
+    """
     if not os.access(HAPROXY, os.X_OK):
         raise HAPROXY_MISSING.error(me=me)
     if site.has_tls and not files.links:
@@ -114,16 +117,20 @@ def check(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) ->
 
 
 def install(site: ProxySite, files: ProxyFiles, routing: ProxyRouting, me: str) -> None:
-    """Write the files for HAProxy's next start or reload, if it accepts them. Raises FarmError and OSError."""
+    """Have HAProxy check the files of the proxy `site`, then write them for its next start or reload.
+
+    `me` is this node's name, for errors. Raises FarmError if the check fails, and OSError if writing does.
+    """
     check(site, files, routing, me)
     site.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     _write_all(site.folder, site, files, routing)
 
 
 def write_routing(folder: Path, site: ProxySite, files: ProxyFiles, routing: ProxyRouting) -> str:
-    """Write the files that change without a reload, and return the text of `CONFIG_FILE`. Raises OSError.
+    """Write into `folder` the proxy's files that change without a reload, and return the text of haproxy.cfg.
 
-    They need no check by HAProxy, which takes seconds with many certificates.
+    They are haproxy.cfg with the servers of `routing`, and the maps of first choices and ACME challenges. They need no
+    check by HAProxy, which takes seconds with many certificates. Raises OSError.
     """
     text = template.render(site, routing, files.digest)
     _replace(folder / FIRST_CHOICES, _map_text(template.first_choices(routing)))
@@ -163,9 +170,10 @@ def _map_text(entries: Mapping[str, str]) -> str:
 
 
 def _first_alert(end: programs.CommandEnd, text: str, files: ProxyFiles) -> str:
-    """Return HAProxy's first error message, with farmd's line numbers and link names made meaningful.
+    """Return the first error message of the failed HAProxy check `end`, in terms that an operator knows.
 
-    The line's `text` replaces its number, and each certificate's real path replaces its link.
+    `text` is the checked configuration: the line itself replaces its number. Each certificate's real path replaces the
+    name of its link in `files`.
     """
     alert = _ALERT.search(end.errors)
     cause = " ".join(alert[1].split()) if alert else end.failure

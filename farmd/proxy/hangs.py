@@ -49,6 +49,10 @@ class HangWatch:
     def __init__(
         self, site: ProxySite, application: ModuleConfig, is_frozen: Callable[[NodeId], Awaitable[bool]]
     ) -> None:
+        """Prepare to watch the nodes behind the proxy `site`, by the page of one of `application`'s HTTP checks.
+
+        `is_frozen` asks a node whether its kernel says that the application cannot run.
+        """
         self.since_s: dict[NodeId, float] = {}
         """The nodes that hang."""
         self.lost: set[NodeId] = set()
@@ -67,7 +71,10 @@ class HangWatch:
         self._tasks = Tasks()
 
     def observe(self, now_s: float, servers: Mapping[NodeId, ServerReading], serving: Sequence[NodeId]) -> None:
-        """Begin to probe the nodes that have become silent. `serving` are the nodes that the view gives clients."""
+        """Start a background probe of each node that has waiting requests, and has ended none for `_SILENCE_S`.
+
+        `servers` are HAProxy's counters at `now_s`. `serving` are the nodes that the view gives clients.
+        """
         self._serving = serving
         for node in servers.keys() & self._site.addresses.keys():
             server = servers[node]
@@ -99,7 +106,11 @@ class HangWatch:
         self._tasks.cancel()
 
     async def _probe(self, node: NodeId) -> None:
-        """Request a page from a silent `node`, and mark it as hanging for as long as only that node gives no answer."""
+        """Request a page from a silent `node`; if only that node gives no answer, mark it as hanging in `since_s`.
+
+        The mark stays until the node answers or no longer serves. A node that is also frozen is queued for
+        `retry_waiting_requests`. `on_change` is called at each change.
+        """
         try:
             if await self._answers(node, _HANGS_S) or not await self._another_answers(node):
                 return

@@ -79,7 +79,10 @@ def _affinity_note(config: FarmConfig, application: str) -> str:
 
 
 def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield why a proxy that is new or changed in `config` could not run on this node."""
+    """Yield an error for each reason why a proxy that is new or changed in `config` could not run on this node.
+
+    `now` is the configuration in force. Runs HAProxy's own check, and looks for ports that are taken or closed.
+    """
     before = {module.name: module for module in now.modules if module.proxy}
     for module in config.modules if config.me in config.nodes else ():
         old = before.get(module.name)
@@ -104,7 +107,8 @@ def proxy_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 def _leaves_application(config: FarmConfig, now: FarmConfig, old: ProxySettings, new: ProxySettings) -> bool:
     """Return whether changing the proxy from `old` to `new` would send requests from an open port to a closed one.
 
-    The result is False if the application changes too, as that may open the new port.
+    `now` is the configuration in force, and `config` the proposed one. The result is False if the application changes
+    too, as that may open the new port.
     """
     before, after = ({module.name: module for module in version.modules}.get(new.module) for version in (now, config))
     if not (before and after) or _way_to_run(before) != _way_to_run(after):

@@ -23,5 +23,9 @@ _RULES = r"""    http-request set-var(txn.host) req.fhdr(host)
 
 
 def redirect_rules(application_port: int) -> str:
-    """Return the frontend's rules. They change only a `Location` that names the site which the visitor asked for."""
+    """Return HAProxy frontend rules that rewrite an application's redirects to the public scheme and port.
+
+    `application_port` is the port behind the proxy. The rules change only a `Location` that names the site which the
+    visitor asked for.
+    """
     return _RULES.format(port=application_port, public="%[var(txn.host)]/%[var(txn.page)]")

@@ -37,7 +37,8 @@ class ProxyRouting:
 def route(weights: Mapping[NodeId, int], ejected: Collection[NodeId], me: NodeId, *, has_canary: bool) -> ProxyRouting:
     """Return the routing of the proxy on the node `me`, for the view's `weights` and without the `ejected` nodes.
 
-    At least half of the serving nodes stay, however many are `ejected`.
+    At least half of the serving nodes stay, however many are `ejected`. With `has_canary`, unequal weights are kept to
+    by a random draw, so that the lightest node gets no more than its share.
     """
     serving = {node: weight for node, weight in sorted(weights.items()) if weight}
     for node in [node for node in ejected if node in serving][: len(serving) // 2]:
@@ -115,7 +116,11 @@ class NodeOutliers:
         self._counted_from_s[node] = now_s
 
     def _judge(self, node: NodeId, now_s: float, waiting_elsewhere: int) -> None:
-        """Record failures against `node` if its share of retries exceeds the others' failures beyond chance."""
+        """Record failures against `node` if its share of retries exceeds the others' failures beyond chance.
+
+        A large share also ejects the node. `waiting_elsewhere` is the number of requests under way on other nodes; they
+        count as failed there.
+        """
         for window_s in _WINDOWS_S:
             counts = self.since(max(now_s - window_s, self._counted_from_s.get(node, -inf)))[1]
             node_counts = counts.pop(node)
@@ -128,7 +133,10 @@ class NodeOutliers:
                     return
 
     def _record_failures(self, node: NodeId, now_s: float, votes: Votes) -> None:
-        """Record the failures `votes` of `node`, and eject it for a growing time if their share is large enough."""
+        """Record the failures of `node`, and eject it for a growing time if their share is at least `_EJECTED_FROM`.
+
+        `votes` counts the node's retried requests out of all that have ended.
+        """
         before = self._failures.get(node)
         if before is None or now_s - before.at_s > _FORGIVEN_S:
             before = RepeatedFailures(votes, now_s)

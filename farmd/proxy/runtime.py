@@ -150,7 +150,7 @@ async def count_answering(site: ProxySite, node: NodeId) -> int:
 
 
 async def _requests_at(site: ProxySite, node: NodeId) -> list[str]:
-    """Return HAProxy's description of each request that is under way at a node."""
+    """Return HAProxy's `show sess` text for each request that is under way at `node`, for `_MOST_STREAMS` at most."""
     at_node = f" be={REQUESTS} srv={template.server_name(node)} "
     streams = [line.partition(":")[0] for line in (await ask(site, ["show sess"])).splitlines() if at_node in line]
     details = await ask(site, [f"show sess {stream}" for stream in streams[:_MOST_STREAMS]])

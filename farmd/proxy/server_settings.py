@@ -27,7 +27,7 @@ RemoteIPInternalProxy {addresses}
 
 
 def settings_path(outline: WebOutline) -> Path | None:
-    """Return a place for the file that the server includes for all sites, or None if there is none."""
+    """Return a path for farmd's settings file that the web server includes for all sites, or None if there is none."""
     folders = []
     for pattern in map(Path, outline.common_includes):
         if fnmatchcase(PROXY_SETTINGS_FILE, pattern.name) and not set(str(pattern.parent)) & set("*?["):
@@ -37,12 +37,15 @@ def settings_path(outline: WebOutline) -> Path | None:
 
 
 def forgeable_header(outline: WebOutline) -> str:
-    """Return a header that the server reads addresses from and that the proxy passes on unchanged, or ""."""
+    """Return a header from which the web server takes clients' addresses and that a client could forge, or "".
+
+    That is any such header which the proxy passes on unchanged.
+    """
     return next((name for name in outline.address_headers if name.lower() not in _UNFORGEABLE_SOURCES), "")
 
 
 def nginx_settings(addresses: Sequence[str]) -> str:
-    """Return the file for nginx.
+    """Return the nginx settings that trust the proxies at `addresses` to name the client's address.
 
     It has no `real_ip_header`, because nginx would not start beside a second one. The default is X-Real-IP.
     """
@@ -50,7 +53,11 @@ def nginx_settings(addresses: Sequence[str]) -> str:
 
 
 def apache_settings(addresses: Sequence[str], outline: WebOutline, modules_folder: str) -> str:
-    """Return the file for Apache. It keeps a `RemoteIPHeader` that the server's own files have chosen."""
+    """Return the Apache settings that trust the proxies at `addresses` to name the client's address and scheme.
+
+    They use X-Forwarded-For if the server's own files (`outline`) do, and else X-Real-IP. `modules_folder` is where
+    mod_remoteip.so lies.
+    """
     uses_forwarded_for = "x-forwarded-for" in map(str.lower, outline.address_headers)
     return _HEAD + _APACHE.format(
         modules=modules_folder,

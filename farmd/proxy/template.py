@@ -189,7 +189,10 @@ def first_choices(routing: ProxyRouting) -> dict[str, str]:
 
 
 def render(site: ProxySite, routing: ProxyRouting | None, digest: str) -> str:
-    """Return the text of haproxy.cfg for `site`. Without `routing`, all servers are disabled."""
+    """Return the text of haproxy.cfg for `site`. Without `routing`, all servers are disabled.
+
+    `digest` becomes HAProxy's `description`, by which farmd tells which files a running process has loaded.
+    """
     settings = site.settings
     binds = []
     for host, port in site.binds:
@@ -244,16 +247,20 @@ def _balance(site: ProxySite) -> str:
 
 
 def _draw_condition(site: ProxySite) -> str:
-    """Return the condition under which a request gets a first choice from `FIRST_CHOICES`."""
+    """Return the HAProxy condition that ends the rule which draws a request's preferred server; "" for always.
+
+    There is no draw if a hash of the address chooses the node, nor for a request with the proxy's cookie.
+    """
     if site.keeps_addresses:
         return " if FALSE"  # The rule stays, because farmd reads its map.
     return f" unless {{ req.cook({site.settings.cookie}) -m found }}" if site.settings.cookie else ""
 
 
 def _server_lines(site: ProxySite, routing: ProxyRouting | None, backend: str) -> str:
-    """Return the `server` lines of an HAProxy `backend`, one for each slot.
+    """Return the `server` lines of an HAProxy `backend`, one for each node id in `site.slots`.
 
-    Their checks only connect: a page that fails or hangs on all nodes must not take them all out.
+    Only the nodes in `routing` are enabled. Their checks only connect: a page that fails or hangs on all nodes must not
+    take them all out.
     """
     lines = []
     for node in site.slots:

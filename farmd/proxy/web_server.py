@@ -107,7 +107,10 @@ class SettingsRecord:
             self.by_port = from_json(dict[str, WrittenSettings], json.loads(path.read_text()))
 
     def assign(self, port: str, settings: WrittenSettings | None) -> None:
-        """Record the file of a port, and remove its former one unless another port needs that. Raises OSError."""
+        """Record that `port` uses the file `settings` (None: no file), and save the record. Raises OSError.
+
+        The port's former file is deleted and its web server reloaded, unless a port still uses that file.
+        """
         former = self.by_port.pop(port, None)
         if settings:
             self.by_port[port] = settings
@@ -124,7 +127,11 @@ class SettingsRecord:
 
 
 def set_up_all(wish: TrustWish, record: SettingsRecord) -> list[ServerReport]:
-    """Bring the files of all web servers to `wish`, and prove each server. Raises OSError."""
+    """Make the nginx or Apache at each port of `wish` trust the nodes' proxies, and return a report for each.
+
+    Writes a settings file, reloads the server, and tests it with requests. The files in `record` that are no longer
+    needed are removed. Raises OSError.
+    """
     for port in record.by_port.keys() - wish.schemes.keys():
         record.assign(port, None)
     reports = []
@@ -163,7 +170,12 @@ def _trust_nodes(
     wish: TrustWish,
     assign: Callable[[WrittenSettings | None], None],
 ) -> tuple[TrustFault | None, str]:
-    """Write and load the server's file, and prove it. Returns the fault and its detail. Raises OSError."""
+    """Write the settings by which `server` trusts the nodes' proxies, reload it, and test it with `proof`.
+
+    Return the fault (None if all is well) and its detail, such as a header, site or log. `assign` records the file
+    before it is written; with None it removes the file, as when the settings would be unsafe or cause a redirect loop.
+    Raises OSError.
+    """
     if header := server_settings.forgeable_header(outline):
         assign(None)
         return TrustFault.FORGEABLE, header
@@ -196,7 +208,10 @@ def _trust_nodes(
 
 
 def _load(path: Path, text: bytes, unit: str) -> str:
-    """Have the server run with `text` in `path`. If it does not, restore the file and return the cause."""
+    """Write `text` to `path` and reload the web server's `unit`, unless the file has that text already.
+
+    Return "" on success. If the reload fails, restore the former file and return the cause.
+    """
     former = path.read_bytes() if path.exists() else None
     if former == text:
         return ""
@@ -210,7 +225,9 @@ def _load(path: Path, text: bytes, unit: str) -> str:
 
 
 def reload_unit(unit: str) -> str:
-    """Reload a web server gracefully. Returns why it keeps its old settings, or ""."""
+    """Reload the web server in the systemd `unit` gracefully. Return "" on success, or else the
+    cause of the failure.
+    """
     try:
         return programs.run([f"{SCRIPTS}/reload-nginx", unit], _RELOAD_S).failure
     except OSError as error:
@@ -218,7 +235,7 @@ def reload_unit(unit: str) -> str:
 
 
 def _server_among(pids: set[int]) -> RunningServer | None:
-    """Return the nginx or Apache whose processes these are, or None."""
+    """Return the main process of the nginx or Apache among the processes `pids`, or None if there is none."""
     for pid in sorted(pids):
         with may_be_gone():
             program = Path(os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)")).name
@@ -238,7 +255,11 @@ def unit_of(pid: int) -> str:
 
 
 def main(arguments: Sequence[str]) -> None:
-    """Carry out the command line."""
+    """Set up the web servers as the command line `RECORD [WISH]` asks, and print their reports as JSON.
+
+    RECORD is the path of the list of written files, and WISH is a `TrustWish` in JSON. Without WISH, all written files
+    are removed. Waits for an earlier run, and exits with a message after an OSError.
+    """
     record_path = Path(arguments[0])
     wish = from_json(TrustWish, json.loads(arguments[1])) if arguments[1:] else TrustWish()
     try:

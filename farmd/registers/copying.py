@@ -21,8 +21,10 @@ class CopyRegisters:
     def __init__(
         self, random_bits: Callable[[], int], settled: Ballot = NO_BALLOT, needed: frozenset[NodeId] = NOBODY
     ) -> None:
-        """Prepare to copy all registers. `random_bits` returns 64 random bits; see the class for `settled` and
-        `needed`.
+        """Prepare to copy all registers to a quorum. `random_bits` returns 64 random bits.
+
+        `settled` is that field of the voter set which is about to drop an old list of voters. The disks of the voters
+        in `needed` must get each value, besides a quorum.
         """
         self.done = False
         self._random_bits, self._settled, self._needed = random_bits, settled, needed

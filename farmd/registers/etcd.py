@@ -22,7 +22,10 @@ class EtcdStore:
     """Implements `farmd.registers.store.RegisterStore`. A value's tag is the revision in which its key last changed."""
 
     def __init__(self, place: str, credentials: Mapping[str, str]) -> None:
-        """Prepare requests to the etcd cluster at the URL `place`, whose hosts are separated by commas."""
+        """Prepare requests to the etcd cluster at the URL `place`, whose hosts are separated by commas.
+
+        `credentials` may have a user's `id` and `secret`, and the TLS settings of `StoreClient`.
+        """
         self._place, self._credentials = place, credentials
         url = urlsplit(place)
         self._hosts = url.netloc.split(",")
@@ -83,7 +86,11 @@ class EtcdStore:
         return self._post(host, path, question)
 
     def _post(self, host: str, path: str, question: Mapping[str, Any]) -> dict[str, Any]:
-        """Post `question` as JSON to `path` on `host`, and return etcd's answer. Raises ValueError for any other."""
+        """Post `question` as JSON to `path` on `host`, and return etcd's parsed answer.
+
+        Raises `_Rejected` for status 400 or 401, ValueError for any other answer that is no success of etcd, and
+        OSError if `host` cannot be reached.
+        """
         headers = {"Content-Type": "application/json"} | ({"Authorization": self._token} if self._token else {})
         body = json.dumps(question).encode()
         answer = self._client.request(host, "POST", path, headers, body, ANSWER_S / len(self._hosts))

@@ -83,9 +83,10 @@ class FolderStore:
 
 
 def _replace(path: Path, old: StoredValue, new: bytes) -> bool:
-    """Try once to replace the value `old` of the register file `path` by `new`, in the module's four steps.
+    """Try once to replace the value `old` of the register file `path` by `new`, by renaming a temporary file.
 
-    Returns False if another swap was in the way. Raises OSError.
+    Other writers' temporary files are removed first; see the module's docstring. Return True on success, and False if
+    the value is not `old` or another swap was in the way. Raises OSError.
     """
     prefix = f"{path.name}.new."
     proposal = path.with_name(prefix + secrets.token_hex(8))
@@ -132,7 +133,9 @@ def _read(path: Path) -> StoredValue:
 
 
 def _open(path: Path, flags: int = 0) -> int:
-    """Open `path` so that no NFS client keeps a delegation for it: a dead client's would block a rename.
+    """Open `path` for reading and writing with the extra `flags`, and return the file descriptor.
+
+    No NFS client keeps a delegation for the file: a dead client's would block a rename.
 
     With O_DIRECT, Linux asks for none (NFS 4.1 and later). O_RDWR recalls those that other readers have got.
     """

@@ -159,7 +159,11 @@ class Change:
         )
 
     def _after_promises(self, voter_set: VoterSet, granted: Answers) -> None:
-        """Once enough voters have promised, choose the value that they should accept (rule 2)."""
+        """Once enough voters have promised, choose the value that they should accept, and begin the accept round.
+
+        `granted` are the answers of those that have promised. The value is `new` if the register holds the expected
+        value, and else the value that it holds (rule 2).
+        """
         if majority_remembers(voter_set, granted):
             held = max((answer.cell for answer in granted.values()), key=lambda cell: cell.accepted).value
         elif granted.keys() >= voter_set.voters:  # Rule 5: too few voters remember the register's old value.
