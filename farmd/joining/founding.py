@@ -87,11 +87,10 @@ def new_keys(farm: str) -> dict[str, str]:
 
 
 def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
-    """Write the cluster's `files` and this server's certificate into `folder`. Raises FarmError, after removing them.
+    """Write the cluster's `files` into `folder`, with a new certificate for this server, `name` at `address`.
 
-    farm.toml comes last, so a server with half of the files is in no cluster.
-
-    What this server still knows of an earlier cluster is forgotten first.
+    The state of an earlier cluster is deleted first. farm.toml comes last, so a server with half of the files is in no
+    cluster. On failure the files are removed again, and FarmError is raised.
     """
     try:
         with writing(folder, "Install farmd's package"):
@@ -106,7 +105,7 @@ def write(folder: Path, files: ClusterFiles, name: str, address: str) -> None:
 
 
 def _forget_earlier(folder: Path) -> None:
-    """Delete the state files that this server still has from an earlier cluster."""
+    """Delete an earlier cluster's files from the state folder that the farm.toml in `folder` names."""
     if (server := reader.without_farm(folder / FARM_TOML)) is None:
         return
     for name in _OF_ONE_CLUSTER:
@@ -135,13 +134,19 @@ def set_aside(original: FarmConfig) -> Path:
 
 
 def certify(folder: Path, keys: Mapping[str, str], name: str, address: str) -> None:
-    """Give this server a certificate by the authority in `keys`. Raises OSError."""
+    """Write a new key and certificate for this server, `name` at `address`, into `folder`. Raises OSError.
+
+    `keys` maps file names to texts, and has the certificate and key of the authority that signs.
+    """
     certificate, key = certificates.make_server(keys[AUTHORITY], keys[AUTHORITY_KEY], name, address)
     write_for_web(folder, {KEY: key, CERTIFICATE: certificate})
 
 
 def write_for_web(folder: Path, files: Mapping[str, str]) -> None:
-    """Write `files` into `folder`, readable by the folder's group, to which farm-web belongs. Raises OSError."""
+    """Write `files`, texts by file name, into `folder` so that farm-web can read them. Raises OSError.
+
+    They are readable by the folder's group, to which farm-web belongs.
+    """
     for file, text in files.items():
         replace_file(folder / file, text.encode(), mode=0o640, group=folder.stat().st_gid)
 
@@ -154,8 +159,9 @@ def remove(folder: Path) -> None:
 
 
 def address_beside(other: Address) -> Address:
-    """Return this server's address in the network of `other`. Raises Refused if it has none there, or `other` is
-    unusable.
+    """Return this server's address in the network that `other` is in.
+
+    Raises Refused if it has none there, or if `other` is this server's own, a network or a broadcast address.
     """
     for own in _interfaces():
         if own.ip == other:
@@ -169,7 +175,7 @@ def address_beside(other: Address) -> Address:
 
 
 def why_reserved(other: Address) -> str:
-    """Return why no host in this server's networks can have the address `other`, or "" if one can."""
+    """Return why `other` is reserved, as the network or broadcast address of a local IPv4 network; else ""."""
     return reserved_addresses().get(other, "")
 
 

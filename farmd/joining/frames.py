@@ -50,9 +50,11 @@ def answering(address: Address) -> Iterator[None]:
 
 
 def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
-    """Return a forwarding mode that works between this server and the joining one: the present mode, if that works.
+    """Test the network by frames to the joining server, and return a forwarding mode that works.
 
-    `may_change`: no third server depends on the present delivery. Refused if no delivery works.
+    That is the mode of `config` if it works. Otherwise it is `directed`, but only with `may_change`, which says that no
+    third server depends on the present mode. Raises Refused if no allowed mode works. `external` is returned without a
+    test.
     """
     if config.delivery is Delivery.EXTERNAL:
         return config.delivery
@@ -68,8 +70,9 @@ def fitting(config: FarmConfig, *, may_change: bool) -> Delivery:
 
 
 def _is_answered(link: InterfaceFacts, to: bytes = _BROADCAST, *, answer_to: bytes) -> bool:
-    """Send a test frame to the MAC `to`, and return whether the joining server's answer arrives at
-    the MAC `answer_to`.
+    """Send a test frame on `link` to the MAC `to`, and return whether the joining server's answer arrives.
+
+    The frame asks for the answer to be sent to the MAC `answer_to`.
     """
     word = secrets.token_bytes(16)
     question = _frame(to, link.mac, _ASKS, word, answer_to)
@@ -78,7 +81,11 @@ def _is_answered(link: InterfaceFacts, to: bytes = _BROADCAST, *, answer_to: byt
 
 
 def floods(address: Address, gateway: Address | None, virtual_mac: bytes) -> bool:
-    """Return whether the switch floods the gateway's answers to `virtual_mac`; also True if that cannot be tested."""
+    """Return whether the switch floods frames for `virtual_mac` to the interface that has `address`.
+
+    The test asks `gateway` for an ARP reply to that MAC. The result is also True if it cannot be made, as without a
+    gateway.
+    """
     return gateway is None or floods_to(interfaces.facts([address])[0], gateway, virtual_mac)
 
 
@@ -110,7 +117,11 @@ def _ask(wire: socket.socket, question: bytes, is_answer: Callable[[bytes], bool
 
 
 def _frame(to: bytes, sender: bytes, kind: bytes, word: bytes, answer_to: bytes = bytes(6)) -> bytes:
-    """Build a test frame of `kind` (question or answer) with the nonce `word`, padded to Ethernet's minimum."""
+    """Build a test frame from the MAC `sender` to the MAC `to`, padded to Ethernet's minimum.
+
+    `kind` is `_ASKS` or `_ANSWERS`, and `word` the nonce. A question names in `answer_to` the MAC to which the answer
+    must go.
+    """
     return _FRAME.pack(to, sender, ETH_P_FARM, kind, answer_to, word).ljust(_SHORTEST, b"\0")
 
 

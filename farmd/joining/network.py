@@ -41,8 +41,11 @@ class FirstNetwork:
 
 
 def of_first(vip: Address | None, address: Address | None, delivery: Delivery | None) -> FirstNetwork:
-    """Choose the first server's address and forwarding mode from `init`'s options. Raises Refused
-    if they do not fit.
+    """Choose the address and forwarding mode of a cluster's first server from the options of `farmctl init`.
+
+    None stands for an option that was not given. Without `delivery`, the mode is `external` if the server is behind a
+    router or `vip` is in none of its networks, and else stays open for a test of the switch. Raises Refused if the
+    options do not fit this server.
     """
     own = own_address(address) if address is not None else _choose_address(vip)
     if vip == own:
@@ -71,7 +74,10 @@ def own_address(given: Address) -> Address:
 
 
 def address_for(member: Address) -> Address:
-    """Return the address with which this server joins the cluster of `member`. Raises Refused if there is no route."""
+    """Return this server's address from which it reaches the node at `member`, to join its cluster.
+
+    Raises Refused if there is no route, or `member` is an address of this server.
+    """
     if member in places():
         raise ADDRESS_IS_OWN.error(address=member)
     return (founding.address_beside if founding.is_beside(member) else founding.address_towards)(member)

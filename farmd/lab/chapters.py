@@ -214,7 +214,10 @@ def slow_node(story: DemoRun, node: str) -> None:
 
 
 def link_loss(story: DemoRun, node: str) -> None:
-    """Pull the cable of `node` under load, see the others take over, plug it in again."""
+    """Pull the cable of `node` under load, let the others take over, and plug it in again.
+
+    Records in `story` the measured times, and whether the takeover was in time and spared the other nodes' connections.
+    """
     others = [name for name in story.nodes if name != node]
     before = story.connections.tally()
     last = story.farm.last_event(others[0])
@@ -255,7 +258,11 @@ def link_loss(story: DemoRun, node: str) -> None:
 
 
 def freeze(story: DemoRun, node: str) -> None:
-    """Freeze farmd on `node` by SIGSTOP. Promise that its filter stops by itself, though nginx and the kernel go on."""
+    """Freeze farmd on `node` by SIGSTOP, let the others take over, and thaw it again.
+
+    Records in `story` whether its filter has stopped by itself although nginx and the kernel go on, and whether the
+    takeover was in time.
+    """
     others = [name for name in story.nodes if name != node]
     plan = story.lab.plan
     before = story.connections.tally()
@@ -376,12 +383,12 @@ def verdict(story: DemoRun) -> None:
 
 
 def _promise_whole(story: DemoRun, what: str, tally: Tally) -> None:
-    """Record the promise that the change `what` has reset none of the demo's connections."""
+    """Record in `story` whether all of the demo's connections have survived the change `what`, going by `tally`."""
     story.promise(f"{what}: no connection reset", tally.whole and tally.open == CONNECTIONS, _losses(tally))
 
 
 def _promise_others(story: DemoRun, node: str, tally: Tally) -> None:
-    """Record the promise that the failure of `node` has cost no connection of another node."""
+    """Record in `story` whether the failure of `node` has spared the other nodes' connections, going by `tally`."""
     lost = tally.lost_except(node)
     seen = f"{lost} lost, {tally.strays} astray; {tally.lost - lost} were on {node} and connected again"
     story.promise(f"failure of {node}: no connection of another node lost", lost == 0 and tally.strays == 0, seen)

@@ -233,14 +233,20 @@ class Connections:
         self._clients.add(client)
 
     def answered(self, waited_s: float, *, stray: bool) -> float:
-        """Count an answer that took `waited_s`, and return the seconds to wait before the next request."""
+        """Count an answer that took `waited_s`, and return the seconds to wait before the next request.
+
+        `stray` says that another node or socket has answered than before on that connection.
+        """
         self._requests += 1
         self._strays += stray
         self._longest_s = max(self._longest_s, waited_s)
         return self._period_s
 
     def left(self, client: _Client, error: Exception | None) -> None:
-        """Unregister `client`, whose connection has ended. Unless closing, count the loss and open it again."""
+        """Unregister `client`, whose connection has ended. Unless closing, count the loss and open it again.
+
+        The loss counts as a reset if there is an `error`, and else as a close.
+        """
         self._clients.discard(client)
         if self._closing:
             return

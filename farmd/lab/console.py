@@ -22,7 +22,10 @@ _START_S = 120
 
 
 def publish(plan: LabPlan) -> dict[str, str]:
-    """Make each member's console reachable on this machine's loopback, and return the URLs by member."""
+    """Make each member's console reachable on this machine's loopback, and return the URLs by member.
+
+    This starts a relay process that ends with the lab. If that runs already, its URLs are returned.
+    """
     file = plan.directory / "console.json"
     if file.exists() and any(process.part is netns.ProcessRole.RELAY for process in netns.processes(plan.switch)):
         return dict(json.loads(file.read_text()))

@@ -180,7 +180,7 @@ class PlannedCrowd:
                 line.close()
 
     async def _pause(self, seconds: float) -> None:
-        """Sleep, but not beyond the end of the block."""
+        """Sleep for `seconds`, or less if the crowd is closed meanwhile."""
         end_s = time.monotonic() + seconds
         while True:
             await asyncio.sleep(min(end_s - time.monotonic(), 10 * _POLL_S))
@@ -226,7 +226,10 @@ class PlannedCrowd:
         return None
 
     async def _hold(self, visit: PlannedVisit, request: SiteRequest) -> None:
-        """Keep a stream open as a page's script does: it answers pings, and opens the stream again when that ends."""
+        """Keep the WebSocket or event stream of `request` open for its `hold_s`, as the visitor of `visit`.
+
+        As a page's script does, this answers pings, and opens the stream again when it ends.
+        """
         end_s = time.monotonic() + request.hold_s
         while time.monotonic() < end_s and not self._closing.is_set():
             line, view = await self._view(
@@ -244,8 +247,10 @@ class PlannedCrowd:
         line.close()
 
     async def _listen(self, line: _Line, opened: PageView) -> None:
-        """Read the WebSocket or event stream on `line` until it ends, answering pings, and count it
-        as open meanwhile.
+        """Read the WebSocket or event stream on `line` until it ends, answering pings, and then close `line`.
+
+        `opened` is the result of the request that opened the stream. Meanwhile the stream counts in `open_streams` for
+        its node.
         """
         self._streams[line] = opened.node
         try:
@@ -286,8 +291,10 @@ class PlannedCrowd:
     async def _ask(
         self, visit: PlannedVisit, request: SiteRequest, connection: str
     ) -> tuple[_Line, int, dict[str, str]]:
-        """Send `request`, and return the connection, status and headers. Retries a GET that a reused connection
-        dropped.
+        """Send `request` as the visitor of `visit`, and return the connection and the answer's status and headers.
+
+        `connection` is the value of the `Connection` header. An idle connection is reused where possible. If that ends
+        without an answer, a GET is retried, provided that `visit.repeats`. Otherwise OSError or EOFError is raised.
         """
         may_reuse = not request.hold_s and request.kind is not RequestKind.REDIRECT
         while True:

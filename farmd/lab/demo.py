@@ -90,7 +90,11 @@ def remains(lab: Lab) -> list[str]:
 
 
 def _run_chapters(lab: Lab, say: Callable[[str], None], promises: list[DemoPromise], figures: dict[str, Any]) -> None:
-    """Build the demo's lab and run all chapters under traffic, collecting `promises` and `figures`."""
+    """Build `lab` anew, and run all chapters of the demo under traffic.
+
+    `say` prints a line of progress. The chapters add their checked promises to `promises`, and their measurements to
+    `figures`.
+    """
     say("Set-up")
     began = time.monotonic()
     lab.down()  # what a killed demo left

@@ -72,7 +72,11 @@ _LINES = (DSL, MOBILE, DISTANT, POOR)
 
 
 def build(plan: LabPlan) -> None:
-    """Add the edge to a lab whose hosts are at the switch. Raises KernelError."""
+    """Connect the hosts `router` and `internet` of the lab `plan`, for clients on slow lines. Raises KernelError.
+
+    This creates the namespace of `internet`, sets routes and the router's firewall, and starts the process that delays
+    and drops packets. The lab's other hosts must already be at the switch.
+    """
     (router,), (internet,) = plan.routers, plan.far_hosts
     netns.tool(["ip", "netns", "add", internet.namespace], subject=internet.namespace)
     netns.write_sysctls(internet.namespace, render.sysctls(internet) | {"net/ipv6/ip_nonlocal_bind": "1"})
