@@ -14,7 +14,11 @@ _KNOWN_FIELDS = ("networks", "for_seconds", "remove")
 
 
 def send_block(send: Callable[[dict[str, Any]], T], body: dict[str, Any]) -> T:
-    """Send a request about blocks. If farmd refuses its newer fields, send a ban or a plain file in the older form."""
+    """Send the request `body` about blocked clients with `send`, and return the answer.
+
+    If an older farmd refuses the newer fields, sends it again with only those that it knows. A body with `name` or
+    `allow` has no older form, so its BadRequest is raised.
+    """
     try:
         return send(body)
     except BadRequest as error:

@@ -13,7 +13,10 @@ from farmd.model.answers import PlanData
 
 
 async def drop_unknown_handshakes(plan: PlanData, nodes: ClusterNodes) -> None:
-    """Replace the TLS checks in a module's `plan` with plain TCP checks if another node may be too old for them."""
+    """Replace the TLS checks in a module's `plan` with plain TCP checks if another node may be too old for them.
+
+    Asks the other `nodes` for their versions. Changes the plan's text in place, and adds a note that says why.
+    """
     checks = enumerate(tables(plan["text"]).get("check", ()))
     edits = [Remove(("check", i, "speaks")) for i, check in checks if check.get("speaks") == TLS]
     if edits and (old := await maybe_too_old(nodes, needs_minor=8)):

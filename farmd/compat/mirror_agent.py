@@ -33,5 +33,8 @@ class FirstAgent(Client):
         return False
 
     def stop(self, *, force: bool) -> Mapping[str, Any]:
-        """Ask the old agent to stop, and return its answer. A primary resigns first. Raises FarmError."""
+        """Ask the old agent to stop, and return its answer. A primary resigns first. Raises FarmError.
+
+        `force` is passed on to the agent, so that it stops even where it would refuse.
+        """
         return dict(self._call("POST", "/v1/mirror/stop", "Operation", {"force": force}).data)

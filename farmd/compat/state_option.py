@@ -30,7 +30,11 @@ _OPTION = Annotated[Path | None, typer.Option("--state", envvar="FARMCTL_MIRRORS
 
 
 def with_state(verb: Any) -> Callable[..., None]:
-    """Wrap the `farmctl mirror` command `verb` so that it also takes the hidden option `--state`."""
+    """Wrap the `farmctl mirror` command `verb` so that it also takes the hidden option `--state FOLDER`.
+
+    If no farmd manages that folder, the wrapper runs the command against a temporary farmd. The wrapper is also
+    registered in `VERBS`.
+    """
 
     @wraps(verb)
     def run(session: Session, *words: Any, state: Path | None = None, **arguments: Any) -> None:

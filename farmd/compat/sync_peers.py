@@ -23,7 +23,10 @@ from farmd.sync.wire import SyncChannel
 
 
 def unpack(node: SyncNode, tree: SharedTree, version: Manifest | None) -> copying.Owners:
-    """Extract `version` of a shared path into its emptied scratch folder, and return its files' owners by name."""
+    """Extract `version` of the shared path `tree` into its emptied scratch folder, and return the files' owners.
+
+    The result maps "user" and "group" to the ids by name. For a `version` of None the folder stays empty.
+    """
     root = tree.store.scratch
     tree.is_untidy = True
     trees.remove(root.parent, root.name)
@@ -55,7 +58,11 @@ def send(node: SyncNode, tree: SharedTree, channel: SyncChannel, call: FetchVers
 
 
 def receive(node: SyncNode, tree: SharedTree, peer: str, offer: NewVersion, old: Manifest | None) -> Manifest:
-    """Fetch the offered version from the old agent on `peer`, on top of the version `old`, and return it packed."""
+    """Fetch the version in `offer` from the old sync agent on `peer`, pack it, and return its manifest.
+
+    Only the changes against the version `old` are fetched, or everything if that is None. Works in the scratch folder
+    of `tree`, and does not touch the live files. Raises OSError or FarmError.
+    """
     root = tree.store.scratch
     renumbering = _renumbered(offer.owners, tree.path, node.me)
     changes = offer.changes if old else None
@@ -77,7 +84,7 @@ def receive(node: SyncNode, tree: SharedTree, peer: str, offer: NewVersion, old:
 def _renumbered(owners: copying.Owners, path: str, me: str) -> copying.Renumbering:
     """Return the pairs (peer's id, local id) for the users and groups in `owners` whose numbers differ on this node.
 
-    Raises Refused if this node lacks one of them.
+    Raises Refused if this node lacks one of them; the shared `path` and this node's name `me` are for that message.
     """
     pairs: dict[str, list[tuple[int, int]]] = {"user": [], "group": []}
     for kind, kind_pairs in pairs.items():

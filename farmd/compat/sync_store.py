@@ -39,7 +39,10 @@ def migrate(ledger: VersionLedger, store: PathStore, path: str) -> None:
 
 
 def _pack(store: PathStore, record: PathRecord, path: str) -> list[str]:
-    """Pack the current tree and each older version that has an undo folder. Returns their roots, oldest first."""
+    """Pack the current tree of the shared `path`, and each older version in `record` that has an undo folder.
+
+    Returns the texts of their manifests' roots, oldest first. The caller commits the pack.
+    """
     undos = {folder.name: folder for folder in store.folder.glob("undo/*")}
     version = TreeRecorder(store.packs, store.folder / "tree", path, ()).whole()
     if ((pending := store.folder / "pending") / _CHANGES).exists():

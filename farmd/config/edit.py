@@ -83,9 +83,10 @@ def edit(text: str, *edits: TomlEdit, file: str = "farm.toml") -> str:
 
 
 def with_spellings(text: str, values: Mapping[Path, object]) -> str:
-    """Return `text` with the scalars at the paths of `values` replaced, in one pass. Raises as `edit` does.
+    """Return the TOML `text` with each scalar at a path in `values` replaced by the value given there.
 
-    Lines end in LF afterwards: the digests of revisions rest on that.
+    Lines end in LF afterwards: the digests of revisions rest on that. Raises ConfigError if `text` is not TOML, and
+    FarmError if anything else would change.
     """
     text = text.replace("\r\n", "\n")
     expected = values_of(text)
@@ -205,8 +206,9 @@ class _Draft:
         return slice(self.text.rfind("\n", 0, entry.start) + 1, self.text.index("\n", entry.end) + 1)
 
     def set(self, path: Path, old: object, new: object) -> None:
-        """Change the value at `path` from `old` to `new`, or add the key. In a table, only the differing keys are
-        rewritten.
+        """Change the value at `path` from `old` to `new` in the text, or add the key if it is missing.
+
+        In a table with a header, only the keys that differ are rewritten.
         """
         if _is_same_value(old, new):
             return
@@ -224,8 +226,9 @@ class _Draft:
             self._add_key(path, new)
 
     def append(self, path: Path, value: object, written: str) -> None:
-        """Append `value` to the array at `path`, creating it if needed. `written` is the text for a new `[[table]]`, if
-        given.
+        """Append `value` to the array at `path` in the text, creating the array if needed.
+
+        If the value becomes a new `[[table]]`, a non-empty `written` is used as its text.
         """
         if array := self._value_entry(path):
             self._add_item(array, inline(value))
@@ -243,8 +246,9 @@ class _Draft:
             self._splice(span.start, span.stop, f"{quotes}{name}{quotes}" if quotes else key_text(name))
 
     def remove(self, path: Path, *, as_comment: bool = False) -> None:
-        """Remove the entry at `path` with everything in it. With `as_comment`, its keys' lines are commented out
-        instead.
+        """Remove the entry at `path` with everything in it from the text.
+
+        With `as_comment`, a key that has its own lines is commented out instead.
         """
         outermost = [candidate for candidate in self.entries_under(path) if len(candidate.holder) < len(path)]
         for entry in reversed(outermost):

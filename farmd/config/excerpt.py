@@ -31,8 +31,9 @@ def render(error: ConfigError, text: str | None = None) -> str:
 
 
 def _excerpt(problem: Problem, lines: list[str]) -> list[str]:
-    """Return the line of `lines` that `problem` is about and a line of carets under its place; [] if it cannot be
-    shown.
+    """Return the line of `lines` that `problem` is about, and a line of carets under its place.
+
+    Returns [] if that line is missing or blank, or the place is too far to the right.
     """
     if not 1 <= problem.line <= len(lines):
         return []

@@ -31,9 +31,10 @@ def support(state: State, now_ns: int, arrived_ns: int, peer: Peer, heartbeat: H
 
 
 def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> None:
-    """Answer a pre-vote: agree if its ballot is the highest seen and the disk accepts its voter set.
+    """Answer the pre-vote of `sender`: agree if its ballot is the highest seen and the disk accepts its voter set.
 
-    Lower ballots are refused from then on. A new voter set is written first, and the answer waits for a repetition.
+    Lower ballots are refused from then on. A new voter set is first written to the disk, and only a repeated pre-vote
+    gets the answer. A node that may not vote, or serves alone, does not answer.
     """
     state.record_ballot(message.ballot)
     if not state.voting or state.alone_blocks(now_ns):
@@ -50,7 +51,10 @@ def on_prevote(state: State, now_ns: int, sender: NodeId, message: PreVote) -> N
 
 
 def reply(state: State, now_ns: int, to: NodeId, ballot: Ballot, *, granted: bool) -> None:
-    """Send the proposer `to` this voter's answer on `ballot`, with its ballots, promises and stored voter set."""
+    """Send the proposer `to` whether this voter agrees (`granted`) to `ballot`.
+
+    The reply also has this voter's own ballots, its running promises, and the voter set on its disk.
+    """
     # A view that one node made alone binds nobody: the proposer must not fetch it and close everything for it.
     adopted = NO_BALLOT if state.alone else state.view.ballot
     highest = max(state.reserved, state.view.ballot)

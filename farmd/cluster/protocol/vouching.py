@@ -16,9 +16,10 @@ from farmd.model.runtime.events import EventType
 
 
 def record_vouching(state: State, now_ns: int, request: Request) -> bool:
-    """Record that farmd vouches for a database's group, if `request` sets this node's weight in it.
+    """Record farmd's confirmation that no other node has taken a database over, and return whether that is new.
 
-    Returns whether that is new. Without a lease it does not count: another node may be taking over now.
+    The confirmation is a `request` that sets this node's weight above 0 in the database's group. Returns False for any
+    other request, and while this node has no lease: another node may be taking over then.
     """
     if not isinstance(request, SetWeight) or request.node != state.me or not request.weight:
         return False
@@ -30,9 +31,10 @@ def record_vouching(state: State, now_ns: int, request: Request) -> bool:
 
 
 def record_lease_renewal(state: State) -> None:
-    """Record a renewal of the lease. After a gap, make farmd vouch again unless view and engines are unchanged.
+    """Record a renewal of the lease, and after a gap forget farmd's confirmations that this node runs its databases.
 
-    Then a majority has had this view all the time, so no other view has started. That needs no farmd.
+    They are kept if neither the view nor any peer's engine has changed since the last lease. Then a majority has had
+    this view all the time, so no other view has started. That needs no farmd.
     """
     if not state.written_deadline_ns:
         changed_ns = max((state.adopted_ns, *(peer.met_ns for peer in state.peers.values())))
@@ -42,9 +44,10 @@ def record_lease_renewal(state: State) -> None:
 
 
 def shares_to_open(state: State) -> tuple[int, ...]:
-    """Return this node's bucket shares by group, with none for databases that farmd has not vouched for.
+    """Return, by group, the bitmap of the buckets that this node may open in the adopted view.
 
-    An event tells farmd of each of those.
+    A database's bitmap is 0 until farmd has confirmed that no other node has taken it over. Emits an event that tells
+    farmd of each such database.
     """
     shares = list(state.shares)
     for group, name in enumerate(state.settings.groups):

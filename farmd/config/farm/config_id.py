@@ -65,8 +65,9 @@ _HASHED: dict[type, str] = {
 
 
 def config_id(config: FarmConfig, hash_key: bytes) -> ConfigId:
-    """Hash the agreed settings of `config`. Two nodes get the same id if and only if they can serve one cluster
-    together.
+    """Return a hash, keyed with `hash_key`, of the settings in `config` that all nodes must agree on.
+
+    Two nodes get the same id if and only if they can serve one cluster together.
     """
     values = {key: getattr(config, name) for key, name in AGREED.items()}
     skipped = {"voters", "weights", "outside_vips"} | {key for key in _SINCE if values[key] == _SINCE[key]}
@@ -77,8 +78,9 @@ def config_id(config: FarmConfig, hash_key: bytes) -> ConfigId:
 
 
 def placement(config: FarmConfig, hash_key: bytes) -> tuple[Placed, ...]:
-    """Return, sorted, the group and hashing scheme by which the filter places each kind of traffic
-    that it may accept.
+    """Return how the filter assigns traffic to buckets: a sorted entry for each rule, and for each VIP's other traffic.
+
+    An entry has VIP, protocol, ports, group, and a digest of the affinity and of `hash_key`.
     """
     affinity_hashes = {affinity: _digest(hash_key, affinity) for affinity in Affinity}
     placed = [

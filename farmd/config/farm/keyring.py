@@ -30,8 +30,9 @@ MAX_KEY_ID = 255
 
 @dataclass(frozen=True, slots=True)
 class KeyRing:
-    """The cluster's encryption keys by number, the active key's number, and the bucket hash's key. Its repr hides
-    secrets.
+    """The cluster's encryption keys by number, the active key's number, and the bucket hash's key.
+
+    Its repr hides secrets.
     """
 
     keys: Mapping[int, bytes] = field(repr=False)
@@ -104,8 +105,9 @@ class _Parser:
         return KeyRing(self._keys, active, self._hash_key)
 
     def _checked_active(self) -> int:
-        """Return the number of the active key, by default that of the only key. Record a problem if it is missing or
-        unknown.
+        """Return the number of the active key, which by default is the only key.
+
+        Records a problem if the file has several keys and names none, or names a key that it lacks.
         """
         if self._active is None:
             if len(self._keys) > 1:
@@ -155,7 +157,10 @@ class _Parser:
         return None
 
     def _decode_secret(self, line: int, name: str, text: str, size: int) -> bytes | None:
-        """Decode the base64 `text` of a secret of `size` bytes. If it is invalid, record a problem and return None."""
+        """Decode the base64 `text` of a secret of `size` bytes; None if it is invalid.
+
+        In that case, records a problem about the setting `name` at `line`.
+        """
         try:
             secret = base64.b64decode(text, validate=True)
         except (binascii.Error, ValueError):

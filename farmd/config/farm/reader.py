@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 def load(path: FilePath, *, host_name: str | None = None) -> FarmConfig:
     """Read the farm.toml at `path` and the modules beside it, and return the configuration.
 
-    Raises ConfigError, also for a file that cannot be read.
+    `host_name` is this node's name if `[node]` gives none; None asks the kernel. Raises ConfigError, also for a file
+    that cannot be read.
     """
     from farmd.config.module.folder import load_modules
 
@@ -38,8 +39,9 @@ def load(path: FilePath, *, host_name: str | None = None) -> FarmConfig:
 
 
 def load_with(path: FilePath, folder: FilePath) -> FarmConfig:
-    """Load the farm.toml at `path` as if the module in `folder` were added, or replaced its namesake. Raises
-    ConfigError.
+    """Load the farm.toml at `path` as if the module in `folder` were added, or replaced its namesake.
+
+    Writes nothing. Raises ConfigError.
     """
     from farmd.config.module.folder import load_any, load_modules
 
@@ -90,9 +92,10 @@ def parse(
 
 
 def _with_shared(config: FarmConfig, shared: list[SharedPath], text: str) -> FarmConfig:
-    """Return `config` with the `shared` paths of farm.toml and those of its modules.
+    """Return `config` with the `shared` paths of farm.toml and those of its modules, which extend that list.
 
-    Raises ConfigError if one is invalid, or overlaps another shared path, a mirror or farmd's own files.
+    Raises ConfigError if a path is invalid, or overlaps another shared path, a mirror or farmd's own files. `text`, the
+    content of farm.toml, gives the errors their lines.
     """
     folder = config.path.absolute().parent
     taken = [
@@ -160,7 +163,10 @@ def virtual_mac(farm: str, delivery: Delivery = Delivery.FLOOD) -> bytes:
 
 
 def _build_config(file: FarmFile, path: FilePath, host_name: str) -> FarmConfig:
-    """Convert the validated `file` into a `FarmConfig`, still without modules and shared paths."""
+    """Convert the validated `file` into a `FarmConfig`, still without modules and shared paths.
+
+    Relative paths start at the folder of `path`. `host_name` names this node if `[node]` does not.
+    """
     from farmd.config.farm.validation import default_voters, group_names
 
     farm, node = file.farm, file.node
@@ -228,8 +234,9 @@ def _build_notify(file: FarmFile, folder: FilePath) -> Notify | None:
 
 
 def _health_listen(file: FarmFile) -> Listen | None:
-    """Return where the health URLs are served: as `[health]` says, by default with delivery
-    `external`, or else None.
+    """Return the address on which the health URLs are served; None if they are off.
+
+    Without a `[health]` table they are on only with delivery `external`, at the default address.
     """
     from farmd.config.farm.schema import HealthTable
 

@@ -66,6 +66,9 @@ class Settings:
     """The drains and weights with which an engine starts."""
 
     def __post_init__(self) -> None:
+        """Raise ValueError if this node or a voter is no member, there is no voter or group, or a
+        group lacks weights.
+        """
         if self.me not in self.everyone:
             raise ValueError(f"node {self.me} is not one of its own farm: {sorted(self.everyone)}")
         if not self.voters or not self.voters <= self.everyone:
@@ -82,7 +85,9 @@ class Settings:
 
     @property
     def fenced(self) -> frozenset[int]:
-        """The groups of databases. When another node takes one, this node must no longer answer its clients."""
+        """The numbers of the groups of databases, whose clients this node must not answer once
+        another node takes over.
+        """
         return frozenset(self.replicas)
 
     @property
@@ -107,7 +112,9 @@ class Settings:
 
     @property
     def lead_ns(self) -> int:
-        """How long before a promise runs out its node may be proposed away (rule 4): time for a round trip."""
+        """How long before the promise to a silent node ends a view without it may be proposed (rule
+        4): a round trip.
+        """
         return self.timing.heartbeat_ns // 4
 
     @property
@@ -120,7 +127,5 @@ class Settings:
         return self.names.get(node, f"node {node}")
 
     def in_group(self, group: int | None) -> str:
-        """Return the phrase " in group NAME" for a message; empty if `group` is None or the cluster
-        has only one group.
-        """
+        """Return " in group NAME" for a message; empty if `group` is None or the cluster has only one group."""
         return "" if group is None or len(self.groups) < 2 else f" in group {self.groups[group]}"
