@@ -99,7 +99,10 @@ def _indented(lines: Sequence[str]) -> str:
 
 
 def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUESTION) -> bool:
-    """Offer to open the ports of `openings` in this node's firewall. Return whether the user agreed."""
+    """Offer to open the ports of `openings` in this node's firewall, and return whether opening was agreed to.
+
+    `question` is asked only if a port is closed. With `yes` the ports are opened without asking.
+    """
     from farmd.host.firewall import control
 
     return offer_to_open(
@@ -108,7 +111,11 @@ def offer_here(openings: Sequence[Opening], *, yes: bool, question: str = _QUEST
 
 
 def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) -> None:
-    """Offer to open the ports of the module `name`, whose files lie beside `config`, on the nodes that serve it."""
+    """Offer to open the firewall ports of the module `name` on the nodes that serve it.
+
+    `config` is the path of farm.toml; if that cannot be loaded, nothing is done. With `yes` the ports are opened
+    without asking.
+    """
     from farmd.config.farm import reader
 
     try:
@@ -130,13 +137,20 @@ def offer_for_module(session: Session, config: Path, name: str, *, yes: bool) ->
 
 
 def offer_for_mirror(session: Session, nodes: Sequence[str], port: int, *, yes: bool) -> None:
-    """Offer to open a mirror's port on each of its two nodes, for the other one."""
+    """Offer to open a mirror's TCP `port` in the firewall of each of its two `nodes`, for the other node.
+
+    With `yes` the port is opened without asking.
+    """
     pairs = zip(nodes, reversed(nodes), strict=True)
     offer_to_open({node: _node_examiner(session, node, [f"{port}/tcp"], peer) for node, peer in pairs}, yes=yes)
 
 
 def _node_examiner(session: Session, node: str, ports: Sequence[str], peer: str, vips: Sequence[str] = ()) -> Examine:
-    """Return a function that checks `ports` in the firewall of `node` through farmd's API, and can open them."""
+    """Return a function that checks `ports` in the firewall of `node` through farmd's API, and can open them.
+
+    `ports` are written like `80/tcp`. `peer` is the one node that needs them, or "" for everybody. `vips` are the
+    addresses at which clients use them.
+    """
 
     def examine(opens: bool) -> FirewallData:
         """Return which of the ports the node's firewall closes, and open those if `opens` is true."""
@@ -163,15 +177,19 @@ def _peer_port_examiner(session: Session, node: str, port: int, peers: Sequence[
 
 
 def offer_to_open(servers: Mapping[str, Examine], *, yes: bool, question: str = _QUESTION) -> bool:
-    """Show the ports that the firewalls of `servers` close, and open them if the user agrees or `yes` is set.
+    """Show the ports that the firewalls of `servers` close, ask `question`, and open them if the user agrees.
 
-    Returns whether opening was agreed to. Never fails, and never waits without a terminal: the ports may be open in a
-    way that farmd does not see.
+    `servers` has, by name, a function that examines one firewall. With `yes` the ports are opened without asking, and
+    the result is True. Otherwise it is False if no port is closed, or the user does not agree. Never fails, and never
+    waits without a terminal: the ports may be open in a way that farmd does not see.
     """
     from concurrent.futures import ThreadPoolExecutor
 
     def examine_all(names: Sequence[str], opens: bool) -> dict[str, FirewallData]:
-        """Check the firewalls of the named servers in parallel, and return the reports that list closed ports."""
+        """Check the firewalls of the servers `names` in parallel, and return the reports that list closed ports.
+
+        With `opens`, those ports are also opened. A server that fails is left out.
+        """
         reports = {}
         with ThreadPoolExecutor() as workers:
             for name, future in {name: workers.submit(servers[name], opens) for name in names}.items():

@@ -132,7 +132,9 @@ def _undo_release(
 ) -> None:
     """Roll the shared paths of the release `name` back to the version before it, node by node.
 
-    Asks first if `asks` is set. Changes nothing if farmd has undone that release already.
+    `entries` is the history of changes, `message` the rollback's note in it, and `accept` the losses that the user
+    accepts. Asks first if `asks` is set. Changes nothing if farmd has undone that release already. Raises FarmError if
+    the release is unknown, is itself an undo, or has no version before it.
     """
     release = _find_change(entries, name)
     if release.is_rejected:  # `farmctl deploy || farmctl rollback release` must not undo the good release before it.
@@ -157,7 +159,11 @@ def _undo_release(
 def _undo_config(
     session: Session, entries: Sequence[ChangeEntry], first: ChangeEntry, *, alone: bool, asks: bool
 ) -> None:
-    """Undo the configuration change `first`, with the later changes of the same parts. Ask first if `asks` is set."""
+    """Undo the configuration change `first`, with the later changes of the same parts in the history `entries`.
+
+    Asks first if `asks` is set. `alone` goes on even if most nodes cannot be reached. Raises FarmError if `first` was
+    never confirmed, is itself an undo, or changed nothing.
+    """
     if first.is_rejected:
         raise revision_findings.LAST_CHANGE_UNDONE.error(cause=f"nobody confirmed {first.name}")
     _refuse_undo_of_undo(first)

@@ -275,8 +275,9 @@ def join(
 def _confirm_clone(*, yes: bool) -> FarmConfig | None:
     """Detect that this machine is a clone of a node, and ask whether it shall join as a new node.
 
-    Returns the original node's configuration, or None if this machine is no clone. The machine may also be that node at
-    a new address, so `yes` counts only while the original answers at its own address.
+    Returns the original node's configuration, or None if this machine is no clone. Raises FarmError if the user
+    declines or cannot be asked. The machine may also be that node at a new address, so `yes` skips the question only
+    while the original answers at its own address.
     """
     from farmd.joining import caller, founding
 
@@ -333,8 +334,8 @@ def _is_member_already(
 ) -> bool:
     """Return whether this node is already in the cluster that has `address`, as when a playbook runs again.
 
-    Without an address, the cluster is known by its name `farm`.
-    An interrupted `init` or `join` may have written the files without starting farmd. Then this function starts farmd.
+    `address` is a VIP or another node's address; without it, the cluster is known by its name `farm`. For a member, the
+    command's result is printed, and farmd is started if an interrupted `init` or `join` has only written the files.
     Raises Refused if the cluster does not serve `ports`, or has removed this node.
     """
 
@@ -380,10 +381,11 @@ def _first_farm_toml(
     delivery: Delivery | None = None,
     affinity: Affinity | None = None,
 ) -> str:
-    """Return the farm.toml for the first node of a cluster whose nodes share a link.
+    """Return the farm.toml for `me`, the first node of the cluster `farm`, whose nodes share a link.
 
-    Unless `delivery` names another mode than flood, this tests whether the switch floods. If it does not, the
-    forwarding mode becomes `directed`; or FarmError is raised, if flood was asked for.
+    The cluster serves `ports` at `vip`, if there is one. Unless `delivery` names another mode than flood, this tests
+    whether the switch floods. If it does not, the forwarding mode becomes `directed`; or FarmError is raised, if flood
+    was asked for. Prints a note if the file can name no gateway.
     """
     from farmd.config.farm import reader
     from farmd.joining import farm_text, founding, frames
@@ -418,9 +420,11 @@ def _external_farm_toml(
     *,
     on_host: bool,
 ) -> str:
-    """Return the farm.toml for the first node of a cluster with the forwarding mode `external`.
+    """Return the farm.toml for `me`, the first node of the cluster `farm`, with the forwarding mode `external`.
 
-    It names no gateway: a provider's gateway answers on both sides of a partition, so both sides would serve.
+    `place` describes the node's network; a note is printed if that is why the mode was chosen. `on_host` says that
+    packets arrive with the VIP as their destination. The file names no gateway: a provider's gateway answers on both
+    sides of a partition, so both sides would serve.
     """
     from farmd.joining import farm_text
 
@@ -434,7 +438,11 @@ def _external_farm_toml(
 def _describe_service(
     name: str, vip: Address | None, ports: Sequence[ServicePorts], missing: str, *, is_external: bool
 ) -> str:
-    """Return the sentence with which `init` tells what the new node serves, or what is still missing for that."""
+    """Return the sentence with which `init` tells what the new node `name` serves, or what is still missing for that.
+
+    `missing` is the hint of `_missing_service`, or "". With `is_external` a load balancer or router must still send
+    clients, so the node is only called ready.
+    """
     if vip is None:
         return f"{name} runs, and has no VIP yet; `farmctl module add` or `farmctl import` brings one"
     opening = f"{name} is ready for {vip}" if is_external else f"{name} has {vip}"
@@ -446,7 +454,11 @@ def _describe_service(
 
 
 def _external_next_steps(own: Address, vip: Address | None, *, on_host: bool) -> str:
-    """Return the instructions for sending clients to this node, which farmd does not do in the mode `external`."""
+    """Return the instructions for sending clients to this node, which farmd does not do in the mode `external`.
+
+    `own` is this node's address. Unless `on_host` is set already, they explain that setting for a `vip` that is routed
+    to the node.
+    """
     from farmd.config.farm.values import HEALTH_PORT
 
     text = (
@@ -486,7 +498,7 @@ def _refuse_failures(findings: Iterable[Diagnosis]) -> None:
 
 
 def _offer_ports(*, yes: bool) -> None:
-    """Offer to open all ports that this node's farm.toml needs."""
+    """Offer to open all firewall ports that this node's farm.toml needs. With `yes`, open them without asking."""
     from farmd.host.firewall import needs
 
     offer_here(needs.of_config(_load_local_config()), yes=yes)
@@ -529,7 +541,10 @@ def start_units() -> None:
 
 
 def _start_node(session: Session, name: str) -> None:
-    """Start the units, and wait until this node is in the phase "serving". Raises FarmError."""
+    """Print the coming network changes, restart farmd's units, and wait until this node, `name`, serves.
+
+    Raises FarmError if a unit does not start, or the node does not reach the phase "serving" in time.
+    """
 
     config = _load_local_config()
     slack = config.timing.slack

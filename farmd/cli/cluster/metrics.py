@@ -93,7 +93,10 @@ def metrics(
 
 
 def scrape_config(farm: str, targets: Mapping[str, str]) -> str:
-    """Return a whole prometheus.yml. Its intervals let an outage page within a minute."""
+    """Return a whole prometheus.yml that scrapes the cluster `farm`. `targets` has each node's `address:port` by name.
+
+    Its intervals let an outage page within a minute.
+    """
     lines = (f'          - "{target}"  # {name}' for name, target in targets.items())
     return _SCRAPE_CONFIG.format(job=f"farm-{farm}") + "\n".join(lines)
 

@@ -97,9 +97,10 @@ def _piped_password() -> str:
 
 
 def _set_password(session: Session, name: str, from_stdin: bool, **settings: Any) -> None:
-    """Set the password of the account `name`, along with `settings`.
+    """Set the password of the account `name`, along with other `settings` such as its role, and print the result.
 
-    The password comes from a prompt or from standard input. If none is given, a random one is made and printed.
+    At a terminal the password is asked for. Otherwise it is read from standard input, but only with `from_stdin`. If
+    none is given, a random one is made and printed.
     """
     from farmd.access.secrets import new_password
 
