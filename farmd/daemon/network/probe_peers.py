@@ -150,11 +150,10 @@ class ProbePeers:
         suspect: Collection[int],
         failed: Mapping[int, Outcome],
     ) -> None:
-        """Broadcast which subjects (numbers for rules, ports, routers and networks) have which probe result here.
+        """Broadcast which probe subjects have `passed`, are `suspect` or have `failed` on this node.
 
-        `passed`, `suspect` and `failed` are the subjects by result.
-
-        `addresses` are those from which this node can probe, by interface.
+        A subject is the number of a rule, a port, routers or networks. `addresses` are those from which this node can
+        probe, by interface.
         """
         results = {
             "passed": _encode_subjects(passed),

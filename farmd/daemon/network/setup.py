@@ -24,10 +24,11 @@ from farmd.model.network.interfaces import InterfaceFacts
 
 
 def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[InterfaceFacts, ...]]:
-    """Remove retired VIPs, attach the filter, then add the new VIPs.
+    """Remove retired VIPs, attach the filter, then add the new VIPs. Return the filter and the client interfaces.
 
     Until an engine renews its lease the filter drops everything for a VIP, so adding the VIPs to this host afterwards
-    cannot make it answer beside the farm.
+    cannot make it answer beside the farm. If `configs` has a newer configuration that waits, the filter is prepared for
+    that one too. The VIPs are also closed on other interfaces.
     """
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
@@ -48,9 +49,10 @@ def set_up(config: FarmConfig, configs: LocalConfigs) -> tuple[Filter, tuple[Int
 
 
 def set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, ...]]:
-    """Remove VIPs that this host must not have, and add those it must have.
+    """Set up the VIPs of a host that needs no filter: remove those it must not have, and add the others.
 
-    `BalancerFence` removes an old filter and loads the fence.
+    Returns None in place of the filter that `set_up` returns, and the client interfaces. `BalancerFence` removes an old
+    filter and loads the fence.
     """
     facts = interfaces.present(config.interfaces)
     setup.retire(config)
@@ -62,7 +64,10 @@ def set_up_unfiltered(config: FarmConfig) -> tuple[None, tuple[InterfaceFacts, .
 
 
 def clear_host(config: FarmConfig) -> None:
-    """Remove filter and VIPs after this node has left its farm: it may join another farm with the same VIPs."""
+    """Reset all client connections, and remove filter and VIPs, after this node has left its cluster.
+
+    The node may join another cluster with the same VIPs. Failures are at most logged.
+    """
     with suppress(FarmError, OSError):  # The resets can be sent only while this host has the VIPs.
         OldConnections(config).end_all()
     purge_or_log(config)
@@ -77,7 +82,10 @@ def purge_or_log(config: FarmConfig) -> None:
 
 
 def purge_host(config: FarmConfig) -> None:
-    """Remove the VIPs and the filter from this host."""
+    """Remove the VIPs, the filter, and farmd's routes and nftables rules for the VIPs from this host.
+
+    Does nothing on a witness that has no record of changes to the host. Raises FarmError.
+    """
     if config.me.role is not Role.NODE and not (config.run_dir / changes.FILE).exists():
         return
     facts: tuple[InterfaceFacts, ...] = ()
@@ -93,6 +101,8 @@ def purge_host(config: FarmConfig) -> None:
 
 def write_ahead(newest: KeyedConfig, filter_: Filter, facts: Sequence[InterfaceFacts], current: FarmConfig) -> None:
     """Prepare this host and its filter for the configuration `newest`, which a view may put in force at any moment.
+
+    `current` is the configuration in force now, and `facts` are the client interfaces.
 
     Raises KernelError.
     """

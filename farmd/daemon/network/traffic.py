@@ -130,8 +130,9 @@ class TrafficMonitor(Controller):
         return OverloadWatch(exempt, all(affinity in WITH_SESSIONS for affinity in rules.values()))
 
     def _clients(self, service: str) -> dict[str, list[int]]:
-        """Return [affected, total] clients of `service` by symptom, for the last seconds or, if
-        quiet, the last minute.
+        """Return for each symptom's name how many clients of `service` had it, as [affected, total].
+
+        The counts cover the last seconds or, if those had few clients, the last minute.
         """
         tallies = self._balancing.tallies(self._groups[service])
         seconds, minute = (max(tally[span].total for tally in tallies) for span in (Window.SECONDS, Window.MINUTE))

@@ -17,7 +17,10 @@ from farmd.model.network.rules import Address
 
 
 def to_announce(config: FarmConfig, view: View, served: Collection[Listener]) -> dict[Address, list[str]]:
-    """Return the VIPs that this node announces while it has a lease, each with the groups it must serve for that."""
+    """Return the VIPs that this node announces while it has a lease, each with the groups it must serve for that.
+
+    `served` are the listeners on this node. Empty unless delivery is `directed` or `external`.
+    """
     if config.delivery is Delivery.DIRECTED:
         return {vip: [] for vip in config.host_vips} if _forwards(config, view) else {}
     if config.delivery is not Delivery.EXTERNAL:
@@ -39,6 +42,9 @@ def _forwards(config: FarmConfig, view: View) -> bool:
 def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collection[Listener]) -> list[int]:
     """Return the groups of `vip` that this node serves; none if another node serves more of them.
 
+    Also none if the listeners `served` cover no rule of `vip`. If this node has groups with one owner, only those are
+    returned.
+
     A route cannot tell ports apart. So a group with one owner counts before all shared ones, and a service that has
     failed on all nodes takes no VIP away.
     """
@@ -52,7 +58,7 @@ def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collectio
         return [group for group in groups if view.weight(group, node)]
 
     def rank(node: NodeId) -> tuple[int, int]:
-        """Return how many of the VIP's groups `node` serves: those with one owner, then all."""
+        """Return (groups with one owner, all groups): how many of the VIP's groups `node` serves."""
         return sum(group not in shared for group in groups_of(node)), len(groups_of(node))
 
     own_groups = groups_of(config.me.id)
@@ -62,7 +68,10 @@ def _groups_here(config: FarmConfig, view: View, vip: Address, served: Collectio
 
 
 def routing_findings(config: FarmConfig, announced: Set[Address], state: RoutingState) -> Iterator[Finding]:
-    """Yield what keeps the routers from knowing that this node has the VIPs `announced`, and no others."""
+    """Yield findings for BGP sessions that are down, and for VIPs that the routing daemon exports wrongly.
+
+    `announced` are the VIPs that this node wants to announce, and `state` is what the routing daemon reports.
+    """
     me, daemon = config.me.name, state.daemon
     if not state.established:
         yield BGP_NO_SESSION(me=me, daemon=daemon.name, command=daemon.show_sessions)

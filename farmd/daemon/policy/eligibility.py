@@ -38,12 +38,15 @@ MET = Condition(ConditionState.MET)
 
 
 def unmet(finding: Finding, *, is_planned: bool = False) -> Condition:
-    """Return a condition that makes the group unavailable here."""
+    """Return a condition that makes its group unavailable on this node, for the reason `finding`.
+
+    `is_planned` says that nothing has failed, so the node's next hold-down does not grow.
+    """
     return Condition(ConditionState.UNMET, finding, is_planned)
 
 
 def unknown(cause: str) -> Condition:
-    """Return a condition that moves no clients, neither away nor back."""
+    """Return a condition whose state is unknown because of `cause`. It moves no clients, neither away nor back."""
     return Condition(ConditionState.UNKNOWN, CONDITION_UNKNOWN(cause=cause))
 
 
@@ -55,9 +58,10 @@ class HealthChange(NamedTuple):
 
 
 def is_last_resort(conditions: Mapping[str, Condition], tolerated: Collection[str], *, is_barred: bool) -> bool:
-    """Return whether the group is unavailable here, but only for conditions that are `tolerated`.
+    """Return whether this node should serve a group only if no other node can.
 
-    `is_barred`: so far the node is not even a last resort. An unknown condition leaves that as it is.
+    That is so if some of the group's `conditions` are unmet, and all of those are named in `tolerated`. `is_barred`
+    says that so far the node is not even a last resort; while a condition is unknown, that stays so.
     """
     against = [name for name, condition in conditions.items() if condition.state is ConditionState.UNMET]
     is_unsure = is_barred and any(condition.state is ConditionState.UNKNOWN for condition in conditions.values())
@@ -67,7 +71,9 @@ def is_last_resort(conditions: Mapping[str, Condition], tolerated: Collection[st
 def decide(
     conditions: Collection[Condition], reported: Unavailability, *, is_regraded: bool = False
 ) -> HealthChange | None:
-    """Return the change to send to an engine that has `reported` this state of the group; None if there is none.
+    """Return how a group's health flag in the engine must change for its `conditions`; None if it need not.
+
+    `reported` is the group's state as the engine has it now.
 
     Any unmet condition makes the group unavailable. Otherwise an unknown one leaves it as it is. UNATTENDED hides the
     engine's flag, so then the engine is told in either case. `is_regraded` says that `is_last_resort` has changed.

@@ -64,9 +64,7 @@ class _Case:
 
     @property
     def extra(self) -> int:
-        """The port or packet id that is hashed beside the address. An ICMP error lacks the id of
-        the client's packet.
-        """
+        """The client port or packet id that is hashed beside the address; 0 for an ICMP error, which lacks the id."""
         if self.affinity is Affinity.PACKET_ID:
             return 0 if self.packet is PacketKind.ICMP_ERROR else self.identification
         return self.flow.port
@@ -166,8 +164,10 @@ def _complete_question(config: FarmConfig, question: Question) -> _Case:
 
 
 def _named_rule(config: FarmConfig, question: Question) -> Rule | None:
-    """Return the rule that `question` names, or else the first that fits; None if no rule is
-    needed. Raises NotFound.
+    """Return the rule for the VIP and port in `question`; without a VIP, the first rule that fits the client.
+
+    Returns None if the packet needs no rule: a ping, or a port without a rule when those are not dropped. Raises
+    NotFound for an unknown VIP, or if no rule fits.
     """
     if question.vip is None:
         fit = (rule for rule in config.rules if rule.vip.version == question.client.version)
@@ -267,8 +267,10 @@ def _check_with_filter(
     *,
     lease_valid: bool,
 ) -> ProofData:
-    """Run the packet of `case` through the filter with `probe`, and return its verdict and whether
-    it is as expected.
+    """Run the packet of `case` through the filter with `probe`. Return the verdict, and whether it was expected.
+
+    The expectation follows from `bits`, the bucket's state on this node, from the bucket's `owner`, and from whether
+    this node's lease is valid.
     """
     frames = probe_frames(config.virtual_mac, case.flow, case.packet, case.identification)
     result = [probe(frame) for frame in frames][-1]

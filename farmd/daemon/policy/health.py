@@ -73,7 +73,10 @@ def classify_module(
     here: ModuleHere | None,
     served: Collection[Listener],
 ) -> Health:
-    """Return whether this node should get new clients of the module, or is its ready standby, as `asked`.
+    """Return the health URL's answer for a module: whether this node should get its new clients, and why.
+
+    If `asked` is for the secondary, the answer says whether this node is the ready standby. `served` are the listeners
+    on this node, and `now_ns` is CLOCK_BOOTTIME.
 
     `here` is the module's state on this node; None on a node that never runs it.
     """
@@ -111,7 +114,8 @@ def classify(
 ) -> Health:
     """Return whether new clients of `rules` may come to this node at `now_ns` (CLOCK_BOOTTIME), and why.
 
-    The node must be able to serve all of `rules`. Without rules, it must have a share in all shared groups.
+    The node must have a lease, a share in the group of each rule, and a listener for each among `served`. Without
+    rules, it must have a share in all shared groups.
     """
     if why := _why_node_unfit(config, report, now_ns):
         return Health(False, why)
@@ -133,7 +137,10 @@ def shared_groups(config: FarmConfig) -> list[int]:
 
 
 def owned_modules(config: FarmConfig, report: EngineReport) -> list[ModuleConfig]:
-    """Return the modules whose clients this node has all to itself now. `report` must go by `config`."""
+    """Return the modules with one owner whose clients all come to this node now; none without a lease.
+
+    `report` must be from an engine that goes by `config`.
+    """
     view = report.view
     if view is None or not report.has_lease:
         return []

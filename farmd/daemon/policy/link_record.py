@@ -42,14 +42,15 @@ class LinkRecord:
 
     @property
     def is_dead(self) -> bool:
-        """Whether no host has answered for two rounds. One round does not show that: perhaps only
-        the peer was asked.
+        """Whether no host has answered for two rounds of probes.
+
+        One round does not show a dead link: perhaps only the peer was asked.
         """
         return self._silent_rounds > 1
 
     @property
     def hears_peer(self) -> bool:
-        """Whether the peer has answered the last question."""
+        """Whether the peer has answered the last probe."""
         return self._results_of(self.peer).endswith("+")
 
     @property
@@ -64,13 +65,13 @@ class LinkRecord:
 
     @property
     def loss(self) -> float:
-        """The fraction of probes that gets no answer; 0 if those are few, or only the peer's."""
+        """The fraction of recent probes that got no answer; 0 if those are few, or if a third host answers well."""
         return min(
             (_loss(self._results_of(host)) for host in (self.peer, self._third) if host is not None), default=0.0
         )
 
     def to_ask(self, peer: Address, others: Sequence[Address]) -> list[Address]:
-        """Return the hosts to probe in the next round: `peer` and, if it misses answers, some of `others`.
+        """Begin a round of probes, and return the hosts to probe: `peer` and, if it misses answers, some of `others`.
 
         `others` are hosts that may be in the network, the most likely first.
         """

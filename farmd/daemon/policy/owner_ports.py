@@ -31,8 +31,10 @@ class OwnerPorts:
     """Tracks the probed ports on this node. A *port* is a rule that is narrowed down to that one port."""
 
     def __init__(self, config: FarmConfig, opened: Collection[int]) -> None:
-        """Collect the rules of this node's modules with one owner. `opened` are the subjects that the last farmd
-        counted.
+        """Collect the rules of the modules with one owner that may run on this node.
+
+        `opened` are the probe subjects (see `port_subject`) of the ports that had answered under the previous farmd, so
+        that their failures count at once.
         """
         local_modules = {
             module.name for module in config.modules if module.has_one_owner and module.is_on(config.me.name)
@@ -79,7 +81,7 @@ class OwnerPorts:
         return [port for port in ports if port.port not in full and port_subject(port) not in resting]
 
     def counted(self, port: Rule, outcome: Outcome, now_s: float) -> Outcome | None:
-        """Return the `outcome` of a probe of `port` as it counts for this node's reachability.
+        """Record the `outcome` of a probe of `port`, and return it as it counts for this node's reachability.
 
         Returns None if the port has never answered here, so that its silence says nothing.
         """
@@ -94,15 +96,21 @@ class OwnerPorts:
         return None
 
     def ended(self, passed_elsewhere: Collection[int]) -> dict[int, list[int]]:
-        """Return, by group, the ports of a service that ran on several nodes, if none of them listens here any more."""
+        """Return, by group, the port numbers of a floating VIP's service that has ended on this node.
+
+        A port belongs to the service once it has answered here and its subject was in `passed_elsewhere`, the subjects
+        that pass on other nodes. The service has ended when none of these ports has a listener here.
+        """
         opened = (port for port in self._listening if port_subject(port) in self._opened)
         self._common.update(port for port in opened if port_subject(port) in passed_elsewhere)
         groups = {port.group for port in self._common} - {port.group for port in self._common & self._listening}
         return {group: sorted({port.port for port in self._common if port.group == group}) for group in groups}
 
     def _at_floating_vips(self, served: Collection[Listener]) -> Iterator[Rule]:
-        """Yield a port for each listener in `served` that clients could reach at a floating VIP, and that answers
-        probes.
+        """Yield a one-port rule for each listener in `served` that clients could reach at a floating VIP.
+
+        Only TCP and DNS listeners count, because others do not answer probes. SSH, farmd's own ports and ephemeral
+        ports are left out.
         """
         for listener in served:
             answers = listener.protocol is Protocol.TCP or listener.port == DNS_PORT

@@ -61,8 +61,9 @@ class Prediction:
         return replace(self, view=replace(self.view, members=self.view.members.difference(nodes)))
 
     def under(self, config: FarmConfig) -> Prediction:
-        """Return the prediction after `config` has come into force. A node that gets another id
-        leaves and joins again.
+        """Return the prediction after `config` has come into force.
+
+        A node that gets another id counts as having left and joined again.
         """
         view, places = self.view, {group.name: group.index for group in self.config.groups}
         remaining, numbers = {node.id for node in config.nodes}, {node.name: node.id for node in config.nodes}
@@ -102,9 +103,10 @@ class Prediction:
         return replace(self, view=replace(view, unavailable=tuple(unavailable)))
 
     def loses(self, before: Prediction) -> Group | None:
-        """Return a group that no node serves, although it or one of its ports was served in `before`; else None.
+        """Return a group that no node serves in this prediction, although it was served in `before`; else None.
 
-        Groups whose module sets the weights do not count.
+        A group also counts if it takes over a port that was served in `before`. Groups of modules that run on one node
+        at a time do not count.
         """
         served = {group.index: group.name for group in before.groups if before.weights(group.index)}
         ports = [rule for rule in before.config.rules if rule.group in served]
@@ -122,9 +124,7 @@ def may_serve_alone(config: ClusterConfig) -> bool:
 
 
 def quorum_of(config: ClusterConfig, voter_set: VoterSet, staying: AbstractSet[NodeId]) -> Quorum:
-    """Return whether the nodes `staying` could go on by a majority, only by the tiebreaker or
-    gateway, or not at all.
-    """
+    """Return how the nodes `staying` could go on serving: by a majority, by tiebreaker or gateway, or not at all."""
     if voter_set.quorum(staying):
         return Quorum.MAJORITY
     return Quorum.TIEBREAKER if staying and may_serve_alone(config) else Quorum.LOST

@@ -35,7 +35,7 @@ _REMEDIES = {
 
 
 def check_drain(now: Snapshot, target: Member) -> None:
-    """Refuse to drain `target` if no other node would serve one of its groups, or it would go on getting clients.
+    """Raise Refused if draining `target` would leave one of its groups unserved, or would not take its clients away.
 
     A drained node still serves if no other node can, unless all nodes are drained.
     """
@@ -55,7 +55,7 @@ def check_drain(now: Snapshot, target: Member) -> None:
 
 
 def check_weight(now: Snapshot, target: Member, weight: int, groups: Collection[int]) -> None:
-    """Refuse to give `target` the `weight` in `groups` if a group would then not be served."""
+    """Raise Refused if giving `target` the `weight` in `groups` would leave a group unserved."""
     if weight and now.report.view is None:
         return
     action = f"give {target.name} weight {weight}"
@@ -71,7 +71,7 @@ def check_weight(now: Snapshot, target: Member, weight: int, groups: Collection[
 
 
 def check_leave(now: Snapshot, unreachable: str = "") -> None:
-    """Refuse this node's departure if too few voters would stay, or no node would serve a group.
+    """Raise Refused if this node's departure would leave too few voters, or a group unserved.
 
     `unreachable` says what is wrong with the store or gateway that a node needs to go on alone; or is "".
     A farm that serves nobody already loses nothing, so then any node may leave.
@@ -115,7 +115,11 @@ def _others_serve(prediction: Prediction, group: Group, target: Member) -> bool:
 
 
 def _check_undo(now: Snapshot, before: Prediction, after: Prediction, action: str) -> None:
-    """Refuse `action` if a pending timed undo would then leave a group unserved, or fail to bring its service back."""
+    """Raise Refused if `action` and then a pending timed undo of the configuration would leave a group unserved.
+
+    `before` and `after` predict who serves without and with `action`, the command in words. Does nothing if no undo is
+    pending.
+    """
     if now.undo is not None:
         undone = after.under(now.undo)
         if lost := undone.loses(after) or undone.loses(before.under(now.undo)):
@@ -139,9 +143,10 @@ def _remedy(now: Snapshot, prediction: Prediction, group: Group, target: Member)
 
 
 def _check_quorum(config: ClusterConfig, report: EngineReport, unreachable: str) -> None:
-    """Refuse this node's departure if no majority of the voters would stay.
+    """Raise Refused if this node is a voter, and no majority of the voters would stay after its departure.
 
-    Profile `available` and a tiebreaker need no majority, unless `unreachable` says that gateway or store fails.
+    Profile `available` and a tiebreaker need no majority, unless `unreachable` is not empty: it says what is wrong with
+    the gateway or store.
     """
     me, majority = config.me, len(config.voters) // 2 + 1
     heard = report.heard | {me.id}

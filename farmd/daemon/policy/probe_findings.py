@@ -36,8 +36,9 @@ class ProbeMeanings:
     """
 
     def __init__(self, config: FarmConfig, interfaces_of: Callable[[int], Sequence[str]]) -> None:
-        """Index the rules and groups of `config`. `interfaces_of` returns the interfaces of a group
-        that may be dead.
+        """Index the rules and groups of `config`.
+
+        `interfaces_of` returns the names of the interfaces to blame when a group's network is dead.
         """
         self._config = config
         self._interfaces_of = interfaces_of
@@ -51,7 +52,10 @@ class ProbeMeanings:
         self._shared = [rule for rule in with_listeners(config.rules) if config.groups[rule.group].name not in single]
 
     def names(self, subjects: Iterable[int]) -> list[str]:
-        """Return names for `subjects` that stay right when a change renumbers rules and groups. Rules get none."""
+        """Return names for the probe `subjects` that stay right when a change renumbers rules and groups.
+
+        Only ports, routers and networks have such names. Subjects that are whole rules are left out.
+        """
         names = []
         for subject in sorted(subjects):
             if is_port(subject):
@@ -78,8 +82,10 @@ class ProbeMeanings:
                 yield ProbeData(rule=self._rules[index].name, outcome=outcome, port=port)
 
     def shared_rules(self, worse: Collection[int]) -> set[int]:
-        """Return the indexes of the shared rules that this node should give up because of the
-        failing subjects `worse`.
+        """Return the indexes of the shared rules that this node should give up to other nodes.
+
+        `worse` are the probe subjects that fail on this node and pass on another. A rule is given up if the rule
+        itself, its routers or its network is among them.
         """
         return {
             rule.index
@@ -88,7 +94,9 @@ class ProbeMeanings:
         }
 
     def cut_off(self, node: NodeId, worse: Iterable[int]) -> dict[int, Finding]:
-        """Return, by group, why clients cannot reach `node`, given its failing subjects `worse`.
+        """Return, by group, why clients cannot reach `node`.
+
+        `worse` are the probe subjects that fail on `node` and pass on another node.
 
         A dead network is named first, because it explains failing routers and ports.
         """
@@ -102,10 +110,11 @@ class ProbeMeanings:
     def to_leave(
         self, report: EngineReport, worse: Collection[int], of_peers: Mapping[NodeId, Collection[int]]
     ) -> dict[str, Finding]:
-        """Return the modules with one owner that another node would serve better, and why.
+        """Return by name the modules with one owner that another node would serve better, each with the reason.
 
-        That node must be able to run the module now, and fail no probe of it (`of_peers`). Otherwise two nodes that
-        each lack another port would both make way.
+        `worse` are the probe subjects that fail on this node and pass on another. `of_peers` has the failing subjects
+        of each peer. The other node must be able to run the module now, and fail no probe of it. Otherwise two nodes
+        that each lack another port would both make way.
         """
         me = self._config.me.id
         undrained = report.view.members - report.view.drained if report.view else frozenset()
@@ -123,9 +132,10 @@ class ProbeMeanings:
         }
 
     def findings(self, node: NodeId, failed: Mapping[int, Outcome], worse: Collection[int]) -> Iterator[Finding]:
-        """Yield the findings for the probes that have `failed` on `node`.
+        """Yield the findings for the probe subjects that have `failed` on `node`.
 
-        A router counts only if it answers another node: one that answers none may just ignore such probes.
+        `worse` are those of them that pass on another node. A router counts only then: one that answers no node may
+        just ignore such probes.
         """
         server = self._names[node]
         cut_off = self.cut_off(node, worse)
@@ -144,9 +154,7 @@ class ProbeMeanings:
                 yield FLOATING_PORT_CLOSED(group=self._config.groups[rule.group].name, **place)
 
     def _causes(self, server: str, subject: int) -> Iterator[tuple[int, Finding]]:
-        """Yield (group, finding) for each group whose clients cannot reach the node `server` if
-        `subject` fails there.
-        """
+        """Yield (group, finding) for each group that the failing probe `subject` cuts off on the node `server`."""
         groups = self._config.groups
         if subject in NETWORKS[: len(groups)]:
             group = NETWORKS.index(subject)

@@ -37,7 +37,10 @@ class ProbeFlow:
 
 
 def probe_frames(virtual_mac: bytes, flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[bytes, ...]:
-    """Return the Ethernet frames of `flow` to run through the filter in order. The last one is of `kind`."""
+    """Return the Ethernet frames of `flow` to run through the filter in order. The last one is of `kind`.
+
+    They go to `virtual_mac`, and `identification` is the packet id in their IP headers.
+    """
     ethertype = _ETH_IPV4 if flow.vip.version == 4 else _ETH_IPV6
     head = virtual_mac + _CLIENT_MAC + struct.pack("!H", ethertype)
     return tuple(head + packet for packet in _packets(flow, kind, identification))
@@ -64,8 +67,9 @@ def _packets(flow: ProbeFlow, kind: PacketKind, identification: int) -> tuple[by
 
 
 def _transport(flow: ProbeFlow, kind: PacketKind) -> bytes:
-    """Return a TCP segment or UDP datagram of `flow`. Its length is a multiple of 8 bytes, as a
-    first fragment needs.
+    """Return a UDP datagram or TCP segment of `flow`: an ACK if `kind` is FOLLOWING, else a SYN.
+
+    Its length is a multiple of 8 bytes, as a first fragment needs.
     """
     if flow.protocol is Protocol.UDP:
         payload = bytes(8)  # Too short to belong to a session.
@@ -97,7 +101,11 @@ def _ip_packet(
     at: int = 0,
     more: bool = False,
 ) -> bytes:
-    """Return an IP packet with `payload`, or the fragment that begins at byte `at`. With `more`, others follow."""
+    """Return an IPv4 or IPv6 packet from `source` to `to`, with `payload` and without a checksum.
+
+    With `at` or `more` it is a fragment of the packet `identification`: `at` is its offset in bytes, and `more` says
+    that further fragments follow.
+    """
     if source.version == 4:
         place = at // 8 | (_MORE_IPV4 if more else 0)
         fixed = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(payload), identification, place, 64, protocol, 0)

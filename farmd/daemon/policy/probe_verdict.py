@@ -85,9 +85,10 @@ class ProbeVerdicts:
         return {subject: self.outcomes[subject] for subject, count in self._failures.items() if count >= _FAILURES}
 
     def given_away(self, now_s: float, passed_elsewhere: Set[int]) -> set[int]:
-        """Return the subjects that this node should give up, because they fail here and are in `passed_elsewhere`.
+        """Return the probe subjects that this node should give up, because they fail here and pass on another node.
 
-        A failing subject stays in the result for `_HOLD_S` after its last pass elsewhere.
+        `passed_elsewhere` is remembered, and only failures after a subject appeared in it count. A failing subject
+        stays in the result for `_HOLD_S` after its last pass elsewhere.
         """
         self._passed_elsewhere = passed_elsewhere
         self._worse = {subject: count for subject, count in self._worse.items() if subject in passed_elsewhere}

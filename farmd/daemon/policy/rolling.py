@@ -19,7 +19,10 @@ def on_all_nodes(config: FarmConfig) -> set[str]:
 
 
 def concerned(config: FarmConfig, module: str, path: str) -> set[str]:
-    """Return the names of the modules and groups whose clients feel a change of `module`, or of the shared `path`."""
+    """Return the names of the modules and groups whose clients feel a change of `module`, or of the shared `path`.
+
+    The unused argument is "". The result includes the modules whose checks depend on an affected module.
+    """
     owners = {
         candidate.name
         for candidate in config.modules
@@ -49,7 +52,10 @@ def group_state(now: Snapshot, group: int) -> RollGroup:
 
 
 def canary_percent(now: Snapshot, group: int, ceiling: int, share_percent: int) -> int:
-    """Return the percentage of its weight `ceiling` that gives this node `share_percent` of the clients of `group`."""
+    """Return the percentage of its full weight that gives this node `share_percent` of the clients of `group`.
+
+    `ceiling` is that full weight. The result is at least 1, and may exceed 100.
+    """
     view = now.report.view
     others = sum(view.weight(group, node) for node in view.members - {now.config.me.id}) if view else 0
     return max(1, round(100 * others * share_percent / (100 - share_percent) / max(ceiling, 1)))
