@@ -42,7 +42,10 @@ class Farm:
         return {problem.get("code", ""): problem for problem in self.status(node)["problems"]}
 
     def add_module(self, name: str, module_toml: Callable[[Path], str]) -> None:
-        """Give each node a module, whose text is made from the node's folder, and wait until all serve it."""
+        """Install the module `name` on each member, reload farmd there, and wait until all nodes serve it.
+
+        `module_toml` gets a member's folder, and returns the text of its module.toml.
+        """
         plan = self.lab.plan
         for host in plan.members:
             folder = plan.home(host) / "modules" / name
@@ -81,7 +84,7 @@ class Farm:
         return self.wait(f"{', '.join(sorted(nodes))} serve and nobody else does", formed, seconds=seconds)
 
     def has_full_share(self, node: str, group: str) -> bool:
-        """Return whether `node` serves a group with its whole weight."""
+        """Return whether `node`, by its own status, owns buckets of `group` at full weight and without a hindrance."""
         share = _shares(self.status(node), group).get(node)
         return bool(share and share["buckets"] and share["weight"] == FULL_WEIGHT and "hindrance" not in share)
 
@@ -94,9 +97,10 @@ class Farm:
         )
 
     def wait(self, what: str, condition: Callable[[], bool], *, seconds: float = 30) -> float:
-        """Poll until `condition` is true. A FarmError from it, as from an API that is not up yet, counts as false.
+        """Poll until `condition` is true, and return the seconds that it took.
 
-        Returns the seconds it took. Raises TimedOut, which says what the wait was for.
+        A FarmError from `condition`, as from an API that is not up yet, counts as false. After `seconds` TimedOut is
+        raised, with `what` as the description of the awaited state.
         """
         began = time.monotonic()
         last: FarmError | None = None

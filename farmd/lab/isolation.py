@@ -43,8 +43,10 @@ def environment(home: Path) -> dict[str, str]:
 
 
 def with_own_files(lab: str, home: Path, argv: Sequence[str]) -> list[str]:
-    """Return a command line that runs `argv` with the folders in `home` mounted over farmd's. Makes
-    the mount points.
+    """Return a command line that runs `argv` with a lab host's folder `home` mounted over farmd's usual folders.
+
+    The machine's systemd and journal are hidden from the command. Missing mount points are created now, and marked as
+    belonging to the lab named `lab`.
     """
     mounts = []
     for place, own in _FOLDERS.items():
@@ -67,7 +69,7 @@ def _make_mount_point(lab: str, place: Path) -> None:
 
 
 def remove_mount_points(lab: str) -> None:
-    """Remove the folders that were made for this lab, unless another lab or anything else is in them."""
+    """Remove the mount points that were created for the lab named `lab`, unless anything else is in them."""
     for place in _FOLDERS:
         with suppress(OSError):
             (place / f"{_MARK}{lab}").unlink()

@@ -98,7 +98,11 @@ class Lab:
     # -- building and removing ------------------------------------------------------------------------------------
 
     def up(self, progress: Callable[[str], None] = lambda _: None) -> None:
-        """Build the lab, or complete it if it is there. On any failure, what was made is removed again."""
+        """Build the lab unless it is there, and start those of its processes and servers that do not run.
+
+        The remains of a half-built lab are removed first, and so is a build that fails. Raises FarmError if a complete
+        lab of this name has another plan. `progress` gets a line for each step.
+        """
         extra = {"haproxy": "haproxy"} if self.plan.balancers else {}
         netns.require_tools(extra | (_SERVER_TOOLS if self.plan.servers else {}))
         with self._build_lock():
@@ -135,7 +139,10 @@ class Lab:
     # -- hosts ----------------------------------------------------------------------------------------------------
 
     def exec(self, host: str, argv: Sequence[str], *, timeout: float | None = None) -> subprocess.CompletedProcess[str]:
-        """Run a command on a host and wait for it; output is captured, the exit status is the caller's to judge."""
+        """Run `argv` on `host`, and return its exit status and captured output. A failure raises nothing.
+
+        Raises `subprocess.TimeoutExpired` after `timeout` seconds.
+        """
         return subprocess.run(self.command(host, argv), capture_output=True, text=True, check=False, timeout=timeout)
 
     def command(self, host: str, argv: Sequence[str], *, own_files: bool = False) -> list[str]:
@@ -207,7 +214,10 @@ class Lab:
             raise LAB_PROCESS_MISSING.error(host=host.name, processes=" or ".join(parts))
 
     def start(self, host: str) -> None:
-        """Start a node's daemon (and nginx) again if it does not run."""
+        """Start those of farmd, nginx and the lab's other programs that do not run on the member `host`.
+
+        In a lab of whole servers, this powers the server on instead.
+        """
         self._start_missing(self._member(host), lambda _: None)
 
     def power(self, host: str, change: Power) -> None:
@@ -227,19 +237,28 @@ class Lab:
     # -- the wire -------------------------------------------------------------------------------------------------
 
     def link_down(self, host: str, network: int = 0) -> None:
-        """Pull a host's cable: its carrier goes, and the switch forgets what it learned on that port."""
+        """Pull the cable of `host`: its carrier goes, and the switch forgets what it learned on that port.
+
+        `network` is 0 for the service network, and 1 for the second heartbeat network.
+        """
         self._link(host, network, up=False)
 
     def link_up(self, host: str, network: int = 0) -> None:
-        """Plug a host's cable in again."""
+        """Plug the cable of `host` in again. `network` is 0 for the service network, and 1 for the second one."""
         self._link(host, network, up=True)
 
     def cut(self, source: str, target: str) -> None:
-        """Drop everything from one host to another on every network; the way back stays open. Also `gateway`."""
+        """Drop all traffic from the host `source` to the host `target` on every network; the way back stays open.
+
+        The name `gateway` stands for the lab's gateway.
+        """
         self._cut([(source, target)])
 
     def split(self, groups: Sequence[Sequence[str]]) -> None:
-        """Let hosts of different groups not reach each other. Hosts that no group names belong to the first."""
+        """Partition the network into `groups` of host names, so that hosts of different groups cannot reach each other.
+
+        Hosts that no group names belong to the first.
+        """
         self._cut(render.split_pairs(self.plan, groups))
 
     def heal(self) -> None:
@@ -249,7 +268,10 @@ class Lab:
         netns.ip_batch(self.plan.switch, commands)
 
     def route_vip(self, vip: Address | str, *hosts: str) -> None:
-        """Have the router send an address to a host, as a provider does; by ECMP to several; to nobody without any."""
+        """Have the lab's router send packets for `vip` to `hosts`, as a provider does.
+
+        Several hosts share them by ECMP, and without any they reach nobody. Raises FarmError unless the lab is routed.
+        """
         self._need_router()
         netns.ip_batch(
             self.plan.switch, router.route_command(ip_address(vip), [self.plan.host(host) for host in hosts])
@@ -369,7 +391,10 @@ class Lab:
                 folder.chmod(0o755)
 
     def _start_missing(self, host: Host, progress: Callable[[str], None]) -> None:
-        """Start those of nginx, the pool application, farmd and farm-web that `host` lacks; or boot a whole server."""
+        """Start those of nginx, the pool application, farmd and farm-web that `host` should run and does not.
+
+        In a lab of whole servers, this powers the server on instead. `progress` gets a line about it.
+        """
         if self.plan.servers:
             progress(f"{host.name} boots")
             self.server(host.name).power_on()

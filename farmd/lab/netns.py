@@ -62,7 +62,10 @@ class Process:
 
 
 def require_tools(extra: Mapping[str, str] | None = None) -> None:
-    """Raise unless we are root and the tools of a lab are installed (`extra`: more commands with their packages)."""
+    """Raise FarmError unless this process is root and the programs that a lab needs are installed.
+
+    `extra` maps further programs to the packages that bring them.
+    """
     if os.geteuid() != 0:
         raise LAB_NEEDS_ROOT.error()
     packages = _PACKAGES | dict(extra or {})
@@ -91,12 +94,12 @@ def tool(argv: Sequence[str], *, subject: str, text: str | None = None) -> str:
 
 
 def ip_batch(namespace: str, batch: str) -> None:
-    """Run `ip` commands in a namespace, all in one process."""
+    """Run `batch`, one `ip` command on each line, in the network `namespace`. Raises KernelError."""
     tool(["ip", "-n", namespace, "-batch", "-"], subject=namespace, text=batch)
 
 
 def bridge_batch(namespace: str, batch: str) -> None:
-    """Run `bridge` commands in a namespace, all in one process."""
+    """Run `batch`, one `bridge` command on each line, in the network `namespace`. Raises KernelError."""
     if batch:
         tool(enter(namespace, ["bridge", "-batch", "-"]), subject=namespace, text=batch)
 
@@ -107,7 +110,10 @@ def nft(namespace: str, rules: str) -> None:
 
 
 def in_namespace(namespace: str, action: Callable[[], T]) -> T:
-    """Run `action` in a thread that lives in the namespace; sockets that it opens stay there for good."""
+    """Call `action` in a new thread in the network `namespace`, wait, and return its result or raise its exception.
+
+    Sockets that `action` opens stay in that namespace for good.
+    """
     results: list[T] = []
     failures: list[BaseException] = []
 
@@ -147,9 +153,11 @@ def start_detached(
     folder: Path | None = None,
     pass_fds: Sequence[int] = (),
 ) -> None:
-    """Start a process in a namespace, in a session of its own, not our child. Its output is appended to `log`.
+    """Start `argv` in the network `namespace`, in a session of its own and not as a child of this process.
 
-    When this returns the process exists and is in its namespace, so that clearing the namespace ends it too.
+    Its output is appended to `log`. It gets `environment` on top of this process's, works in `folder`, and inherits the
+    descriptors `pass_fds`. When this returns, the process exists and is in its namespace, so that clearing the
+    namespace ends it too.
     """
     with log.open("ab") as output:
         done = subprocess.run(
@@ -180,9 +188,10 @@ def processes(namespace: str) -> list[Process]:
 
 
 def send_signal(namespace: str, process: Process, number: signal.Signals) -> bool:
-    """Send the signal `number` to `process` if it still lives in `namespace`, and return whether it did.
+    """Send the signal `number` to `process` if it still lives in `namespace`, and return whether it was sent.
 
-    A pidfd makes sure that the signal cannot hit another process with the same pid.
+    After SIGKILL this waits up to five seconds for the process to end. A pidfd makes sure that the signal cannot hit
+    another process with the same pid.
     """
     with contextlib.suppress(ProcessLookupError), scoped(os.pidfd_open(process.pid)) as handle:
         # The handle pins the process; only now is it safe to ask whose namespace it is in.
@@ -261,7 +270,7 @@ def _describe(pid: int) -> Process | None:
 
 
 def ends_within(handle: int, *, seconds: float) -> bool:
-    """Wait for the process of a pidfd, and return whether it has ended."""
+    """Wait up to `seconds` for the process of the pidfd `handle` to end, and return whether it has."""
     poller = select.poll()
     poller.register(handle, select.POLLIN)
     return bool(poller.poll(seconds * 1000))

@@ -63,7 +63,10 @@ class Observation:
 
     @property
     def clean(self) -> bool:
-        """Whether one node at most answered each SYN, and every VIP stayed on the virtual MAC."""
+        """Whether the capture shows no fault: no double answer, no wrong MAC for a VIP, and no lost frame.
+
+        A frame that came from the virtual MAC is a fault, too.
+        """
         return not (self.doubles or self.wrong_announcements or self.virtual_mac_sources or self.lost_frames)
 
 
@@ -148,7 +151,11 @@ class Observer:
             self._record_frame(frame, received_at(extra), outgoing=address[2] == _PACKET_OUTGOING)
 
     def _record_frame(self, frame: bytes, at_ns: int, *, outgoing: bool) -> None:
-        """Record `frame` if it is a client's SYN, a node's answer to one, or an ARP or neighbour announcement."""
+        """Record `frame`, seen at `at_ns`, if it is a client's SYN, an answer to one, or an address announcement.
+
+        `outgoing` says that the switch sends the frame to a client. Outgoing frames from the virtual MAC are also
+        counted.
+        """
         if outgoing and frame[6:12] in (self.plan.virtual_mac, *self._other_macs):
             self._from_virtual_mac += 1
         segment = read_syn(frame)
@@ -172,7 +179,11 @@ def classify(
     *,
     moves: bool = False,
 ) -> Observation:
-    """Summarize the SYNs `asked` and the announcements: count answers by node, double answers and wrong MACs. Pure."""
+    """Summarize the SYNs `asked` and the announcements `announced`: answers by node, double answers and wrong MACs.
+
+    `from_virtual_mac` counts the frames that came from the virtual MAC, and `lost` those that the capture dropped; both
+    are passed through. With `moves` the delivery may change, so the MACs of all modes are right. Pure.
+    """
     syns = answered = 0
     by_node: Counter[str] = Counter()
     doubles: list[Asked] = []

@@ -312,7 +312,11 @@ class LabPlan:
         return self.directory / host.name
 
     def _host(self, name: str, short: str, kind: HostKind, number: int, last: tuple[int, ...]) -> Host:
-        """Build a host with its cables, MACs and addresses. `last` are the last numbers of its addresses."""
+        """Build the host `name` with its cables, MACs and addresses.
+
+        `short` abbreviates it in the names of its namespace and switch ports, as `n1`. `number` counts from 0, and goes
+        into its MACs. `last` has the last number of each of its addresses.
+        """
         tag = {HostKind.NODE: 1, HostKind.WITNESS: 2, HostKind.CLIENT: 3, HostKind.BALANCER: 4, HostKind.ROUTER: 5}[
             kind
         ]
@@ -329,7 +333,10 @@ class LabPlan:
         return Host(name, kind, number, self.namespace(short), tuple(links))
 
     def _routed(self, link: Cable, short: str, last: tuple[int, ...]) -> Cable:
-        """Return `link` as a routed lab has it: on a bridge of its own, with routed addresses and gateways."""
+        """Return `link` as a routed lab has it: on a bridge of its own, with routed addresses and gateways.
+
+        `short` is the host's abbreviation, which names the bridge. `last` has the last number of each of its addresses.
+        """
         if self.routing is Routing.SUBNETS:
             net = last[0]
             texts = [f"10.77.{net}.{n}/24" for n in last] + [f"fd77:{net}::{n}/64" for n in last]
