@@ -28,7 +28,7 @@ class ObjectStore:
     """Implements `farmd.registers.store.RegisterStore`. A register is one object."""
 
     def __init__(self, place: str, credentials: Mapping[str, str]) -> None:
-        """Prepare requests to the bucket at the URL `place`."""
+        """Prepare requests to the S3 bucket at the URL `place`. They are signed if `credentials` has an `id`."""
         self._place, self._credentials = place, credentials
         url = urlsplit(place)
         self._host, self._path = url.netloc, url.path.rstrip("/")
@@ -64,8 +64,9 @@ class ObjectStore:
         return answer.etag
 
     def _ask(self, method: str, name: str, headers: Mapping[str, str], body: bytes) -> StoreAnswer:
-        """Send a signed request for the object `name`, and return the answer. Retries if the store
-        asks to slow down.
+        """Send a signed request for the object `name`, and return the answer, whatever its status.
+
+        Retries up to three times if the store asks to slow down. Raises PeerError if it cannot be reached.
         """
         path = f"{self._path}/{quote(name)}"
         signed_headers = sign(method, path, {"Host": self._host, **headers}, body, self._credentials, datetime.now(UTC))
@@ -104,7 +105,11 @@ def _describe_failure(answer: StoreAnswer) -> str:
 def sign(
     method: str, path: str, headers: Mapping[str, str], body: bytes, credentials: Mapping[str, str], at: datetime
 ) -> dict[str, str]:
-    """Return `headers` with an AWS Signature Version 4, or unchanged without credentials. `path` has no query."""
+    """Return a request's `headers` with an AWS Signature Version 4 for the time `at`, which is in UTC.
+
+    `credentials` has `id`, `secret`, and perhaps `token` and `region`. Without an `id`, the headers are returned
+    unsigned. `path` must have no query.
+    """
     if "id" not in credentials:
         return dict(headers)
     moment, day = at.strftime("%Y%m%dT%H%M%SZ"), at.strftime("%Y%m%d")

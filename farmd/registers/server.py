@@ -79,9 +79,10 @@ class RegisterServer:
             await asyncio.sleep(_PROBE_S)
 
     async def serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, era: int = 0) -> None:
-        """Answer the questions on one connection, unless the keys have changed since it was accepted in `era`.
+        """Answer the questions about registers on one connection, until it is closed or idle, or a question fails.
 
-        A question that fails ends the connection.
+        `era` is the value of `self.era` when the connection was accepted. If the keys have changed since, the
+        connection is aborted at once.
         """
         if era != self.era:
             writer.transport.abort()
@@ -102,7 +103,10 @@ class RegisterServer:
         writer.close()
 
     def _answer(self, line: bytes, tls: ssl.SSLObject) -> tuple[int, Message | FarmError]:
-        """Carry out the request in `line`, and return its number (0 if it has none) with the answer or refusal."""
+        """Carry out the request in `line`, and return its number (0 if it has none) with the answer or refusal.
+
+        `tls` is the caller's connection, whose certificate a mirror's witness checks.
+        """
         number = 0
         try:
             request = json.loads(line)
@@ -138,7 +142,10 @@ class RegisterServer:
 
 
 async def _wait_for_new_keys(keys: Keys, written_ns: int) -> None:
-    """Wait until the keys written at `written_ns` are replaced. New keys lock out a server that was removed."""
+    """Wait until the files of `keys` have another time than `written_ns`, which means that they were replaced.
+
+    New keys lock out a server that was removed.
+    """
     while True:
         await asyncio.sleep(_POLL_S)
         if keys.written_ns() not in (0, written_ns):
@@ -174,7 +181,10 @@ async def _run(listen: tuple[str, int], server: RegisterServer, keys: Keys) -> N
 
 
 def _usable_keys(folder: Path, *, is_alone: bool) -> Keys:
-    """Return the TLS keys in `folder`. Raises BadRequest if they are unusable, or a lone witness has a node's."""
+    """Return the TLS keys in `folder`. Raises BadRequest if they cannot be loaded.
+
+    `is_alone` says that this server is a mirror's own witness; the certificate must then be a witness's.
+    """
     try:
         Keys(folder).server()
     except OSError as error:

@@ -78,6 +78,11 @@ class Voter:
         write: Callable[[str, Cell], None],
         forgot: frozenset[Voters] = frozenset(),
     ) -> None:
+        """Start from the voter's state on disk: its `voter_set`, and its `cells` by register name.
+
+        `write` makes a register's new cell durable. `forgot` are the lists of voters in which this voter does not
+        count, because it lost its disk.
+        """
         self.voter_set, self.cells, self.forgot = voter_set, cells, forgot
         self._write = write
 

@@ -75,7 +75,10 @@ class VoterConnections:
             asyncio.get_running_loop().call_later(_ROUND_S, _give_up, self._asked - before)
 
     async def failure_of(self, voter: NodeId, within_s: float) -> str:
-        """Ask `voter` whether it could vote now, and return why not; "" if it could."""
+        """Ask `voter` whether it could vote now, and return why not; "" if it could.
+
+        No answer within `within_s` counts as a failure.
+        """
         line = next(line for line in self._lines if line.voter == voter)
         with suppress(TimeoutError):
             async with asyncio.timeout(within_s):
@@ -216,7 +219,9 @@ class VotersStore:
         return hashed(new) if change.granted else None
 
     def _carry_out(self, change: Change, within_s: float) -> Change:
-        """Run `change` in the voters' event loop, block until it is done, and return it."""
+        """Run `change` in the voters' event loop, block until it is done, and return it. Raises PeerError after
+        `within_s`.
+        """
         asyncio.run_coroutine_threadsafe(self._voters.carry_out(change, within_s), self._loop).result()
         return change
 

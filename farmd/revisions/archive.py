@@ -43,7 +43,7 @@ class RevisionArchive:
         return self._read("*.json")
 
     def newest(self) -> Archived | None:
-        """Return the newest readable revision, which this server uses or is about to; None if there is none."""
+        """Return the newest readable revision, which this server uses or is about to use; None if there is none."""
         for name in sorted((path.name for path in self._folder.glob("*.json")), reverse=True):
             if archived := self._read(name):
                 return archived[-1]
@@ -113,8 +113,8 @@ class RevisionArchive:
         return self._files("used")
 
     def left(self) -> ClusterFiles | None:
-        """Return the files that were in use when this server left its cluster; None unless it has
-        left since a start.
+        """Return the files that were in use when this server left its cluster; None if it has not left since farmd
+        started.
         """
         return self._files("left")
 

@@ -41,10 +41,10 @@ class ChangeLock:
     """The latest `made_at` of any revision that got this lock."""
 
     def grant(self, newest: Revision, wanted: Revision, based_on: RevisionRank, now_ns: int) -> None:
-        """Grant the lock for making `wanted` out of the revision at `based_on`.
+        """Grant this server's lock for `LOCK_NS`, for making the revision `wanted` out of the one of rank `based_on`.
 
-        Refused if this server has a newer one, if the lock is granted for another revision, or if `wanted` is not
-        later than all revisions that had the lock before.
+        `newest` is this server's newest revision. Raises Refused if that outranks `based_on`, if the lock is granted
+        for another revision, or if `wanted` is not later than all revisions that had the lock before.
         """
         if newest.rank > based_on:
             raise overtaken(newest)

@@ -243,7 +243,10 @@ def _with_name(text: str, old: str, new: str) -> str:
 
 
 def _mentions(file: Mapping[str, Any]) -> Iterator[tuple[str, Path, EntryPart]]:
-    """Yield each name of a member in a farm.toml or module.toml, with its place."""
+    """Yield each name of a member in the parsed farm.toml or module.toml `file`.
+
+    Each item is the name, its path in the file, and whether it stands there as a key or as a value.
+    """
     for i, member in enumerate(file.get("member", ())):
         yield member.get("name"), ("member", i, "name"), EntryPart.VALUE
     for i, name in enumerate(file.get("farm", {}).get("voters", ())):

@@ -93,9 +93,10 @@ def _raw_module_files(folder: Path, left: float) -> Iterator[tuple[str, StoredFi
 
 
 def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmConfig:
-    """Validate `files` as this node's configuration, and return it. Raises ConfigError with each error's place.
+    """Validate `files` as this node's configuration, and return it parsed. Nothing is installed.
 
-    For `own`, see `put`.
+    `farm_toml` is the path of the real farm.toml. `own` is the text of a farm.toml whose `[node]` table replaces this
+    server's present one. Raises ConfigError with each error's place.
     """
     KeyRing.parse(files.keys[FARM_KEY], farm_toml.with_name(FARM_KEY))
     with _staged(files, farm_toml, own) as staged:
@@ -103,9 +104,9 @@ def check(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> FarmC
 
 
 def review_changes(old: ClusterFiles, new: ClusterFiles, farm_toml: Path) -> None:
-    """Raise the error of `review` if a module that is new or changed in `new` could not run.
+    """Raise FarmError if a module that is new or changed between the files `old` and `new` could not run.
 
-    Unchanged modules are not reviewed.
+    Unchanged modules are not reviewed. The files are staged in a temporary folder beside `farm_toml`.
     """
     with _staged(new, farm_toml) as staged:
         for module in sorted((staged.parent / MODULES).iterdir()):
@@ -156,12 +157,11 @@ def install_newest(
     own: str | None = None,
     reloaded: Iterable[ClusterFiles] = (),
 ) -> bool:
-    """Install the archive's newest revision if it is not installed yet, as after a power cut.
+    """Install the archive's newest revision beside `farm_toml` if it is not installed yet, as after a power cut.
 
-    Return whether anything was installed.
-
-    An unapplied edit is saved first, and `emit` reports where. Files that a reload has put in force
-    (`reloaded`) are no such edit. `own` and errors: see `put`.
+    Return whether anything was installed. An unapplied edit is saved first, and `emit` reports where. Files that a
+    reload has put in force (`reloaded`) are no such edit. `own` is the text of a farm.toml whose `[node]` table
+    replaces this server's. Raises as `put` does.
     """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
@@ -280,9 +280,9 @@ def saved_edit_advice(verb: str) -> str:
 
 
 def edits_aside(farm_toml: Path) -> list[Path]:
-    """Return the paths of the edits that farmd has set aside, and that still count.
+    """Return the paths of the saved copies of unapplied edits that farmd has overwritten, beside `farm_toml`.
 
-    An edit counts until somebody writes the file that has replaced it.
+    A copy is listed only until somebody writes the file that has replaced it.
     """
     edits = []
     for kept in map(farm_toml.with_name, (EDITED, EDITED_KEY, EDITED_MODULES)):
@@ -393,6 +393,7 @@ def _following_rename(own: str, new: str, farm_toml: Path) -> str:
 def _staged(files: ClusterFiles, farm_toml: Path, own: str | None = None) -> Iterator[Path]:
     """Write `files` as this node would have them into a temporary folder, and yield the path of its farm.toml.
 
+    The keys are not written. `own` is the text of a farm.toml whose `[node]` table replaces this server's present one.
     Errors name the real `farm_toml`.
     """
     folder = farm_toml.absolute().parent

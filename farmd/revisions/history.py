@@ -85,7 +85,10 @@ def _revision_entries(revisions: Sequence[Mapping[str, Any]]) -> list[ChangeEntr
 
 
 def _release_entries(releases: SyncHistory, certbots: Collection[str]) -> list[ChangeEntry]:
-    """Convert the versions of shared paths in `releases` to history entries, oldest first."""
+    """Convert the versions of shared paths in `releases` to history entries, oldest first.
+
+    `certbots` are the shared paths that certbot publishes; a version of only those counts as automatic.
+    """
     entries = []
     rejected_paths: set[str] = set()
     for version in reversed(releases["versions"]):

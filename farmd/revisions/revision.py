@@ -59,7 +59,11 @@ class Revision:
         return RevisionRank(self.made_at, self.is_undo, hashlib.sha256(text.encode()).hexdigest()[:12])
 
     def next(self, files: ClusterFiles, made_at: str, made_by: str, why: str, confirm_s: int = 0) -> Revision:
-        """Return the revision with `files` that follows this one by an operator's command."""
+        """Return the revision with `files` that follows this one by an operator's command.
+
+        `made_at` is an RFC 3339 time, `made_by` names the operator, and `why` describes the change. With `confirm_s`,
+        the revision is undone unless it is confirmed within that many seconds.
+        """
         return Revision(self.number + 1, made_at, made_by, why, files, self.rank.digest, confirm_s)
 
     def taken_back(self, before: Revision) -> Revision:

@@ -109,7 +109,11 @@ def _enter_sandbox(job: SandboxJob) -> list[Path]:
 
 
 def _drill_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence[Path]) -> TrialOutcome:
-    """Start the application's units, run the job's query script if it has one, and return the drill's outcome."""
+    """Start the application's units, run the job's query script if it has one, and return the drill's outcome.
+
+    `left_out` are the server's paths that the sandbox lacks; a failure that names one is marked as doubtful. Raises
+    FarmError if the query times out or says that it cannot run.
+    """
     status: int | None = 0
     try:
         message = asyncio.run(application.start(wanted, job.request.within_s))
@@ -131,7 +135,10 @@ def _drill_units(job: SandboxJob, wanted: SandboxApplication, left_out: Sequence
 
 
 def _doubt(wanted: SandboxApplication, message: str, left_out: Sequence[Path]) -> str:
-    """Return why an application that failed with `message` might work outside the sandbox, or ""."""
+    """Return why an application that failed with `message` might work outside the sandbox, or "".
+
+    `left_out` are the server's paths that the sandbox lacks.
+    """
     for path in paths_in(message):
         if any(map(Path(os.path.realpath(path)).is_relative_to, left_out)):
             return f"a drill cannot use {path}"

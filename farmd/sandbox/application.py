@@ -32,9 +32,10 @@ _TAIL_BYTES = 64 * 1024
 
 
 async def start(application: SandboxApplication, within_s: float) -> str:
-    """Start the application's services, wait up to `within_s` until it answers, and return its answer.
+    """Start the application's services, wait up to `within_s` until its checks pass, and return their answers as text.
 
-    Raises CheckFailed and FarmError.
+    Raises CheckFailed if a service does not start, stops again, or does not answer in time. Raises FarmError if the
+    sandbox's systemd does not come up.
     """
     await _wait_for_systemd()
     for unit in application.services:
