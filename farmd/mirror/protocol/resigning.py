@@ -28,7 +28,11 @@ from farmd.model.runtime.events import MirrorEventType
 
 
 def on_request(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
-    """Begin to carry out a request to demote, swap or stop, or refuse the request."""
+    """Begin to carry out `request` to demote, switch over or stop, or refuse it.
+
+    While the disk hangs, a request with `force` replaces an earlier one that still waits, and the primary steps down at
+    once.
+    """
     if request.force and state.disk_hangs and (waiting := state.resign_request) is not None and waiting is not request:
         doing = "stepping down without waiting for its disk: a later command had --force"
         state.refuse(waiting, refusals.wrong_role("the earlier command", doing, "See `status` on this node."))
@@ -88,10 +92,11 @@ def _halt(state: MirrorState, request: Stop) -> None:
 
 
 def _resign(state: MirrorState, now_ns: int, request: Demote | Stop) -> None:
-    """Stop serving. If the peer owes a `Consistent`, or a claim is open, first wait for up to `answer_ns`.
+    """Stop serving applications in order to carry out `request`, or keep it in `resign_request` until that is safe.
 
-    Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current generation,
-    and cannot be promoted.
+    While the peer's confirmation of a resync or the arbiter's answer is outstanding, the request waits for up to
+    `answer_ns`. Without that wait: 1. the primary resigns; 2. the peer has all data, but has not recorded the current
+    generation, and cannot be promoted.
 
     While the disk hangs, the request waits longer than `answer_ns`; with `force` the primary steps down at once.
     """
@@ -125,7 +130,11 @@ def on_disk_hangs(state: MirrorState, now_ns: int, event: DiskHangs) -> None:
 
 
 def _step_down_for_hanging_disk(state: MirrorState, now_ns: int) -> None:
-    """Step down, and then notify a peer in sync. The record stays as it is: it may be on the disk that hangs."""
+    """Stop being primary without touching the hanging disk, and answer any request to resign that waits.
+
+    A peer in sync is notified, and told to take over unless the request was a plain demotion or a stop. The node's
+    record stays as it is: it may be on the disk that hangs.
+    """
     request, state.resign_request = state.resign_request, None
     wants_handover = request is None or (isinstance(request, Demote) and request.handover)
     is_synced = state.peer_sync is PeerSync.SYNCED
@@ -182,14 +191,19 @@ def _await_takeover(state: MirrorState, now_ns: int) -> None:
 
 
 def on_hello(state: MirrorState, hello: Hello) -> None:
-    """End the wait for a handover if the peer's `hello` shows that it is primary, or has stopped claiming."""
+    """Allow this node's promotion again after a handover, if the peer's `hello` shows how the handover has ended.
+
+    It has ended if the peer is primary, or has stopped asking the arbiter.
+    """
     gave_up = state.peer_hello is not None and state.peer_hello.claiming and not hello.claiming
     if hello.primary or gave_up:
         state.handed_over = False
 
 
 def on_flushed(state: MirrorState) -> None:
-    """Finish resigning without the peer, now that this replica is durable.
+    """Finish resigning without the peer, now that this replica is durable. Does nothing unless this node resigns.
+
+    If the peer has got in sync meanwhile, first flush both replicas instead.
 
     If the primary had gone on alone, only this node may be promoted next. If the primary lost a peer in sync while it
     resigned, either node may be promoted.
@@ -229,7 +243,10 @@ def _finish_resigning(state: MirrorState, message: Resigned | None) -> None:
 
 
 def _answer(state: MirrorState, request: Demote | Stop | None, *, has_notified_peer: bool) -> None:
-    """Complete the `request` that made this node resign. A switchover fails unless the peer was notified."""
+    """Answer the `request` that made this node resign, if there is one. A `Stop` also ends the agent.
+
+    A switchover is refused unless `has_notified_peer` says that the peer was told to take over.
+    """
     if isinstance(request, Stop):
         _halt(state, request)
     elif isinstance(request, Demote) and request.handover and not has_notified_peer:

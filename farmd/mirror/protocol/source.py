@@ -63,9 +63,9 @@ def _has_no_lasting_generation(theirs: Hello) -> bool:
 
 
 def on_disputed(state: MirrorState, *, is_disputed: bool) -> None:
-    """Note whether a verify has found differences.
+    """Record in `is_disputed` whether a verify has found differences, which stops automatic resyncs.
 
-    If so, cancel an earlier request to resync: the person who gave that request did not know of the differences.
+    If so, also cancel an earlier request to resync: the person who gave that request did not know of the differences.
     """
     state.is_disputed = is_disputed
     state.is_resync_forced &= not is_disputed
@@ -78,7 +78,12 @@ def is_resync_halted(state: MirrorState) -> bool:
 
 
 def begin_resync(state: MirrorState, now_ns: int, theirs: Hello) -> None:
-    """Begin a resync, unless one is under way, or `why_no_resync` gives a reason that is not overruled."""
+    """Ask the peer, whose `Hello` is `theirs`, to become the target of a resync from this primary.
+
+    The resync uses the activity logs if they cover the differences, and otherwise compares all files. For a blank peer
+    this node may also claim a new generation by force. Does nothing if a resync is under way, or `why_no_resync` gives
+    a reason that is not overruled.
+    """
     if state.peer_sync is not PeerSync.NONE or (not state.is_resync_forced and why_no_resync(state)):
         return
     record = state.record
@@ -145,10 +150,10 @@ def on_sent(state: MirrorState, now_ns: int) -> None:
 
 
 def finish_resync(state: MirrorState, now_ns: int) -> None:
-    """Stop acknowledging without the peer, then say `Done`. A forced claim of `begin_resync` must be granted first.
+    """Stop acknowledging writes without the peer, then send it `Done`. Does nothing until the peer has all data.
 
-    Otherwise: 1. the register still names the generation that was given up; 2. the peer counts as in sync, but the
-    arbiter denies its promotion.
+    It also does nothing until a forced claim of `begin_resync` is granted. Otherwise: 1. the register still names the
+    generation that was given up; 2. the peer counts as in sync, but the arbiter denies its promotion.
     """
     claim = state.record.claim
     if state.peer_sync is PeerSync.SENT and not (claim is not None and claim.forced):
@@ -158,9 +163,10 @@ def finish_resync(state: MirrorState, now_ns: int) -> None:
 
 
 def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
-    """Mark the peer as in sync after its `Consistent`, and drop all bases (rule 9 in `core`).
+    """Mark the peer as in sync after its confirmation `message`, and forget the older generations (rule 9 in `core`).
 
-    If this node has begun a new generation meanwhile, send `Done` again instead.
+    If the arbiter's register was lost, claim it again now. If this node has begun a new generation meanwhile, only send
+    `Done` again.
     """
     if state.peer_sync not in {PeerSync.CONFIRMING, PeerSync.SYNCED}:
         return
@@ -181,7 +187,10 @@ def on_consistent(state: MirrorState, now_ns: int, message: Consistent) -> None:
 
 
 def on_lost(state: MirrorState, now_ns: int) -> None:
-    """Handle the primary's loss of its peer: suspend I/O, and ask the arbiter to go on alone (rule 3 in `core`)."""
+    """Handle the primary's loss of its peer: suspend I/O, and ask the arbiter to go on alone (rule 3 in `core`).
+
+    A primary that already acknowledges writes alone only forgets its unfinished resync.
+    """
     if state.peer_sync is PeerSync.SYNCED:
         state.lost_when_full = state.is_full
     state.peer_sync, state.peer_due_ns = PeerSync.NONE, FAR_NS
@@ -203,7 +212,10 @@ def on_space_freed(state: MirrorState) -> None:
 
 
 def compare_everything(state: MirrorState, *, by_person: bool) -> None:
-    """Carry out a request to resync: disconnect the peer, and compare everything when it is back."""
+    """Carry out a request to resync: disconnect the peer, and compare all files when it is back.
+
+    Only a request `by_person` overrules what stops automatic resyncs, such as a failed disk or a verify's differences.
+    """
     if by_person:  # A person vouches for this replica. The agent's own request must not overrule `why_no_resync`.
         state.is_resync_forced, state.disk_failed, state.is_disputed = True, False, False
     else:

@@ -292,7 +292,7 @@ class MirrorState:
         return f"a resync from {self.peer_name} was interrupted, or the directory was unguarded"
 
     def persist(self, **changes: Any) -> None:
-        """Change the record. The agent makes it durable before it carries out any later command."""
+        """Set the fields `changes` in the node's record. The agent makes it durable before any later command."""
         self.record = replace(self.record, **changes)
         self.out.append(Persist(self.record))
 
@@ -352,7 +352,7 @@ class MirrorState:
             self.out.append(SendToPeer(self.session, message))
 
     def publish(self, kind: MirrorEventType, text: str, **data: object) -> None:
-        """Report an event to people and scripts."""
+        """Have the agent publish an event of `kind`, with the sentence `text` for people and `data` for scripts."""
         self.out.append(PublishEvent(kind, text, data))
 
     def done(self, request: MirrorRequest) -> None:
@@ -366,7 +366,10 @@ class MirrorState:
         self.out.append(RequestRefused(request, error))
 
     def refuse_promotion(self, error: FarmError) -> None:
-        """End the promotion under way. An open claim stays open, as after a restart: it may have been granted."""
+        """Refuse the promotion under way with `error`, and return to the phase WAITING.
+
+        An unsettled claim at the arbiter is kept, as after a restart: it may have been granted.
+        """
         if self.promotion is not None:
             self.refuse(self.promotion, error)
         self.phase, self.promotion = MirrorPhase.WAITING, None

@@ -133,7 +133,10 @@ def _may_promote_either(state: MirrorState) -> bool:
 
 
 def _explain_state(state: MirrorState, promotion: Promote) -> Why:
-    """Explain the node's state in a sentence. Its advice matches what a refusal of `promotion` would say."""
+    """Return a sentence that explains the node's state, with advice on whether to promote the node.
+
+    `promotion` is a hypothetical request: the advice matches what its refusal would say.
+    """
     peer, has_module = state.peer_name, state.settings.has_module
     if state.split_brain:
         step = f"choose which to give up, demote it if it is primary, and run {give_up_command(state)} there"
@@ -181,7 +184,10 @@ def _explain_state(state: MirrorState, promotion: Promote) -> Why:
 
 
 def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
-    """Explain why this replica is half-synced, and what to do given the peer's state."""
+    """Return why this replica is half-synced, and what to do given the peer's state.
+
+    `promotion` is a hypothetical request, which says whether the replica has a snapshot.
+    """
     why, peer, theirs = state.why_half_synced, state.peer_name, state.peer_hello
     if theirs is None and state.is_full:  # Each resync that finds no room ends the connection for a moment.
         return Why(f"{why}; this disk is full: make room here. If {peer} does not connect again by itself, start it")
@@ -205,7 +211,10 @@ def _why_half_synced(state: MirrorState, promotion: Promote) -> Why:
 
 
 def _advice_for_blank_replica(state: MirrorState, promotion: Promote) -> Why:
-    """Return the advice for a node whose replica is new or was given up, given the peer's state."""
+    """Return the advice for a node whose replica is new or was given up, given the peer's state.
+
+    `promotion` is a hypothetical request, which says whether the replica has a snapshot.
+    """
     peer, theirs = state.peer_name, state.peer_hello
     promote = "promote the node with the right files with --accept"
     if theirs is None:

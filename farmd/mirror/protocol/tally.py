@@ -23,9 +23,10 @@ from farmd.mirror.protocol.state import MirrorPhase, MirrorState, PeerSync
 
 
 def on_disks_synced(state: MirrorState, number: int) -> None:
-    """Begin to raise the tally after sync `number`, so that the activity log may forget what both disks have.
+    """Begin to raise both nodes' tally by two, after the disk sync numbered `number` has ended on both.
 
-    Does nothing unless the peer follows this node.
+    The tally is a counter in the nodes' records that reveals a server restored from a snapshot. Once it is raised, the
+    activity log may forget what that sync has covered. Does nothing unless the peer receives this node's changes.
     """
     if state.peer_sync not in {PeerSync.NONE, PeerSync.ASKED}:
         state.tally_goal, state.sync_number = state.record.tally + RESTORED_GAP, number
@@ -33,7 +34,10 @@ def on_disks_synced(state: MirrorState, number: int) -> None:
 
 
 def on_hello(state: MirrorState, theirs: Hello) -> None:
-    """React to the peer's tally: a target or secondary adopts a higher one, and a primary goes on towards its goal."""
+    """React to the tally in the peer's `Hello`, `theirs`: a standby adopts a higher one, a primary raises its own.
+
+    The tally is a counter that reveals a server restored from a snapshot. A primary raises it only up to `tally_goal`.
+    """
     if state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         _next_step(state)
     elif theirs.tally > state.record.tally:
@@ -41,7 +45,11 @@ def on_hello(state: MirrorState, theirs: Hello) -> None:
 
 
 def _next_step(state: MirrorState) -> None:
-    """Raise this node's tally by one, once the peer has the same tally. At the goal, let the log forget."""
+    """Raise the primary's tally by one, if the peer has the same tally and it is below `tally_goal`.
+
+    Once both have reached the goal, let the activity log forget the synced changes. Does nothing without a goal or a
+    connected peer.
+    """
     own_tally, peer_hello = state.record.tally, state.peer_hello
     if state.tally_goal is None or not state.is_primary or state.session is None or peer_hello is None:
         return

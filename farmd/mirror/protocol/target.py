@@ -17,7 +17,11 @@ _MAY_FOLLOW = {MirrorPhase.WAITING, MirrorPhase.CLAIMING, MirrorPhase.SECONDARY,
 
 
 def on_become_target(state: MirrorState, message: BecomeTarget) -> None:
-    """Become the peer's target. The record says that the replica is not consistent before anything overwrites it."""
+    """Accept the resync that the primary announces in `message`: record the replica as inconsistent, then receive.
+
+    The message is ignored if this node is primary, starts or stops, has an unsettled claim at the arbiter, or its disk
+    hangs.
+    """
     if state.phase not in _MAY_FOLLOW or state.session is None or state.record.claim is not None or state.disk_hangs:
         return
     state.phase, state.done_to_confirm = MirrorPhase.TARGET, None
@@ -43,7 +47,10 @@ def on_done(state: MirrorState, message: Done) -> None:
 
 
 def on_flushed(state: MirrorState) -> None:
-    """Complete a resync after its flush: record the replica as consistent, clear the activity log, and confirm."""
+    """Complete a resync after its flush: record the replica as consistent, clear the activity log, and tell the peer.
+
+    Does nothing unless a `Done` of the primary waits for its confirmation.
+    """
     done = state.done_to_confirm
     if done is None or state.phase not in {MirrorPhase.TARGET, MirrorPhase.SECONDARY}:
         return
@@ -77,7 +84,10 @@ def on_lost(state: MirrorState) -> None:
 
 
 def on_resigned(state: MirrorState, now_ns: int, message: Resigned) -> None:
-    """Stop following the primary that has resigned, and claim the register if it hands over."""
+    """Stop receiving from the primary that has resigned, and begin this node's promotion if `message` hands over.
+
+    Does nothing unless this node is a standby in sync with the generation in `message`.
+    """
     if state.phase is not MirrorPhase.SECONDARY or message.generation != state.record.generation:
         return
     state.phase, state.peer_due_ns = MirrorPhase.WAITING, FAR_NS

@@ -51,6 +51,11 @@ class FileSender:
     def __init__(
         self, root: int, link: FrameSocket, paced: Callable[[int], None], missing_there: Callable[[bytes], None]
     ) -> None:
+        """Prepare to send files from below the directory descriptor `root` over `link`.
+
+        `paced` is called with the size of each piece sent, and may wait. `missing_there` is called with the path of a
+        file that the peer unexpectedly lacks.
+        """
         self._root, self._link, self._paced, self._missing_there = root, link, paced, missing_there
         self._asks: deque[_Ask] = deque()
         self.sent: set[bytes] = set()
@@ -58,7 +63,11 @@ class FileSender:
         self.content_bytes = 0
 
     def send_whole(self, path: bytes, fd: int, st: os.stat_result) -> None:
-        """Send all of a file; compare it first if it is larger than `INLINE_BYTES`. Raises PeerError, OSError."""
+        """Send the peer the whole file `path`, whose descriptor is `fd` and whose status is `st`.
+
+        A file over `INLINE_BYTES` is first compared by digests, and may be complete only after `finish`. Raises
+        PeerError or OSError.
+        """
         if st.st_size > INLINE_BYTES:
             self.send_differing(path, [(0, st.st_size)])
             return
@@ -71,7 +80,10 @@ class FileSender:
         self._count(len(data))
 
     def send_ranges(self, path: bytes, file: int, ranges: list[Range]) -> None:
-        """Send these ranges without comparing them first. Raises PeerError, OSError."""
+        """Send the peer the attributes of the file `path` and its (offset, length) `ranges`, without comparing first.
+
+        `file` is the file's O_PATH descriptor. Raises PeerError or OSError.
+        """
         with _for_reading(file) as fd:
             self._send_file_header(path, fd, os.fstat(fd))
             for offset, length in ranges:
@@ -79,7 +91,8 @@ class FileSender:
             self._link.send(Op.END)
 
     def send_differing(self, path: bytes, ranges: list[Range], *, may_make_anew: bool = True) -> None:
-        """Ask the target for digests of these ranges. When the answer comes, the blocks that differ are sent.
+        """Ask the target for digests of the `ranges` of `path`. When the answer is read, the blocks that differ are
+        sent.
 
         Without ranges, only the sizes are compared. If they differ, `missing_there` gets the path. But if the primary's
         file is empty, the target just truncates its file.
@@ -132,7 +145,10 @@ class FileSender:
             self._send_range(fd, offset + start * BLOCK_BYTES, min(end * BLOCK_BYTES, length) - start * BLOCK_BYTES)
 
     def finish(self) -> None:
-        """Wait for all answers, and send what differs. Raises PeerError, OSError, MustCompareAll."""
+        """Read the peer's answers to all outstanding requests for digests, and send the blocks that differ.
+
+        Raises PeerError, OSError or MustCompareAll.
+        """
         while self._asks:
             self._use_answer()
 
@@ -143,7 +159,11 @@ class FileSender:
         self._asks.clear()
 
     def _send_file_header(self, path: bytes, fd: int, st: os.stat_result, *, may_make_anew: bool = False) -> None:
-        """Send the FILE frame with the size and attributes of `path`. Frames with its contents follow."""
+        """Send the FILE frame with the size and attributes of `path`, whose descriptor is `fd` and status `st`.
+
+        Frames with the contents follow. With `may_make_anew`, the peer creates the file if it lacks it, or if its file
+        has more hard links.
+        """
         meta = {
             "p": path.hex(),
             "n": st.st_nlink,

@@ -40,10 +40,10 @@ class DeferredChanges:
         self._due_s = math.inf
 
     def make(self, fd: int, change: InodeChange, *, is_kept: bool, size: int = 0) -> None:
-        """Apply `change` to the inode `fd` now if the undo log durably has its old state (`is_kept`), or else queue it.
+        """Call `change` on the open file `fd` now, or queue it until the undo log is synced.
 
-        `size` is the memory in bytes that the queued change holds.
-
+        It runs now if the undo log durably has the file's old state (`is_kept`), and no earlier change of the file
+        waits. `size` is the memory in bytes that a queued change holds. A queue that is large or old is flushed here.
         The descriptor of a regular file must be writable, because later changes use it, too.
         """
         if is_kept and not self.has(fd):
@@ -77,7 +77,7 @@ class DeferredChanges:
         self.drop()
 
     def drop(self) -> None:
-        """Forget the changes that wait. The next resync sends them again."""
+        """Discard the queued changes without applying them. The next resync sends them again."""
         for fd, _ in self._waiting.values():
             os.close(fd)
         self._waiting.clear()
@@ -86,7 +86,10 @@ class DeferredChanges:
 
 
 def reserve_descriptors(any_fd: int) -> None:
-    """Grow the table of descriptors while this process has one thread. Later each doubling waits many ms for RCU."""
+    """Grow this process's table of file descriptors in advance, by briefly duplicating the open descriptor `any_fd`.
+
+    Call this while the process has one thread. Later each doubling of the table waits many ms for RCU.
+    """
     with suppress(OSError):
         os.close(fcntl.fcntl(any_fd, fcntl.F_DUPFD_CLOEXEC, _MOST_INODES))
 

@@ -114,9 +114,10 @@ class FrameSocket:
         self.is_aborted = False
 
     def send(self, op: Op, meta: Meta | None = None, data: bytes | memoryview = b"") -> None:
-        """Send a frame, or keep it until 64 KiB are gathered or `flush` is called.
+        """Send a frame of kind `op` with the JSON object `meta` and the raw `data`.
 
-        Raises MustCompareAll if `meta` is too long, and TimedOut if the time of `limit` is over.
+        Frames are buffered until 64 KiB are gathered or `flush` is called. Raises MustCompareAll if `meta` is too long,
+        TimedOut if the time of `limit` is over, and PeerError if the connection is lost.
         """
         if self._end_s is not None and time.monotonic() > self._end_s:
             raise LAST_ROUND_TIMED_OUT.error(within_s=self._sock.gettimeout(), write_less=WRITE_LESS)
@@ -154,7 +155,10 @@ class FrameSocket:
             return Op(kind), meta, data
 
     def answer(self) -> tuple[Meta, bytes]:
-        """Wait for the target's answer. Raises PeerError; if the target failed, with the reason that it gives."""
+        """Send the buffered frames, wait for the peer's ANSWER frame, and return its JSON object and raw bytes.
+
+        Raises PeerError; if the peer reports a failure, with the reason that it gives.
+        """
         self.flush()
         op, meta, data = self.receive()
         if op is Op.FAILED:
@@ -164,9 +168,9 @@ class FrameSocket:
         return meta, data
 
     def limit(self, seconds: float | None) -> None:
-        """Limit how long changes stay frozen: after `seconds` from now, `send` raises TimedOut. None: no limit.
+        """Make `send` raise TimedOut once `seconds` from now have passed. None removes the limit.
 
-        A read or write that waits for `seconds` raises PeerError.
+        A single read or write that waits for `seconds` raises PeerError. This bounds how long a resync freezes changes.
         """
         self._end_s = None if seconds is None else time.monotonic() + seconds
         self._sock.settimeout(seconds)
@@ -205,12 +209,13 @@ class FieldsOf:
         """Enter the block. Only `__exit__` does anything."""
 
     def __exit__(self, _: object, error: object, __: object) -> None:
+        """Raise PEER_SENT_NONSENSE in place of a KeyError, TypeError, ValueError or RecursionError from the block."""
         if isinstance(error, _INVALID):
             raise PEER_SENT_NONSENSE.error(what=self._what, cause=error) from error
 
 
 def path_from(text: Any, *, root: bool = False) -> bytes:
-    """Decode a path from the peer. `root`: allow the empty path, which means the replicated directory itself.
+    """Decode the hexadecimal path `text` from the peer. `root` allows the empty path: the replicated directory itself.
 
     Raises ValueError or TypeError if the path is malformed, or could lead out of that directory.
     """
