@@ -63,8 +63,9 @@ def refuse(what: str, next_step: str, means: object = None) -> PydanticCustomErr
 
 
 def trimmed(value: object) -> str | None:
-    """Return the string `value` without surrounding spaces, as the `means` of `refuse`; None if it has none or is
-    blank.
+    """Return the string `value` without surrounding spaces, as the spelling that `refuse` offers instead.
+
+    Returns None if `value` is no string, has no such spaces, or is blank.
     """
     return value.strip() if isinstance(value, str) and value != value.strip() != "" else None
 
@@ -429,8 +430,9 @@ def _parse_smtp_server(value: object) -> tuple[str, int]:
 
 
 def _validate_webhook(value: object) -> str:
-    """Return `value` if it is an HTTP or HTTPS URL. The validation error does not quote it, since
-    it may hold a secret.
+    """Return `value` if it is an HTTP or HTTPS URL, and otherwise raise a validation error.
+
+    The error does not quote the URL, since it may hold a secret.
     """
     text = _require_string(value)
     if not _WEBHOOK.fullmatch(text):
@@ -521,9 +523,7 @@ class ServerFile(Table):
 
 
 def tables_of(shape: type[Table]) -> dict[str, type[Table]]:
-    """Return the classes of the tables that a file with the schema `shape` can have, by name, such as `farm` and
-    `rule`.
-    """
+    """Return the classes of the tables in the file schema `shape`, by names such as `farm` and `rule`."""
     by_field = {name: _table_in(field.annotation) for name, field in shape.model_fields.items()}
     return {name: table for name, table in by_field.items() if table is not None}
 

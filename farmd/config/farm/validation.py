@@ -26,9 +26,8 @@ _V = TypeVar("_V", bound=Hashable)
 def validation_errors(file: FarmFile, host_name: str, single: Collection[str] = ()) -> list[ValidationError]:
     """Return all semantic errors of a farm.toml that has passed the schema.
 
-    `host_name` names this node if `[node]` does not.
-
-    `single` are groups that nobody serves until a node asks for them.
+    `host_name` names this node if `[node]` does not. `single` names the groups that one node serves at a time, whose
+    weights may all be 0.
     """
     return [
         *_member_errors(file),
@@ -58,17 +57,16 @@ def group_names(file: FarmFile) -> list[str]:
 
 
 def default_voters(members: Sequence[MemberTable]) -> list[str]:
-    """Return the names of the default voters: all members, or in a large cluster the witnesses and
-    the lowest numbers.
+    """Return the names of the default voters: all members, or in a large cluster the first `MAX_VOTERS`.
+
+    Witnesses come first, then the nodes with the lowest numbers.
     """
     ranked = sorted(members, key=lambda member: (member.role is not Role.WITNESS, member.number))
     return [member.name for member in ranked[:MAX_VOTERS]]
 
 
 def _duplicates(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path, _V, str]]:
-    """Yield each of the (path, value, owner) `entries` whose value occurred before, with the owner
-    that had it first.
-    """
+    """Yield (path, value, first owner) for each of the (path, value, owner) `entries` whose value occurred before."""
     first: dict[_V, str] = {}
     for path, value, owner in entries:
         if value in first:
@@ -78,7 +76,10 @@ def _duplicates(entries: Iterable[tuple[Path, _V, str]]) -> Iterator[tuple[Path,
 
 
 def _unknown_member(path: Path, name: str, known: Sequence[str], part: EntryPart = EntryPart.VALUE) -> ValidationError:
-    """Return the error for a node `name` at `path` that is not among `known`, with a suggestion."""
+    """Return the error for a node `name` at `path` that is not among the node names `known`, with a suggestion.
+
+    `part` says whether the error points at the key or at the value.
+    """
     listed = f"The nodes are {', '.join(known)}."
     return ValidationError(path, f'there is no node "{name}"', suggestion(name, known, listed), part)
 
@@ -122,8 +123,9 @@ def _timing_errors(file: FarmFile) -> Iterator[ValidationError]:
 def _out_of_bounds_errors(
     key: str, value: int | None, bounds: range, why_not_less: str, why_not_more: str
 ) -> Iterator[ValidationError]:
-    """Yield an error with the fitting reason if the milliseconds `value` of the `[farm]` key `key` are outside
-    `bounds`.
+    """Yield an error if `value`, the milliseconds of the `[farm]` key `key`, is set and outside `bounds`.
+
+    The error gives `why_not_less` or `why_not_more` as the reason.
     """
     if value is not None and value not in bounds:
         how, why = ("short", why_not_less) if value < bounds.start else ("long", why_not_more)
@@ -219,8 +221,9 @@ def _voter_errors(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _profile_errors(file: FarmFile) -> Iterator[ValidationError]:
-    """Yield errors if the profile `available` lacks what it needs: two nodes, a gateway, and no
-    witness or tiebreaker.
+    """Yield errors if the profile `available` is chosen without exactly two nodes and a gateway.
+
+    A witness or a tiebreaker is an error with that profile, too.
     """
     if file.farm.profile is not Profile.AVAILABLE:
         return
@@ -266,8 +269,9 @@ def _virtual_mac_errors(file: FarmFile) -> Iterator[ValidationError]:
 
 
 def _vip_errors(file: FarmFile) -> Iterator[ValidationError]:
-    """Yield errors for VIPs that are repeated, link-local or another host's, a misused `on_host`, and a node as
-    gateway.
+    """Yield errors for VIPs that are repeated, link-local, or the address of a node or of the gateway.
+
+    Also reports `on_host` without delivery `external`, and a gateway that is a node.
     """
     entries = [(("vip", i, "address"), vip.address, "") for i, vip in enumerate(file.vip)]
     for path, address, _ in _duplicates(entries):

@@ -87,8 +87,9 @@ class Timing:
 
     @classmethod
     def of_ms(cls, heartbeat_ms: int | None, lease_ms: int | None) -> Timing:
-        """Build a timing from milliseconds. If one value is None, the lease is five heartbeats, as far as the bounds
-        allow.
+        """Build a timing from milliseconds. At least one of the two values must be given.
+
+        The missing value is chosen so that the lease is five heartbeats, but not less than the shortest allowed lease.
         """
         least = BEATS_PER_LEASE[0]
         lease_ms = lease_ms or max(LEASE_MS[0], least * (heartbeat_ms or 0))
@@ -138,7 +139,9 @@ class Timing:
 
     @property
     def slack(self) -> int:
-        """The factor for timeouts outside of the protocol: servers that need a long lease are slow at everything."""
+        """The factor, 1 to 3, that stretches timeouts outside the protocol: servers with a long
+        lease are slow overall.
+        """
         return min(MOST_SLACK, -(-self.lease_ms // 1000))
 
 
@@ -256,15 +259,14 @@ class ClusterConfig:
 
     @property
     def shared_mac(self) -> bytes | None:
-        """The MAC address that all VIPs resolve to; None with delivery `directed`, where each node answers with its
-        own.
-        """
+        """The MAC address that all VIPs resolve to; None with delivery `directed`, where each node uses its own."""
         return None if self.delivery is Delivery.DIRECTED else self.virtual_mac
 
     @property
     def spare_mac(self) -> bytes | None:
-        """The second virtual MAC, to which the VIPs move once a switch has learned the first; None unless delivery is
-        `flood`.
+        """The second virtual MAC, to which the VIPs move once a switch has learned the first.
+
+        None unless delivery is `flood`.
         """
         *head, last = self.virtual_mac
         return bytes((*head, last ^ 1)) if self.delivery is Delivery.FLOOD else None
@@ -397,9 +399,7 @@ class FarmConfig(ClusterConfig, ApplicationsConfig):
 
     @property
     def fenced(self) -> frozenset[int]:
-        """The indexes of the groups of mirror modules, in which only the node that owns the group
-        may answer clients.
-        """
+        """The indexes of the groups of mirror modules, in which only the group's owner may answer clients."""
         return frozenset(self.replicas)
 
     @property

@@ -12,7 +12,11 @@ from farmd.model.network.rules import MAX_GROUPS, MAX_RULES, MAX_SHARED_GROUPS, 
 
 
 def refuse_excess(modules: Iterable[tuple[ModuleConfig, ConfStatement]], cluster: FarmConfig | None) -> None:
-    """Raise ConfigError at the statement of the first module that does not fit beside what `cluster` has."""
+    """Raise ConfigError if the imported `modules` exceed a limit, such as that of VIPs, rules, groups or checks.
+
+    Each module comes with its statement in keepalived.conf, and the error points at the first that does not fit. What
+    the existing `cluster` has counts, too; None means an empty cluster.
+    """
     from farmd.config.module.schema import MAX_CHECKS, MAX_ROUTES
 
     vips = set(cluster.vips if cluster else ())

@@ -32,7 +32,9 @@ def server_checks(
 ) -> Iterator[ModuleCheck]:
     """Translate the checkers of the real `server` in the virtual server `service` into module checks.
 
-    The checks run on the real server, which reaches itself at `host` and by default at `port`.
+    The checks run on the real server, which reaches itself at `host` and by default at `port`. `scripts` translates the
+    commands and users of MISC_CHECK. Marks each statement for the import's report; PING_CHECK and UDP_CHECK yield no
+    check.
     """
     for checker in server.all("PING_CHECK", "UDP_CHECK"):
         if checker.all("require_reply"):
@@ -60,9 +62,9 @@ def _innermost_setting(scopes: Sequence[ConfStatement], *keywords: str) -> ConfS
 
 
 def _inherited_number(scopes: Sequence[ConfStatement], most: float, default: float, *keywords: str) -> float:
-    """Return the number, at most `most`, that the first of `scopes` with one of `keywords` sets, or else `default`.
+    """Return the number that the first of `scopes` with one of `keywords` sets, or else `default`.
 
-    Marks that statement as carried.
+    Marks that statement as carried over. Raises ConfigError unless the number is from 0 to `most`.
     """
     if (setting := _innermost_setting(scopes, *keywords)) is None:
         return default
@@ -76,7 +78,8 @@ def _network_checks(
 ) -> Iterator[ModuleCheck]:
     """Yield the `http`, `tcp`, `dns` or digest checks for a checker that connects to `target`, and mark its statements.
 
-    `scopes` is the checker, its real server and its virtual server.
+    `scopes` is the checker, its real server and its virtual server. `target` is the checker itself or one of its `host`
+    blocks. The checks go to `host` and `port`, unless `connect_ip` or `connect_port` names others.
     """
     checker, server, _ = scopes
     is_page = checker.keyword.endswith("_GET")
@@ -114,7 +117,10 @@ def _network_checks(
 
 
 def _http_check(scopes: Sequence[ConfStatement], site: str, port: int) -> ModuleCheck:
-    """Translate the `url` block that is first in `scopes` into an `http` check of that page on `site`."""
+    """Translate the `url` block that is first in `scopes` into an `http` check, and mark its statements.
+
+    `site` is `scheme://host:port`, and `port` goes into the check's name. The other scopes may set `virtualhost`.
+    """
     url = scopes[0]
     path = url.last("path")
     host = _innermost_setting(scopes, "virtualhost")
@@ -131,7 +137,11 @@ def _http_check(scopes: Sequence[ConfStatement], site: str, port: int) -> Module
 
 
 def _digest_check(digest: ConfStatement, page: ModuleCheck, own_endpoint: str) -> ModuleCheck:
-    """Return a `command` check that fetches the URL of `page` with curl, and compares its MD5 sum with `digest`."""
+    """Return a `command` check that fetches the URL of `page` with curl, and compares its MD5 sum with `digest`.
+
+    `own_endpoint`, the real server's address and port, replaces `this-node:PORT` in the URL. Marks `digest` as
+    differing.
+    """
     digest.mark_differing(
         "a `command` check, which needs curl on the real server; a `text` in the `http` check costs less"
     )

@@ -36,9 +36,10 @@ class ImportRecord:
 
 
 def write_import(folder: Path, imported: Imported, nodes: Sequence[str], *, overwrite: bool) -> None:
-    """Write the imported modules and import.json into `folder`. Raises FarmError.
+    """Write the imported modules into `folder`, with an import.json that also names the imported `nodes`.
 
-    Only the owner may read them, because commands may hold passwords.
+    Only the owner may read the files, because commands may hold passwords. Raises FarmError, also if a module's file
+    exists with other content and `overwrite` is false.
     """
     texts = {folder / module.name / MODULE_FILE: render_module(module) for module in imported.modules}
     record = ImportRecord(
