@@ -61,7 +61,7 @@ def describe(paths: Sequence[ApiRoute]) -> dict[str, Any]:
 
 
 def _object_schema(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    """Return the JSON schema of the TypedDict `shape`, and add the TypedDicts that it refers to to `schemas`."""
+    """Return the JSON schema of the TypedDict `shape`. The schemas of nested TypedDicts are added to `schemas`."""
     fields = {name: _schema(hint, schemas) for name, hint in get_type_hints(shape).items()}
     # `__required_keys__` is wrong for annotations that are strings.
     marked = get_type_hints(shape, include_extras=True)
@@ -71,7 +71,10 @@ def _object_schema(shape: Any, schemas: dict[str, Any]) -> dict[str, Any]:
 
 
 def _schema(hint: Any, schemas: dict[str, Any]) -> dict[str, Any]:
-    """Return the JSON schema of the type `hint`. A TypedDict is added to `schemas` and referred to."""
+    """Return the JSON schema of the type `hint`; an empty schema for a type that is not supported.
+
+    For a TypedDict, add its schema to the shared `schemas` and return a reference to that.
+    """
     if hint in _PLAIN:
         return {"type": _PLAIN[hint]}
     if is_typeddict(hint):

@@ -49,7 +49,10 @@ class MonitoringPorts(Controller):
         return StepResult(findings, again_s=None if findings else UNTIL_WOKEN)
 
     async def end(self, ending: Ending) -> None:
-        """Close the ports. The socket of the health URLs is left to the program that a reload starts."""
+        """Close the ports for health URLs and metrics for good, because the daemon ends.
+
+        If `ending` is a reload, the listening socket of the health URLs is passed to the restarted daemon.
+        """
         self._has_ended = True
         if self._health is not None:
             await self._health.close(hands_over=ending is Ending.RELOAD)

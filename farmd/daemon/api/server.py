@@ -164,10 +164,16 @@ class _Api:
         self._emit = emit
 
     def endpoint(self, path: ApiRoute) -> Callable[[Request], Awaitable[Response]]:
-        """Return the HTTP handler of the route `path`, which checks the caller's role and wraps the answer."""
+        """Return the HTTP handler of the route `path`, which checks the caller's role and wraps the answer.
+
+        The handler hides private parts from all but admins, and logs a command that emitted no event itself.
+        """
 
         async def answer(request: Request) -> Response:
-            """Authenticate and authorize `request`, call the route, and log a command that emitted no event itself."""
+            """Authenticate and authorize `request`, call the route, and return its answer, redacted for the caller.
+
+            Raises FarmError if the caller may not use the route. A command that emitted no event itself is logged.
+            """
             uid = getattr(request.state, "uid", 0)
             is_local = uid not in _DYNAMIC_USERS and not request.scope.get(_NETWORK, False)
             local = _local_user_name(uid, request) if is_local else None
@@ -328,7 +334,10 @@ async def _digest(request: Request) -> str:
 
 
 def _local_user_name(uid: int, request: Request) -> str:
-    """Return the name of the user `uid` at the other end of the local socket; for root, whoever called sudo."""
+    """Return the name of the user `uid`, who sent `request` over the local socket; "user UID" if it has none.
+
+    For root, return the name in the request's `Farmd-For` header if there is one: the person who called sudo.
+    """
     works_for = request.headers.get("farmd-for", "")
     if uid == 0 and re.fullmatch(r"[\w.-]{1,32}", works_for):
         return works_for

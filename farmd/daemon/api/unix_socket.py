@@ -33,13 +33,12 @@ _ANYBODY_HERE = ClientLimits(connections=256, patience_s=10.0, head_bytes=16384,
 async def serve(
     app: ASGIApp, path: Path, stop: asyncio.Event, umask: int = OWN, passes_on: Callable[[], bool] = lambda: False
 ) -> None:
-    """Serve `app` at `path` until `stop` is set; requests under way get a second to end, then the socket is removed.
+    """Serve `app` on a unix socket at `path` until `stop` is set, then remove the socket.
 
-    If then `passes_on`, the socket stays for the program that this process becomes: clients wait for it meanwhile.
+    `umask` decides who may connect, and requests under way get a second to end. If `passes_on()` is true at the end,
+    the socket stays open for the program that this process becomes, and clients wait meanwhile.
 
-    Raises:
-        Refused: another farmd serves this socket.
-        KernelError: the socket cannot be made.
+    Raises Refused if another farmd serves this socket, and KernelError if the socket cannot be made.
     """
     with listening(path, umask) as listener:
         server = HttpServer(app, listener, _ANYBODY_HERE if umask == ANYBODY else None)
@@ -55,6 +54,9 @@ async def serve(
 @contextlib.contextmanager
 def listening(path: Path, umask: int = OWN) -> Iterator[socket.socket]:
     """Yield a listening unix socket at `path`, and remove its file at the end unless it was passed on.
+
+    The socket is inherited from before a restart, or else created with `umask`. Raises FarmError if another daemon
+    serves it.
 
     A lock file beside the socket says whether its daemon lives: the kernel drops the lock with the process, so a dead
     daemon's socket file is told from a live one's without a race between two that start together.

@@ -83,9 +83,10 @@ def check_restart(config: ClusterConfig, names: Sequence[str], heard: Collection
 
 
 def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other_way: str) -> None:
-    """Raise Refused if a node named in `gone` is still in `after`, under another id.
+    """Raise Refused if a node named in `gone` is still in the new configuration `after`, under another id.
 
-    `gone` names the nodes whose ids `after` lacks. `harm` and `other_way` go into the message.
+    `gone` names the nodes whose old ids `after` lacks. The message says the `harm` of the change, and suggests
+    `other_way`.
     """
     for member in after.members:
         if member.name in gone:
@@ -93,9 +94,10 @@ def refuse_renumbered(gone: Collection[str], after: FarmConfig, harm: str, other
 
 
 async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: HeardNodes) -> None:
-    """Refuse a change that needs more nodes than the majority that has `agreed` to it.
+    """Refuse the change from `before` to `after` if it needs more nodes than those that have `agreed` to it.
 
     That is so if the new voters would lack a majority, or if engines must restart while a voter or a farmd is down.
+    `heard` returns the nodes whose heartbeats arrive.
     """
     alive = set(await heard())
     _check_voters(before, after, agreed, alive)
@@ -109,7 +111,11 @@ async def check_agreed(before: FarmConfig, after: FarmConfig, agreed: Collection
 
 
 def _check_voters(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId], heard: Collection[NodeId]) -> None:
-    """Refuse a change if the nodes that answer are no majority of the new voters: they could not undo it."""
+    """Refuse the change to `after` if the nodes that answer are no majority of its voters: they could not undo it.
+
+    `agreed` are the nodes that have accepted the change. If it adds no new voter, the nodes in `heard`, whose
+    heartbeats arrive, count too.
+    """
     if has_majority(after.voters, agreed):
         return
     old_ids = {member.id for member in before.members}
@@ -128,9 +134,10 @@ HeardNodes = Callable[[], Awaitable[Mapping[NodeId, ConfigId | None]]]
 async def check_reached(
     config: FarmConfig, asked: Collection[Member], agreed: Collection[NodeId], heard: HeardNodes
 ) -> None:
-    """Raise Refused unless a majority of the voters has `agreed` to a change.
+    """Raise Refused unless a majority of the voters of `config` is among the nodes that have `agreed` to a change.
 
-    If enough voters still send heartbeats, the error does not advise `--alone`.
+    `asked` are the nodes that were asked, and `heard` returns those whose heartbeats arrive. Both only shape the error:
+    if enough voters still send heartbeats, it does not advise `--alone`.
     """
     if has_majority(config.voters, agreed):
         return

@@ -92,9 +92,11 @@ class ChangeCoordinator:
         examine: Callable[[FarmConfig, bool], Collection[FarmError]],
         heard: HeardNodes = _no_heard_nodes,
     ) -> None:
-        """Open the archive of revisions in `state_dir`. `examine` lists why this host could not use a configuration.
+        """Open the archive of revisions in `state_dir`, for the cluster's files beside `farm_toml`.
 
-        If its second argument is True, it lists only what keeps farmd from starting.
+        `reload` makes farmd load the installed files, `ask` posts to another node's API, and `heard` returns the nodes
+        whose heartbeats arrive. `examine` lists why this host could not use a configuration; if its second argument is
+        True, it lists only what keeps farmd from starting.
         """
         self.farm_toml = farm_toml
         self.archive = RevisionArchive(state_dir)
@@ -158,13 +160,15 @@ class ChangeCoordinator:
         confirm_s: int = 0,
         contents: Sequence[MirrorContent] = (),
     ) -> Changed:
-        """Make the next revision of the configuration on all nodes, and return the result.
+        """Make the next revision of the configuration on all nodes, and return the old and new revision.
 
-        `make` derives its files from `basis`, and `by` names the author.
+        `make` derives the new files from the present revision, and `by` names the author. Refused if another server has
+        something newer, or without a majority unless `alone`. With `confirm_s`, the change is undone unless it is
+        confirmed within that many seconds. `contents` says which node's files each new mirror begins with.
 
-        Refused if another server has something newer, or without a majority unless `alone`.
         `is_join`: the new member has just called, so it exists. `is_verdict`: a person confirms or rolls back.
-        `is_trial`: all servers check the change, and none takes it.
+        `is_trial`: all servers check the change, and none takes it. After a trial, or if nothing changes, both
+        revisions in the result are the old one.
         """
         async with self._one_at_a_time:
             was_installed_late = await asyncio.to_thread(self._install)
@@ -216,10 +220,10 @@ class ChangeCoordinator:
     # -- what other servers ask -----------------------------------------------------------------------------------
 
     async def lock(self, new: Revision, based_on: RevisionRank, *, ends: bool, mirrors: Sequence[str] = ()) -> None:
-        """Grant another server the lock for making `new`; with `ends`, release that lock.
+        """Grant another server this node's change lock for making the revision `new`; with `ends`, release the lock.
 
-        Raises a FarmError if this server has a newer revision, or finds an error in the files.
-        `mirrors`: the modules for which `new` gives this server a new mirror.
+        `based_on` is the rank of the revision that `new` builds on. `mirrors` names the modules for which `new` gives
+        this server a new mirror. Raises FarmError if this server has a newer revision, or finds an error in the files.
         """
         if ends:
             self._lock.release(new.rank)
@@ -257,9 +261,10 @@ class ChangeCoordinator:
     # -- without a command ------------------------------------------------------------------------------------------
 
     async def keep_up(self, others: Sequence[Member]) -> None:
-        """Do the periodic work: finish a failed install, ask a peer for a newer revision, and undo an unconfirmed one.
+        """Do the periodic upkeep of this node's configuration, so that it matches the other nodes'.
 
-        The peer is a random one of `others`; the peers that are known to be behind are asked too.
+        Finish a failed install, fetch any newer revision from a random one of `others` and from the peers known to be
+        behind, and undo a revision that was not confirmed in time.
         """
         with suppress(FarmError):  # The disk may have been full when the newest revision came.
             await self._finish_install()
@@ -284,9 +289,8 @@ class ChangeCoordinator:
     async def catch_up(self, others: Sequence[Member], *, is_in_force: bool = False) -> None:
         """Fetch from `others` the revisions that this node missed while it was down, and undo an unconfirmed one.
 
-        A farmd that cannot start still does this.
-
-        `is_in_force`: see `_archive_revision_zero`.
+        A farmd that cannot start still does this. If nothing is archived yet, the files that farmd started with become
+        revision 0; with `is_in_force`, which says that they are in force, they also replace an earlier revision 0.
         """
         with suppress(FarmError):  # The disk may be full; `keep_up` tries again.
             await asyncio.to_thread(self._archive_revision_zero, is_in_force=is_in_force)
@@ -366,7 +370,7 @@ class ChangeCoordinator:
             self._record_unfit(new, error.cause if is_member else "", text)
 
     def _record_unfit(self, revision: Revision, why: str, event_text: str) -> None:
-        """Record in `unfit` that this node cannot use `revision`, and why.
+        """Record in `unfit` that this node cannot use `revision` for the reason `why`, and log `event_text`.
 
         The event is emitted only once, though this node tries the revision again and again.
         """
@@ -381,7 +385,8 @@ class ChangeCoordinator:
     ) -> tuple[FarmConfig, FarmConfig]:
         """Check the change from the files `old` to `new` on this node, before other nodes are asked.
 
-        Returns the configurations before and after. Raises FarmError if the change is not possible.
+        Return the parsed configurations before and after, or raise FarmError. With `alone`, for a change without a
+        majority, the checks of voters and of leftover mirrors are skipped.
         """
         after = await asyncio.to_thread(self._check_files, new)
         before = await asyncio.to_thread(parse_for_this_node, old, self.farm_toml)
@@ -395,7 +400,10 @@ class ChangeCoordinator:
         return before, after
 
     def _check_in_time(self, old: Revision, confirms: bool) -> None:
-        """Refuse a change that `confirms` the revision `old` after its deadline: other nodes may have undone it."""
+        """Raise Refused if a change that `confirms` the revision `old` comes after its deadline for confirmation.
+
+        Other nodes may have undone that revision already.
+        """
         if confirms and old.confirm_s and (self.confirm_left_s() or 0) < 0:
             raise CONFIRMED_TOO_LATE.error(confirm_s=old.confirm_s, number=old.number)
 
@@ -429,15 +437,15 @@ class ChangeCoordinator:
                 self.archive.add(zero)
 
     def _install(self) -> bool:
-        """Install the files of the newest revision. Return False if they were installed already."""
+        """Write the files of the newest archived revision into place. Return False if there was nothing to install."""
         emit = partial(self._emit, "configuration.edited")
         return install(self.farm_toml, self.archive, emit, self.reloaded.values())
 
     def _archive_and_install(self, new: Revision, begins: str = "") -> None:
-        """Archive the revision `new`, then install its files.
+        """Archive the revision `new`, install its files, release the change lock, and log the change.
 
-        After a power cut in between, `folder.install_newest` installs them.
-        `begins` names the modules whose new mirrors begin with this node's files, one a line.
+        `begins` names the modules whose new mirrors begin with this node's files, one a line. After a power cut between
+        archiving and installing, `folder.install_newest` installs the files.
         """
         self._archive_revision_zero()
         with writing(f"revision {new.number} of the configuration", "See `df`, then apply it again"):

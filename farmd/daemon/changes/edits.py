@@ -50,7 +50,8 @@ def with_module(
 ) -> tuple[ClusterFiles, str]:
     """Return `files` with `module` added, changed or removed, and the change in words.
 
-    The module gets the `packed` files, or `text` as its module.toml. With neither, it is removed.
+    The module gets the `packed` files, or `text` as its module.toml. With neither, it is removed, and so are the rules
+    of farm.toml that it replaces in `config`, the present configuration.
     """
     check_name(module)
     others = {path: file for path, file in files.modules.items() if not path.startswith(f"{module}/")}

@@ -27,11 +27,10 @@ _READINGS = 5
 
 
 def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
-    """Load the configuration at `path`, and return it with a snapshot of the very files that it came from.
+    """Load the configuration at `path`, and return it with a snapshot of the files that it came from.
 
-    Raises ConfigError.
-
-    Somebody may edit the files meanwhile. So they count when they are the same before and after they were loaded.
+    The snapshot is None if the files cannot be collected. Somebody may edit them meanwhile, so they are read until they
+    are the same before and after loading, at most `_READINGS` times. Raises ConfigError.
     """
     files = None
     for _ in range(_READINGS):  # A module may write into its own folder all the time.
@@ -45,11 +44,11 @@ def load_files(path: Path) -> tuple[KeyedConfig, ClusterFiles | None]:
 def reloaded_files(
     configs: LocalConfigs, archive: RevisionArchive, files: ClusterFiles | None
 ) -> dict[RevisionRank, ClusterFiles]:
-    """Return `{rank of the newest revision: files}` if the loaded `files` give another configuration than that
-    revision.
+    """Return the `files` that farmd has loaded, keyed by the rank of the newest revision, if they differ from it.
 
-    Otherwise the result is empty. They differ after `farmctl node reload`. Once they are in force, a change based on
-    the revision's files would undo them.
+    The result is empty unless that revision of `archive` is installed and gives another configuration than the newest
+    in `configs`. They differ after `farmctl node reload`; once in force, a change based on the revision's files would
+    undo that reload.
     """
     archived, loaded = archive.newest(), configs.newest
     if archived is None or not archive.is_installed(archived.revision):
@@ -87,9 +86,10 @@ def install(
     emit: Callable[[str], None] = lambda _: None,
     in_force: Iterable[ClusterFiles] = (),
 ) -> bool:
-    """Install the files of the newest revision in `archive`. Return False if there was nothing to install.
+    """Write the files of the newest revision in `archive` beside `farm_toml`. Return False if there was nothing to do.
 
-    An edit of the `[node]` table is set aside if `_table_to_keep` says so.
+    Local edits that would be overwritten are set aside, and reported in words to `emit`; files that equal one of
+    `in_force` count as no edit. An edit of the `[node]` table stays, unless this node could not use it.
     """
     newest = archive.newest()
     if newest is None or archive.is_installed(newest.revision):
@@ -100,10 +100,11 @@ def install(
 
 
 def _table_to_keep(files: ClusterFiles, farm_toml: Path, archive: RevisionArchive) -> str | None:
-    """Return the farm.toml with which farmd started, if an edit of its `[node]` table must not go into `files`.
+    """Return the farm.toml text with which farmd started, if its `[node]` table must replace an edited one.
 
-    That is so if `check_node_table` refuses the edit or, on a node that has not left its cluster, `check_attachment`
-    does. Returns None if the table was not edited, or the edit may stay.
+    That is so if the table in `farm_toml` was edited, and with the new `files` is refused by `check_node_table` or, on
+    a node that has not left its cluster, by `check_attachment`. Return None if the table was not edited, or the edit
+    may stay.
     """
     in_farm = archive.used()
     used = in_farm or archive.left()

@@ -87,9 +87,10 @@ def host_faults(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error if `config` has profile `available` and a new gateway that does not answer. Blocks for a second.
+    """Yield an error if `config` has profile `available`, and a gateway that is silent and not that of `now`.
 
-    A server that is alone would lose its lease by that change, and without a lease no undo comes into force.
+    `now` is the present configuration. Blocks for a second. A server that is alone would lose its lease by that change,
+    and without a lease no undo comes into force.
     """
     if config.profile is not Profile.AVAILABLE or config.gateway is None or config.gateway == now.gateway:
         return
@@ -100,14 +101,20 @@ def silent_gateway(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def taken_port(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error if another program has the new heartbeat port. A port that our engine may hold is not tested."""
+    """Yield an error if `config` moves the heartbeats to a port that another program on this node has.
+
+    `now` is the present configuration. A port that farmd's own engine may hold is not tested.
+    """
     is_new = config.port != now.port and config.port not in ConfigStore(now.state_dir).ports(now)
     if is_new and is_taken(config.me.addresses, config.port):
         yield PORT_TAKEN.error(port=config.port, me=config.me.name)
 
 
 def taken_vips(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error for each new VIP of `config` for which a host outside the cluster answers. Takes seconds."""
+    """Yield an error for each VIP that `config` adds to the present configuration `now`, if another host has it.
+
+    Asks the network, which takes seconds. Answers from the cluster's own nodes do not count.
+    """
     new_vips = tuple(vip for vip in config.vips if vip not in now.vips)
     if not (new_vips and config.filters):
         return
@@ -140,7 +147,10 @@ def address_faults(config: FarmConfig) -> Iterator[FarmError]:
 
 
 def refuse_wrong_card(edited: FarmConfig, now: FarmConfig) -> None:
-    """Refuse an edit of `interfaces` that takes the filter off the network card of a VIP's network."""
+    """Raise FarmError if `edited` changes `interfaces` so that the filter leaves the card of a VIP's network.
+
+    `now` is the running configuration. The edit passes if a card that `now` uses is gone.
+    """
     if edited.interfaces == now.interfaces:
         return
     with suppress(KernelError):
@@ -174,9 +184,9 @@ def mirrored_by_hand(config: FarmConfig) -> Iterator[FarmError]:
 
 
 def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> None:
-    """Refuse the `new` mirrors if this node, `server`, still has an old replica under one of their names.
+    """Raise Refused if this node, named `server`, has an old replica in `state_dir` of a mirror named in `new`.
 
-    The old replica would count as the newer one.
+    `new` names the mirrors that a change would create. The old replica would count as the newer one.
     """
     for name in new:
         if has_generation(state_dir / "mirrors" / name):
@@ -184,7 +194,9 @@ def refuse_former_mirrors(state_dir: Path, server: str, new: Iterable[str]) -> N
 
 
 def unsafe_moves(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error for each module whose standby moves, if this node is in the wrong state for that.
+    """Yield an error for each mirror module whose standby `config` moves to another node, if that is unsafe here.
+
+    `now` is the present configuration.
 
     The module must run on the node that stays, and be stopped on the node that leaves. That node ends its mirror, so it
     must not have, or get, a commit that the other one lacks.
@@ -201,7 +213,8 @@ def unsafe_moves(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 def routed_nodes(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
     """Yield an error if `config` gives up external delivery although a router is between this node and the others.
 
-    If clients come by another interface than heartbeats, the routes to the other nodes prove nothing.
+    `now` is the present configuration. If clients come by another interface than heartbeats, the routes to the other
+    nodes prove nothing, and no error is yielded.
     """
     own_address = config.me.addresses[0]
     if now.delivery is not Delivery.EXTERNAL or not config.filters:
@@ -215,9 +228,10 @@ def routed_nodes(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error if `config` has a new virtual MAC whose frames the switch does not bring to this node.
+    """Yield an error if the switch does not bring frames for the virtual MAC of `config` to this node.
 
-    This is the test of `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
+    Tested only if that MAC or the delivery mode differs from the present configuration `now`. This is the test of
+    `farmctl init`. It takes up to 2 s, and finds nothing if no neighbour answers over IPv4.
     """
     is_new = (config.delivery, config.virtual_mac) != (now.delivery, now.virtual_mac)
     if not (is_new and config.filters and config.shared_mac is not None):
@@ -236,9 +250,9 @@ def lacking_flood(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
 
 
 def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]:
-    """Yield an error for each systemd unit that `config` adds to a module of `now`, if this node needs and lacks it.
+    """Yield an error for each systemd unit that `config` adds to an existing module, if this node needs and lacks it.
 
-    It finds nothing if systemd does not answer. Call it in a thread.
+    `now` is the present configuration. Finds nothing if systemd does not answer. Call it in a thread.
     """
     me = config.me.name
     old_services = {
@@ -260,11 +274,11 @@ def unknown_services(config: FarmConfig, now: FarmConfig) -> Iterator[FarmError]
 
 
 def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
-    """Raise ConfigError if `edited` gives this node an interface or address that it lacks, or another node's name.
+    """Raise FarmError if the `[node]` table of `edited` does not fit this server, unless `now` has that error too.
 
-    An error that `now` has, too, is ignored. A farm.toml that was copied from another server has these errors.
-    Raises KernelError for an address that this server lacks, or that is unusable in its network.
-    Refused if the edit takes the filter off the card with a VIP's network.
+    `now` is the running configuration. ConfigError means a missing interface or another node's name, as in a farm.toml
+    copied from another server. KernelError means an address that this server lacks, or that is unusable in its network.
+    Refused means that the edit takes the filter off the card with a VIP's network.
     """
     link_names = [link.name for link in interfaces.every()]
     remedy = f"There are: {', '.join(sorted(link_names)) or 'none'}."
@@ -284,7 +298,7 @@ def check_node_table(edited: FarmConfig, now: FarmConfig) -> None:
 
 
 def check_attachment(edited: FarmConfig, now: FarmConfig) -> None:
-    """Raise ConfigError if `edited` changes `attach_mode`, `pin_dir` or `engine_socket` in `[node]`.
+    """Raise ConfigError if `edited` has another `attach_mode`, `pin_dir` or `engine_socket` than the running `now`.
 
     With another value, farmd would attach a new filter or start a new engine, which ends this server's connections.
     """

@@ -26,9 +26,10 @@ def modules_seeded_by(member: Member, contents: Iterable[MirrorContent]) -> str:
 
 
 def check_content(after: FarmConfig, agreed: Collection[NodeId], content: MirrorContent) -> None:
-    """Raise Refused unless the node that has a new mirror's first `content` is a replica node and has `agreed`.
+    """Raise Refused unless the node whose files a new mirror begins with, by `content`, can supply them.
 
-    Otherwise the module would wait until a person promotes a replica.
+    That node must hold a replica in the new configuration `after`, and be among the nodes that have `agreed` to the
+    change. Otherwise the module would wait until a person promotes a replica.
     """
     module, node = content
     pair = next((config.pair for config in after.modules if config.name == module), None)
@@ -39,10 +40,10 @@ def check_content(after: FarmConfig, agreed: Collection[NodeId], content: Mirror
 
 
 def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> None:
-    """Raise Refused unless both servers of each new mirror are in `agreed`.
+    """Raise Refused unless both nodes of each mirror that `after` adds to `before` have `agreed` to the change.
 
-    A server that is away may still have the mirror of a removed module. Its old replica would then count as the newer
-    one.
+    A node that is away may still have the mirror of a removed module, and its old replica would then count as the newer
+    one. If a module's standby moves, the node that stays must have agreed, too.
     """
     for module, node in absent_from_new_pairs(before, after, agreed):
         raise REPLICA_NODE_AWAY.error(module=module, node=node)
@@ -53,7 +54,10 @@ def check_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[No
 
 
 def absent_from_new_pairs(before: FarmConfig, after: FarmConfig, agreed: Collection[NodeId]) -> list[tuple[str, str]]:
-    """Return (module, node) for each node that gets a new mirror and is not in `agreed`."""
+    """Return (module, node name) for each replica that `after` adds to `before` on a node that is not in `agreed`.
+
+    `agreed` are the nodes that have accepted the change of the configuration.
+    """
     away = (member for member in after.members if member.id not in agreed)
     return [(name, member.name) for member in away for name in new_mirrors(before, after, member)]
 

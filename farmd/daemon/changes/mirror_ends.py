@@ -42,7 +42,7 @@ def is_removed_by_reload(edited: FarmConfig, name: str) -> bool:
 
 
 def is_put_aside(farm_toml: Path, name: str) -> bool:
-    """Return whether an earlier version of the module `name` has been set aside."""
+    """Return whether an earlier version of the module `name` is kept beside `farm_toml`, as after its removal."""
     try:
         modulestore.previous_version(farm_toml, name)
     except NotFound:

@@ -38,10 +38,11 @@ class SentPackage:
 
 
 def examine(body: PackageBody, farm_toml: Path) -> dict[str, Any]:
-    """Explain a package, and check whether it fits this farm. Raises FarmError.
+    """Explain the uploaded module package in `body`, and check it against the cluster's `farm_toml`.
 
     In the answer, `words` explain its userconfig.xml, `macros` are all that can be set, `text` says what the module
-    does, and `problem` says why it cannot be added like this.
+    does, `problem` says why it cannot be added like this (or is None), and `warnings` lists lesser faults. Nothing is
+    installed. Raises FarmError if the package cannot be read.
     """
     text, problem = "", None
     warnings: list[Finding] = []

@@ -40,13 +40,16 @@ class Reloader:
         self._staging = asyncio.Lock()
 
     def warnings(self, edited: FarmConfig, view: View | None) -> str:
-        """Return the warnings that `farmctl apply` would print for the configuration `edited`, as one text."""
+        """Return the warnings that `farmctl apply` would print for the configuration `edited`, as one text; "" if none.
+
+        `view` is the cluster's present view, for warnings about weights, or None if unknown.
+        """
         return paragraphs([*warnings(self._config, edited), *weights_warnings(self._config, edited, view)])
 
     def edit_faults(self, edited: FarmConfig) -> list[FarmError]:
-        """Return the faults that `edited` adds on this host and its network, as `apply` finds them.
+        """Return the faults that the configuration `edited` adds on this host and its network, as `apply` finds them.
 
-        Blocks, so call it in a thread.
+        The list is empty if the `[node]` table is wrong, which `check` reports. Blocks, so call it in a thread.
         """
         running = self._config
         with suppress(FarmError):
@@ -83,9 +86,9 @@ class Reloader:
         rules.check(proposal)
 
     async def stage(self, newest: KeyedConfig) -> bool:
-        """Prepare the configuration `newest` and offer it to the engine; farmd restarts once a view puts it in force.
+        """Store the configuration `newest` and offer it to the engine; farmd restarts once a view puts it in force.
 
-        False if farmd has to start again now.
+        Return True if it is staged so. Return False if it cannot be, or staging failed: farmd must then restart now.
         """
         configs = self._configs
         if not configs.can_stage(newest):

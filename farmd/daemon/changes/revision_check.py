@@ -42,7 +42,9 @@ def check_revision(
 ) -> FarmConfig:
     """Check the change from the revision `old` to the files `new` against the rules, and return `new` parsed.
 
-    Raises Refused if a rule forbids the change.
+    Raises Refused if a rule forbids it. `via` says how the change comes, and so which rules apply. `serving` says which
+    nodes serve which clients now, and `heard` has the nodes that are not silent. `has_undo` means that farmd undoes the
+    change unless it is confirmed. With `alone`, nodes that were removed earlier may be added again.
     """
     after, before = (parse_for_this_node(files, coordinator.farm_toml) for files in (new, old.files))
     in_use = (

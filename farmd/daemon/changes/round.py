@@ -42,9 +42,8 @@ class ChangeRound:
     ) -> None:
         """Prepare to spread the revision `new`, which changes the configuration from `before` to `after`.
 
-        `lock` is this node's own lock.
-
-        `alone`: the change needs no majority.
+        `ask` posts to another node's API, and `lock` is this node's own change lock. With `alone`, the change needs no
+        majority.
         """
         self._ask = ask
         self._lock = lock
@@ -62,9 +61,10 @@ class ChangeRound:
         """Why servers that had granted their lock did not take the revision."""
 
     async def get_majority(self, old: Revision, heard: HeardNodes) -> set[NodeId]:
-        """Get the locks for replacing `old`, and return the servers that granted theirs.
+        """Get the nodes' change locks for replacing the revision `old`, and return the nodes that granted theirs.
 
-        Raises a FarmError if a server refuses, or if the change needs a majority and has none.
+        Silent nodes are asked again for some seconds. Raises FarmError if a node refuses, or if the change needs a
+        majority and has none; `heard`, which returns the nodes whose heartbeats arrive, shapes that error.
         """
         until_ns = boot_ns() + LOCK_NS * 2 // 3  # Soon after that, the first locks run out.
         agreed = await self._get_locks(self._asked, old)
@@ -83,9 +83,10 @@ class ChangeRound:
     async def spread(
         self, agreed: Collection[NodeId], contents: Sequence[MirrorContent], take_here: Callable[[Revision, str], None]
     ) -> None:
-        """Give the revision to the other servers in `agreed`. Then take it on this server by `take_here`, in a thread.
+        """Send the new revision to the other servers in `agreed`, then install it here by `take_here`, in a thread.
 
-        If no other server took it, this server takes it only if it needs no other for a majority. An error of
+        `contents` says which node's files each new mirror begins with. The outcome is left in `took` and `failures`. If
+        no other server took the revision, this server takes it only if it needs no other for a majority. An error of
         `take_here` is raised only if no server has the revision: otherwise the revision spreads all the same.
         """
         me = self._me
@@ -116,10 +117,10 @@ class ChangeRound:
         await asyncio.gather(*(self._ask(member, LOCK, question) for member in locked), return_exceptions=True)
 
     async def _get_locks(self, members: Sequence[Member], old: Revision) -> set[NodeId]:
-        """Get the lock from `members`, and return the servers that granted it.
+        """Get the change lock for replacing the revision `old` from `members`, and return the ids that granted it.
 
-        Servers are asked in the order of their ids until one grants it, then the rest at once. So of two simultaneous
-        changes, one wins.
+        Servers that are down are skipped, and a refusal is raised as FarmError. Servers are asked in the order of their
+        ids until one grants the lock, then the rest at once. So of two simultaneous changes, one wins.
         """
         agreed: set[NodeId] = set()
         question = LockBody(self._new.pack(), list(old.rank), ends=False)
