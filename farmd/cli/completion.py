@@ -81,7 +81,10 @@ def _word_candidates(before: Sequence[str]) -> list[str]:
 
 
 def _names_of_kind(kind: str) -> list[str]:
-    """Return the names to offer for `kind`, a value of `Listed.completes`. Empty if farmd does not answer at once."""
+    """Return the names that Tab offers for `kind`: `module`, `node`, `name` (either), `template` or `topic`.
+
+    Nodes and modules are fetched from farmd. The list is empty if farmd does not answer at once, or `kind` is "".
+    """
     if kind == "template":
         return sorted(file.stem for file in _TEMPLATES.glob("*.toml"))
     if kind == "topic":

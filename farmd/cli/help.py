@@ -64,7 +64,10 @@ def help(  # noqa: A001 - the command's name
 
 
 def _command_help(context: Any, words: list[str]) -> str:
-    """Return the help text of the command that `words` name, or "" if there is no such command."""
+    """Return the help text of the command that `words` name, or "" if there is no such command.
+
+    `context` is Typer's root context. Without words, the result is the overview of farmctl.
+    """
     for word in words:
         if (command := getattr(context.command, "commands", {}).get(word)) is None:
             return ""
@@ -95,7 +98,10 @@ def _topic_index(pages: dict[str, Path]) -> str:
 
 
 def _render_page(session: Session, page: Path, pages: dict[str, Path]) -> str:
-    """Render the manual's Markdown `page` as text for this terminal, with links as `farmctl help` commands."""
+    """Render the manual's Markdown `page` as text for this terminal, with links as `farmctl help` commands.
+
+    `pages` has all of the manual's pages by topic, to resolve the links.
+    """
     from farmd.cli.terminal_text import TerminalText
 
     def reach(link: str) -> str:

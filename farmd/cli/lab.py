@@ -141,7 +141,11 @@ def up(
 
 
 def _show_console(session: Session, lab: Lab, text: str) -> None:
-    """Publish the lab's consoles, and print `text` with their URLs. A lab without whole servers also gets a login."""
+    """Make the lab's consoles reachable from this machine, and print `text` with their URLs.
+
+    Unless the lab has whole servers (`--servers`), this also waits for the nodes, creates an account and prints its
+    password.
+    """
     from farmd.lab import console
 
     urls = console.publish(lab.plan)

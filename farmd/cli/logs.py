@@ -57,7 +57,10 @@ def logs(
 
 
 def _print_output(session: Session, module: str, follow: bool, lines: int | None) -> None:
-    """Print the output of a module's last script, and with `follow` also that of later scripts, until interrupted."""
+    """Print the output of the last script of `module`, and with `follow` also all new output, until interrupted.
+
+    `lines` limits the output that is already there to its last lines; None prints all of it.
+    """
     client = session.client()
     answer = client.module_output(module)
     if session.json and not follow:

@@ -250,7 +250,10 @@ def status(
 
 
 def require_ready(mirrors: list[dict[str, Any]]) -> None:
-    """Raise FarmError unless these mirrors are in sync, have good disks and are ready for a failover."""
+    """Raise FarmError unless all `mirrors`, given as their statuses, are in sync and ready for a failover.
+
+    Trouble with a disk also raises.
+    """
     if causes := [f"{mirror['name']}: {mirror['why']}" for mirror in mirrors if not mirror["in_sync"]]:
         raise MIRRORS_NOT_IN_SYNC.error(cause="; ".join(causes))
     for key, kind in (("has_disk_trouble", MIRROR_DISKS_UNHEALTHY), ("has_failover_trouble", MIRRORS_NOT_READY)):
@@ -417,9 +420,10 @@ def diff(session: Session, name: MirrorArgument) -> None:
 
 
 def _run_comparison(session: Session, name: str, what: str, body: dict[str, Any] | None = None) -> dict[str, Any]:
-    """Run the comparison `what` (`verify` or `diff`) on the mirror `name`, then print and return its result.
+    """Run the comparison `what` (`verify` or `diff`) on the mirror `name`, wait for it, and print and return its
+    result.
 
-    Raises FarmError if the comparison fails or another replaces it.
+    `body` has the command's options, such as `repair`. Raises FarmError if the comparison fails or another replaces it.
     """
     client = session.patient(_COMMAND_S).client()
     number = client.order_mirror(name, what, body or {}).data["job"]
@@ -448,7 +452,10 @@ def _run_comparison(session: Session, name: str, what: str, body: dict[str, Any]
 
 
 def _without_subject(error: Exception, subject: str) -> str:
-    """Return the message of `error` without its subject, for a sentence that names `subject` already."""
+    """Return the message of `error`, for a sentence that names `subject` already.
+
+    If `error` is a FarmError about that same subject, the subject is left out.
+    """
     if isinstance(error, FarmError) and error.subject == subject:
         return f"{error.cause}. {error.next_step}"
     return str(error)

@@ -15,7 +15,11 @@ from farmd.findings.catalogue.usage import DIRECTORY_NAMED_TWICE, DIRECTORY_NOT_
 
 
 def parse_directories(words: list[str], exclude: list[str], image_bytes: int) -> tuple[Directory, ...]:
-    """Return the directories that `[NAME=]PATH` and `[NAME:]PATTERN` describe. Raises NotFound, BadRequest."""
+    """Return a new mirror's directories, from the `[NAME=]PATH` options `words` and the `[NAME:]PATTERN`s in `exclude`.
+
+    Each path is resolved, and its identity recorded. `image_bytes` is the size of the first directory's image; 0 for
+    none. Raises NotFound or BadRequest if a path is no directory, cannot be reached, or is named twice.
+    """
     from farmd.mirror.datapath.directory_identity import label
 
     parsed: list[Directory] = []
@@ -61,8 +65,9 @@ def _refuse_duplicates(directories: tuple[Directory, ...]) -> None:
 
 
 def _patterns_of(name: str, exclude: list[str], names: list[str]) -> tuple[str, ...]:
-    """Return the `exclude` patterns for the directory `name`: those prefixed `name:`, and those
-    that name no directory.
+    """Return the `exclude` patterns for the directory `name`, without their `name:` prefix.
+
+    `names` has all directories of the mirror. A pattern that is prefixed with none of them applies to each.
     """
     parts = [pattern.partition(":") for pattern in exclude]
     return tuple(

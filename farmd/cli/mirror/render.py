@@ -81,7 +81,10 @@ def _image_suffix(data: dict[str, Any]) -> str:
 
 
 def next_steps(config: MirrorConfig, *, is_first: bool) -> str:
-    """Return the instructions to print after `farmctl mirror create`, on the first node or on the second."""
+    """Return the instructions to print after `farmctl mirror create` has made the mirror `config`.
+
+    On the first of its two nodes (`is_first`), they include the `create` command for the other node.
+    """
     start = f"farmctl mirror start {config.name}"
     promote = f"farmctl node promote {config.name} --accept first"
     where = f"on the node whose files you want to keep (they replace the other node's files):\n  {promote}"
@@ -157,7 +160,11 @@ def _resync_lines(data: dict[str, Any]) -> list[str]:
 
 
 def progress_line(data: dict[str, Any]) -> str:
-    """Return one line about a mirror's running resync or comparison: share done, bytes sent, time to go."""
+    """Return one line about the running resync or comparison in the mirror status `data`: share, bytes sent, time to
+    go.
+
+    If none runs, returns the reason for the mirror's state.
+    """
     work = data["resync"]
     if work is None:
         return data["why"] or ""
@@ -188,7 +195,10 @@ def comparison_text(what: str, result: dict[str, Any]) -> str:
 
 
 def step_after_verify(name: str, result: dict[str, Any], *, repaired: bool) -> str:
-    """Return the advice for files that still differ after `farmctl mirror verify`, or could not be compared."""
+    """Return the advice for files of the mirror `name` that still differ after a verify, or could not be compared.
+
+    `result` is that of `farmctl mirror verify`, and `repaired` says whether it ran with `--repair`.
+    """
     if result.get("disk_errors"):
         return (
             f"Do not resync here: the other node may have the only good replica. Run `farmctl switchover {name}` here"
