@@ -132,7 +132,11 @@ class WorkerPool:
         self._serials = itertools.count(1)
 
     async def run(self, folder: Path, address: str | None, port: int, tls_port: int | None, start_s: float) -> None:
-        """Serve until the process is killed. Requests to `tls_port` go to an access log."""
+        """Wait `start_s`, then serve HTTP on `port` and HTTPS on `tls_port` until the process is killed.
+
+        `address` None means all addresses. With a `tls_port`, `folder` must have the certificate, and gets the access
+        log of that port. Signals switch the faults on and off.
+        """
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGHUP, self._set_fault, None)
         for fault in set(PoolFault) - {PoolFault.FROZEN}:
@@ -179,7 +183,10 @@ class WorkerPool:
         return None
 
     async def _work(self, asked: _PoolRequest, reader: asyncio.StreamReader) -> HTTPStatus:
-        """Occupy a worker if the request needs one, and return its HTTP status under the current fault."""
+        """Simulate the work for the request `asked`, and return its HTTP status under the current fault.
+
+        Pages and the form wait for a worker and occupy it, unless `reader` shows that the client has left.
+        """
         if self._fault is PoolFault.MAINTENANCE:
             return HTTPStatus.SERVICE_UNAVAILABLE
         if asked.path in (PAGE, ARTICLE, FORM):

@@ -15,7 +15,7 @@ from farmd.lab.pool import RECOVERY, PoolFault
 
 
 def group_of(pattern: VisitPattern) -> str:
-    """Return the group whose buckets place these visitors."""
+    """Return the name of the group whose rule serves the port that the visitors of `pattern` use."""
     return POOL_TLS_GROUP if pattern.port == POOL_TLS_PORT else POOL_GROUP
 
 

@@ -96,8 +96,9 @@ class Prober:
 
 
 def flows_of(plan: LabPlan, each: int, *, vport: int = PORT_BY_CONNECTION, ipv6: bool = False) -> list[Flow]:
-    """Return `each` flows to the VIP from every client address. With affinity `client-ip-port` each is placed on its
-    own.
+    """Return `per_address` flows from every client address to the port `vport` of the VIP, by IPv6 with `ipv6`.
+
+    They differ in their source port, so with affinity `client-ip-port` each is placed on its own.
     """
     vip = VIP6 if ipv6 else VIP
     return [
@@ -110,12 +111,15 @@ def flows_of(plan: LabPlan, each: int, *, vport: int = PORT_BY_CONNECTION, ipv6:
 
 
 def owners(asked: Iterable[Asked]) -> dict[Flow, bytes]:
-    """Return the MAC that last answered each probed flow. Real connections are left out: nobody asks for them again."""
+    """Map each probe flow among the SYNs `asked` to the MAC of the node that answered it last.
+
+    Real connections are left out: nobody asks for them again.
+    """
     return {syn.flow: syn.answers[-1][1] for syn in asked if syn.answers and syn.flow.port < FIRST_CLIENT_PORT}
 
 
 def takeover(asked: Iterable[Asked], victims: Iterable[Flow], fault_ns: int) -> Takeover:
-    """Measure how long after the fault at `fault_ns` the flows `victims` were answered again. Pure.
+    """Measure, from the captured SYNs `asked`, how long after `fault_ns` the flows `victims` were answered again. Pure.
 
     Only SYNs sent after the fault count, so an answer that was under way when the link went down is none.
     """
@@ -162,6 +166,7 @@ class _Sender:
     """Sends SYNs from one client host."""
 
     def __init__(self, host: Host, target: bytes | None) -> None:
+        """Open the sockets in the namespace of `host`. `target` is the MAC to send to; with None the kernel routes."""
         self._mac = host.links[0].mac
         self._target = target
         self._sockets = in_namespace(host.namespace, partial(self._open, host.links[0].device))

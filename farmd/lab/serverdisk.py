@@ -127,7 +127,10 @@ def _add(base: Path, packages: Sequence[str], scratch: Path) -> Path:
 
 
 def change(image: Path, script: str, arguments: Sequence[str]) -> None:
-    """Run a shell script while `image` is mounted at $root. Packages that it installs there start no service."""
+    """Run the shell `script` with `arguments` while the disk `image` is mounted at $root. Raises FarmError.
+
+    Packages that the script installs there start no service.
+    """
     # In mounts of its own: they end with it, however it ends.
     shell = ["unshare", "--mount", "--propagation", "slave", "sh", "-ec", _ON_DISK, "change"]
     with tempfile.TemporaryDirectory() as root:

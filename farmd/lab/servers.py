@@ -184,7 +184,11 @@ class Server:
     def run(
         self, argv: Sequence[str], *, text: str | None = None, timeout: float | None = None, outer_network: bool = False
     ) -> subprocess.CompletedProcess[str]:
-        """Run `argv` as root on the server with `text` as input, and return the result without checking its status."""
+        """Run `argv` as root on the server with `text` as input, and return the result without checking its status.
+
+        With `outer_network` the command uses this machine's network instead of the server's. Raises
+        `subprocess.TimeoutExpired` after `timeout` seconds.
+        """
         command = self.command(argv, outer_network=outer_network)
         given = {"stdin": subprocess.DEVNULL} if text is None else {"input": text}
         return subprocess.run(command, capture_output=True, text=True, check=False, timeout=timeout, **given)
@@ -250,7 +254,9 @@ class Server:
 
 
 def kill_server(namespace: str, *, seconds: float = 20) -> None:
-    """End all processes of the server in a namespace, if one runs there, and only then its mounts. Raises TimedOut.
+    """Kill all processes of the server in `namespace`, if one runs, and release its mounts only after they have ended.
+
+    Raises TimedOut if that takes over `seconds`.
 
     Else the last process would unmount everything while it ends. If that is a mirror's data path, it waits for an image
     that waits for the data path, and from then on every `sync` on this machine hangs.
@@ -275,9 +281,9 @@ def forget(namespace: str) -> None:
 
 
 def wait_free(disk: Path, *, seconds: float = 60) -> None:
-    """Wait until nobody has a disk image mounted: that ends a moment after the last process of its server.
+    """Wait until no loop device has the image `disk`, and raise FarmError if that takes over `seconds`.
 
-    Two mounts of one disk would destroy it.
+    The mount ends a moment after the last process of its server. Two mounts of one disk would destroy it.
     """
     deadline = time.monotonic() + seconds
     while device := netns.tool(["losetup", "-j", str(disk)], subject=str(disk)).partition(":")[0]:

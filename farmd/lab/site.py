@@ -128,12 +128,14 @@ class ReferenceSite:
         add_addresses(lab.plan)
 
     def open(self) -> None:
-        """Start the site on each server, and make them a farm."""
+        """Install and start the site on each server, join the servers into a cluster, and wait until it is healthy."""
         self.install()
         self.form()
 
     def form(self) -> None:
-        """Type the README's commands, and wait until all nodes serve the site."""
+        """Make the servers a cluster that serves the site, by the README's `farmctl` commands, and
+        wait for its health.
+        """
         first, *others = self.nodes
         output = self.type_in(first, INIT)
         for node in others:
@@ -143,7 +145,7 @@ class ReferenceSite:
         self.wait_healthy()
 
     def install(self) -> None:
-        """Start the site on each server in the place of the lab's own, as it runs before anybody thinks of farmd."""
+        """Replace the lab's default nginx site on each server by the reference site, and start it without farmd."""
         files = {f"{CODE}/{path}": text for path, text in release_files("v1").items()}
         files[f"/etc/systemd/system/{UNIT}.service"] = _UNIT_FILE
         files[SITE_CONFIG] = _NGINX_SITE
@@ -169,14 +171,20 @@ class ReferenceSite:
     def crowd(
         self, plan: Iterable[PlannedVisit] | None = None, *, address: Address = VIP, timeout_s: float = PATIENCE_S
     ) -> PlannedCrowd:
-        """Return visitors that follow `plan` over HTTPS; without one, `visits.ordinary`."""
+        """Return a crowd that visits `address` over HTTPS by `plan`, or by `visits.ordinary` if that is None.
+
+        It runs while it is used as a context manager. `timeout_s` limits each request.
+        """
         plan = visits.ordinary() if plan is None else plan
         return PlannedCrowd(
             self._visitors_namespace, plan, port=HTTPS_PORT, is_tls=True, timeout_s=timeout_s, address=address
         )
 
     def crawler(self, work_s: float = pool.WORK_S, *, address: Address = VIP) -> Crawler:
-        """Return one client that asks for pages as fast as it gets them."""
+        """Return a crawler that asks `address` for pages as fast as it gets them, each costing `work_s` of a worker.
+
+        It runs while it is used as a context manager.
+        """
         return Crawler(self._visitors_namespace, visits.page(work_s), port=HTTPS_PORT, is_tls=True, address=address)
 
     def chromium(self, pause_s: float = 0.25) -> chromium.ChromiumTab:
@@ -195,7 +203,7 @@ class ReferenceSite:
                 self.run(node, "\n".join(f"systemctl kill --signal={number.name} {UNIT}" for number in pool.RECOVERY))
 
     def write(self, node: str, files: dict[str, str]) -> None:
-        """Put texts on a server, by their paths."""
+        """Write `files`, texts by their paths, onto the server `node`, creating missing folders."""
         for path, text in files.items():
             file = self.lab.server(node).path(path)
             file.parent.mkdir(parents=True, exist_ok=True)

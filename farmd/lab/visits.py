@@ -67,7 +67,7 @@ class PlannedVisit:
 
 
 def page(work_s: float = pool.WORK_S) -> SiteRequest:
-    """Return the request for a page without assets."""
+    """Return the request for a page without assets, which occupies a worker of the application for `work_s`."""
     return SiteRequest(RequestKind.PAGE, f"{pool.PAGE}?work_s={work_s}", work_s)
 
 
@@ -89,7 +89,11 @@ def browsers(
     sources: Sequence[Address] = CROWD_ADDRESSES,
     seed: int = 1,
 ) -> Iterator[PlannedVisit]:
-    """Yield `rate` visits a second by `present` browsers. Each stays for `stay_s`, and then another takes its seat."""
+    """Yield, without end, `rate` visits a second by a population of `present` browsers. Each visit makes `requests`.
+
+    A browser stays for `stay_s`, and is then replaced by a new one with the next address of `sources`. `seed` fixes the
+    random times.
+    """
     draw = random.Random(seed)
     next_sources = itertools.cycle(sources)
     seated: dict[int, tuple[str, Address]] = {}
@@ -119,7 +123,11 @@ def passers_by(
     sources: Sequence[Address] = CROWD_ADDRESSES,
     seed: int = 1,
 ) -> Iterator[PlannedVisit]:
-    """Yield `rate` visits a second, each by a new visitor that repeats nothing, from `sources` in turn."""
+    """Yield, without end, `rate` visits a second, each by a new visitor that makes `requests` and retries none.
+
+    The visitors come from `sources` in turn, and keep their idle connection for `keep_s`. `seed` fixes the random
+    times.
+    """
     arrivals = _arrivals(rate, random.Random(seed))
     for number, (at_s, source) in enumerate(zip(arrivals, itertools.cycle(sources))):
         yield PlannedVisit(at_s, f"passer-by {number}", source, tuple(requests), keep_s, repeats=False)
@@ -133,7 +141,11 @@ def tabs(
     opening_s: float = 5.0,
     sources: Sequence[Address] = CROWD_ADDRESSES,
 ) -> Iterator[PlannedVisit]:
-    """Yield `count` open tabs with a WebSocket or an event stream. They open within `opening_s`, and stay `stay_s`."""
+    """Yield endless visits that keep `count` browser tabs open, each with a WebSocket or event stream of `kind`.
+
+    The first tabs open within `opening_s`. Each stays for `stay_s`, and is then replaced by a new one from the next
+    address of `sources`.
+    """
     stream = SiteRequest(kind, pool.WEBSOCKET if kind is RequestKind.WEBSOCKET else pool.EVENTS, hold_s=stay_s)
     for number, source in enumerate(itertools.cycle(sources) if count else ()):
         turn, seat = divmod(number, count)
@@ -142,7 +154,10 @@ def tabs(
 
 
 def ordinary(rate: float = 30.0, *, form_share: float = 0.05, seed: int = 1) -> Iterator[PlannedVisit]:
-    """Yield all visitors of the reference site: browsers that load `rate` pages a second, a CDN, and open tabs."""
+    """Yield all visitors of the reference site: browsers that load `rate` pages a second, a CDN, and open tabs.
+
+    `form_share` is the fraction of returning browsers' visits that post the form. `seed` fixes the random choices.
+    """
     return together(
         _with_assets(rate, form_share, seed),
         proxy(rate / 3, [_ARTICLE], seed=seed + 1),
@@ -152,7 +167,7 @@ def ordinary(rate: float = 30.0, *, form_share: float = 0.05, seed: int = 1) -> 
 
 
 def together(*plans: Iterable[PlannedVisit]) -> Iterator[PlannedVisit]:
-    """Merge plans whose visitors have different names."""
+    """Merge `plans` into one series of visits in the order of time. Their visitors must have different names."""
     return heapq.merge(*plans, key=lambda visit: visit.at_s)
 
 

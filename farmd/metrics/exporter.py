@@ -77,7 +77,9 @@ class FarmCollector:
         return self._client.events(after, _PAGE).data["events"]
 
     def _measured(self, readings: list[Reading], collector: str, read: Callable[[], _T]) -> _T | None:
-        """Return the result of `read`, or None if it fails, and append its success and duration to `readings`.
+        """Return the result of `read`, or None if it raises, and append its success and duration to `readings`.
+
+        `collector` names this part of the scrape. Only the first failure in a row is logged.
 
         The rest of a scrape is worth having without that part.
         """
