@@ -207,7 +207,10 @@ def _member(
 
 
 def _shares(config: FarmConfig, report: EngineReport, member: Member, *, is_out: bool) -> Iterator[GroupShare]:
-    """Yield the weight and the buckets of `member` in each group. A node that `is_out` has no buckets."""
+    """Yield the weight and the number of buckets of `member` in each group; nothing for a witness.
+
+    `is_out` says that the node is still joining, so that it is shown with no buckets.
+    """
     if member.role is not Role.NODE:
         return
     view = report.view
@@ -281,7 +284,10 @@ def _awaits_port(config: FarmConfig, report: EngineReport, local: LocalFacts) ->
 
 
 def _stuck_undo(config: FarmConfig, report: EngineReport, late: Sequence[str]) -> Finding:
-    """Return the finding that the nodes `late` have not taken an undo, and have not stepped aside (`late_undo`)."""
+    """Return the finding that a timed undo of the configuration cannot come into force because of the nodes `late`.
+
+    These nodes have neither installed the undo nor stepped aside (`late_undo`).
+    """
     stopped = _without_farmd(config, report, late)
     return (UNDO_STUCK_NO_FARMD if stopped else UNDO_STUCK)(late=late or ["another node"], stopped=stopped)
 
@@ -308,7 +314,10 @@ def _not_in_force(
 
 
 def _without_second_database(findings: Sequence[Finding]) -> Iterator[Finding]:
-    """Yield `findings`, but without advice to start a service while a rule could send clients to two databases."""
+    """Yield `findings`, replacing any advice to start a service if a rule could send clients to two databases.
+
+    That is so if one of the findings is TWO_DATABASES.
+    """
     rule = next((candidate.values["rule"] for candidate in findings if TWO_DATABASES.matches(candidate)), None)
     for finding in findings:
         if rule and (NO_LISTENER.matches(finding) or DRAINED_NODE_SERVES.matches(finding)):
@@ -380,7 +389,11 @@ def _no_lease_finding(config: FarmConfig, report: EngineReport, members: Sequenc
 def _member_findings(
     config: FarmConfig, member: MemberData, *, has_lease: bool, is_departing: bool
 ) -> Iterator[Finding]:
-    """Yield a finding if the node `member` does not serve or is leaving, with the reason as far as it is known."""
+    """Yield a finding if the node `member` does not serve or is leaving, with the reason as far as it is known.
+
+    `has_lease` says that this node, not `member`, has a lease. `is_departing` says that `member` waits to leave the
+    cluster.
+    """
     node = member["name"]
     match member["state"]:
         case MemberState.FAILED:

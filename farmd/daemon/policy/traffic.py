@@ -30,7 +30,11 @@ from farmd.model.network.rules import Rule
 
 
 def traffic_findings(config: FarmConfig, report: EngineReport) -> Iterator[Finding]:
-    """Yield findings for the rules without a listener on this node, then for groups that other nodes cannot serve."""
+    """Yield the findings about applications that do not serve although their nodes are in the cluster.
+
+    They cover rules without a listener on this node, mirror modules that no node serves, nodes without a farmd, and
+    nodes that cannot serve a shared group, are recovering, or serve it although drained.
+    """
     now, missing = Snapshot(config, report), dict[int, list[Rule]]()
     for rule in config.rules:
         if rule.index in report.missing and not now.is_standby(config.me.id, rule.group):
@@ -105,7 +109,10 @@ def _unserved_pairs(config: FarmConfig, report: EngineReport) -> Iterator[Findin
 
 
 def refusal(config: FarmConfig, report: EngineReport, rule: Rule, owner: NodeId) -> str:
-    """Return the start of a sentence on what a new client of `rule` gets if `owner` lacks a listener; else ""."""
+    """Return a clause saying that a new client of `rule` is, or may be, refused because `owner` lacks a listener.
+
+    `owner` is the node that gets the client. The clause ends with "; ", and is "" if no listener is missing.
+    """
     if report.unavailability(owner, rule.group) is not Unavailability.NO_LISTENER:
         return ""
     if _is_dead(config, report, rule.group) or (owner == config.me.id and rule.index in report.missing):
@@ -134,7 +141,11 @@ def _no_listener(config: FarmConfig, report: EngineReport, rules: Sequence[Rule]
 
 
 def _serving_values(config: FarmConfig, report: EngineReport, group: int) -> dict[str, object]:
-    """Return a finding's values that say which nodes can serve `group` now, or that none can serve all of it."""
+    """Return the values for a finding's text that say which nodes can serve `group` now.
+
+    `able` names these nodes. `is_refused` says that there are none, and `is_mixed` that, in addition, the group has
+    several ports and is no module's.
+    """
     name = config.groups[group].name
     able = [member.name for member in Snapshot(config, report).able(group)]
     is_module = any(module.name == name for module in config.modules)

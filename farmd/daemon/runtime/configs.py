@@ -85,7 +85,9 @@ class LocalConfigs:
     def make(cls, newest: KeyedConfig) -> Self:
         """Find the configuration in force, from a running engine or the state folder, and pair it with `newest`.
 
-        A running engine then waits for `offer`.
+        `newest` is the present farm.toml, and is saved in the state folder. It also becomes `current` if the engine
+        could not switch to it by a view. A running engine is told to forget the configurations that it does not use,
+        until it gets those from `offer`. Blocks.
         """
         store = ConfigStore(newest.config.state_dir)
         missed: list[Message] = []

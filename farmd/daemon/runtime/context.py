@@ -49,10 +49,12 @@ class DaemonLifetime(DaemonContext, Protocol):
     is_applied: bool
 
     async def reload_edit(self) -> str:
-        """Reload the files that were edited on this node, and return any warnings as text."""
+        """Reload the configuration files that were edited on this node, and return any warnings as text."""
 
     def edits_aside(self) -> list[Path]:
-        """Return the edited files that farmd has set aside, which a reload does not read."""
+        """Return the edited configuration files that farmd has moved into its own folder, where a
+        reload ignores them.
+        """
 
     async def restarts_soon(self) -> bool:
         """Return whether a reload is under way, so that farmd is about to restart."""

@@ -188,7 +188,7 @@ class Controller:
             self.after_run()
 
     def after_run(self) -> None:
-        """Close or save what the steps have left, when `run` ends. After a failure, `run` is called again."""
+        """Close or save what the steps have left open. A hook that `run` calls when it ends, also after a failure."""
 
 
 async def keep_running(controller: Controller, emit: EmitEvent) -> None:

@@ -34,7 +34,7 @@ class Eligibility(Controller):
         self._subscribers: list[Callable[[], None]] = []
 
     def report(self, group: int, name: str, condition: Condition) -> None:
-        """Set the condition `name` of `group`.
+        """Set the condition `name` of `group`. If its state has changed, the next step tells the engine.
 
         A feature must report its condition as unknown in its constructor, or a restart of farmd lifts it.
         """
@@ -48,7 +48,10 @@ class Eligibility(Controller):
             self.wake()
 
     def skip_hold_down(self, group: int) -> None:
-        """Let the group's clients return at once, if all of its conditions are met now."""
+        """Let the clients of `group` return to this node without the usual waiting time after a failure.
+
+        Has no effect unless all conditions of the group are met now, and lapses when one no longer is.
+        """
         if self.are_met(group):
             self._vouched.add(group)
 
@@ -59,7 +62,11 @@ class Eligibility(Controller):
             self.wake()
 
     def is_last_resort(self, group: int, *, is_barred: bool = True) -> bool:
-        """Return whether this node serves the group only if no node is healthy."""
+        """Return whether this node serves `group` only if no node is healthy: all its unmet conditions are tolerated.
+
+        With `is_barred`, the node is not even a last resort so far, and the result is False while any condition is
+        unknown.
+        """
         return is_last_resort(self._conditions[group], self._tolerated[group], is_barred=is_barred)
 
     def subscribe(self, on_met: Callable[[], None]) -> None:
@@ -71,9 +78,10 @@ class Eligibility(Controller):
         return all(condition == MET for condition in self._conditions[group].values())
 
     async def flush(self, report: EngineReport, *groups: int) -> None:
-        """Send the health of `groups` to the engine now, for a caller whose next action must not overtake that.
+        """Send the changed health flags of `groups` to the engine now, instead of at the next step.
 
-        Raises FarmError.
+        This is for a caller whose next action must not overtake them. Does nothing on a witness, or if `report` is from
+        another configuration. Raises FarmError.
 
         Calls may overlap: each sends what holds at that moment. If an old `report` hides a change, the step that the
         change has woken sends it.

@@ -47,11 +47,11 @@ class EngineClient(ABC):
         await self.call(RequestView(request, is_lasting))
 
     async def submit(self, request: MemberRequest, *, is_lasting: bool = False) -> View | None:
-        """Send `request` and return the view that carries it out, so that no later request overtakes it.
+        """Send `request` to the engine, and wait for the view that carries it out, so that no later request overtakes
+        it.
 
-        Returns None if the request still waits after `PROMPT_NS`.
-
-        Raises Refused if it is neither in force nor waiting.
+        Returns that view, or None if the request still waits after `PROMPT_NS`. Raises Refused if it is neither in
+        force nor waiting. `is_lasting` means that an administrator gave it, so the engine does not give up.
         """
         await self.request(request, is_lasting=is_lasting)
         until_ns, pause_s, is_waiting = boot_ns() + PROMPT_NS, _POLL_S, False

@@ -67,7 +67,7 @@ def command_context(by: str) -> Iterator[GivenCommand]:
 
 
 def commanded_by() -> str | None:
-    """Return who gave the command that is being carried out, and mark it as logged; None outside a command."""
+    """x"""
     command = _current.get()
     if command is None or command.is_answered:
         return None
@@ -100,7 +100,8 @@ class EventLog:
     ) -> None:
         """Load the events stored in `folder`, which is created if it is missing.
 
-        `on_event` gets the type and the data of each new event.
+        `keep` is the number of events in memory, and in one file. `now` replaces the clock. `on_event` gets the type
+        and the data of each new event.
         """
         self._on_event = on_event
         self._path = folder / EVENTS_FILE
@@ -132,7 +133,8 @@ class EventLog:
         return self._lost or self._disk.is_behind
 
     def append(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> EventData:
-        """Log an event of type `kind` and wake all callers that wait for one. `data` holds plain JSON values.
+        """Log an event of type `kind`, wake all callers that wait for one, and return it. `data` holds plain JSON
+        values.
 
         An event that a command causes directly gets the name of its caller in `data`, as `by`. One that
         reports a finding gets its `code`.
@@ -153,7 +155,10 @@ class EventLog:
         return event
 
     def note(self, kind: str, text: str, data: Mapping[str, Any] | None = None) -> None:
-        """Record a detail that only matters if there is a failover soon. It is kept in memory only, without an id."""
+        """Record a minor event in memory only and without an id, for the story of a failover that may follow.
+
+        Only `during` returns such notes.
+        """
         event = EventData(id=0, at=utc_text(self._now()), type=kind, text=text, data=dict(data or {}))
         self._notes.append(_cleaned(event))
 

@@ -27,7 +27,10 @@ class Offenders(Generic[Who]):
         return tuple(self._seen_s)
 
     def see(self, who: Who) -> bool:
-        """Record an offence by the host `who`. Return True if it is new to the list, so that it should be reported."""
+        """Record an offence by the host `who`. Return True if it is new to the list, so that it should be reported.
+
+        While the list has `_NAMED` hosts, a new host is ignored, and the result is False.
+        """
         listed = self.now()
         if who in listed or len(listed) < _NAMED:
             self._seen_s[who] = monotonic()

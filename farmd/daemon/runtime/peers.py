@@ -91,7 +91,7 @@ class ClusterNodes(Controller):
         return False
 
     async def show(self) -> ControllerStatus:
-        """Warn if a change of keys is unfinished, or if the key file is lost and farmd uses the keys in its memory."""
+        """Return this controller's status, which warns of an unfinished change of keys and of a missing key file."""
         findings = [REKEY_UNFINISHED()] if len(self._ring.keys) > 1 else []
         if not await asyncio.to_thread(os.path.exists, self._config.key_file):
             findings.append(KEY_FILE_MISSING(file=self._config.key_file, me=self._config.me.name))
@@ -124,7 +124,7 @@ class ClusterNodes(Controller):
             raise PEER_TOO_OLD.error(node=member.name, field=error.subject, me=self._config.me.name) from error
 
     async def post(self, member: Member, path: str, body: Mapping[str, Any]) -> Mapping[str, Any]:
-        """POST a slow request to another server, and return the data of its answer.
+        """POST `body` to `path` on the node `member`, wait up to `_COMMAND_S`, and return the data of its answer.
 
         `member` may have joined since this farmd has read its configuration.
         """
@@ -175,7 +175,7 @@ class ClusterNodes(Controller):
     async def _exchange(
         self, member: Member, caller: Caller, method: str, path: str, body: bytes, within_s: float
     ) -> HttpAnswer:
-        """Send a request to `member` with a pass for `caller`, and return the raw answer.
+        """Send an API request to `member` with a signed token that names `caller`, and return the raw answer.
 
         Raises FarmError if `member` cannot be reached, or does not answer within `within_s`.
         """
@@ -222,7 +222,10 @@ class ClusterNodes(Controller):
         return await send_over(HttpLine(await self._connect(member)))
 
     async def _connect(self, member: Member) -> StreamPair:
-        """Connect to the first address of `member` that answers. Its certificate always names its first address."""
+        """Open a TLS connection to farm-web at the first address of `member` that answers. Raises OSError.
+
+        For this node itself, connects to the local API socket. A node's certificate always names its first address.
+        """
         if member == self._config.me:
             return await asyncio.open_unix_connection(str(self._config.api_socket))
         failed: OSError = OSError("it has no address")
