@@ -75,7 +75,10 @@ def enter(clones: Mapping[str, CheckedPath]) -> list[Path]:
 
 
 def show_clones(clones: Mapping[str, CheckedPath]) -> None:
-    """Mount the clones over their directories, for this process alone. Raises OSError, FarmError."""
+    """Mount `clones` over their directories, in a new mount namespace of this process. Raises OSError, FarmError.
+
+    `clones` maps each mirrored directory to the place of its clone.
+    """
     libc.call("unshare", _CLONE_NEWNS)
     # The server's unmounts must arrive here: a copy of another mirror's mount would hold up its switchover.
     libc.call("mount", None, b"/", None, _MS_REC_SLAVE, None)
@@ -86,7 +89,10 @@ def show_clones(clones: Mapping[str, CheckedPath]) -> None:
 
 
 def mount(kind: str, place: Path, flags: int = 0, options: str = "") -> None:
-    """Mount a new file system of type `kind` at `place`, following no symbolic link. Raises OSError."""
+    """Mount a new file system of type `kind` at `place`, following no symbolic link. Raises OSError.
+
+    `place` is created if it is missing. `flags` and `options` are those of mount(2).
+    """
     with scoped(open_folder(place, make=True)) as fd:
         try:
             libc.call("mount", b"farmd-trial", through(fd).encode(), kind.encode(), flags, options.encode() or None)

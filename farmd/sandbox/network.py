@@ -35,7 +35,10 @@ def enter(*, with_addresses: bool) -> None:
 
 
 def _stand_in(link: dict[str, Any]) -> Iterator[str]:
-    """Yield the commands of `ip` that make an interface like `link`."""
+    """Yield `ip -batch` commands that make an interface with the name and addresses of `link`, which leads nowhere.
+
+    `link` is one entry of `ip -json address`.
+    """
     name = link["ifname"]
     addresses = [address for address in link.get("addr_info", ()) if address["scope"] != "link"]
     if addresses and name != "lo":

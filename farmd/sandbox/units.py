@@ -35,7 +35,11 @@ _CONDITION = re.compile(r"(Condition|Assert)(Path|File|Directory|Host)")
 
 
 def read(units: Mapping[str, SandboxUnit]) -> dict[str, str]:
-    """Return the text of each unit for the sandbox. Call it while this server's /run is visible. Raises OSError."""
+    """Read the files of the server's `units`, and return the text that each unit gets in the sandbox, by name.
+
+    There they depend only on each other, and services have low priority and never restart. Call this while the server's
+    /run is visible. Raises OSError.
+    """
     texts = {}
     for name, unit in units.items():
         lines = [line for file in unit.files for line in _settings(Path(file).read_text(errors="surrogateescape"))]
@@ -45,9 +49,9 @@ def read(units: Mapping[str, SandboxUnit]) -> dict[str, str]:
 
 
 def _settings(text: str) -> Iterator[str]:
-    """Yield the lines of a unit file's `text`, keeping only the conditions of its [Unit] section.
+    """Yield the lines of a unit file's `text`, without those of its [Unit] section that are no conditions.
 
-    The rest of that section names other units, or acts on the whole server.
+    Those name other units, or act on the whole server.
     """
     section = ""
     for line in map(str.strip, text.split("\n")):
@@ -66,7 +70,10 @@ def enter_control_group() -> None:
 
 
 def boot(texts: Mapping[str, str]) -> None:
-    """Start systemd with the unit `texts` as process 1 of the sandbox, and return in a child of it. Raises OSError."""
+    """Turn this process into the sandbox's systemd, with the unit files `texts` by name, and go on in a forked child.
+
+    Only that child returns: the caller's process, which must be process 1, execs systemd. Raises OSError.
+    """
     files.mount("cgroup2", Path("/sys/fs/cgroup"))
     cgroups.mount.cache_clear()
     _UNITS.mkdir()

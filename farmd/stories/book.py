@@ -192,7 +192,10 @@ class StoryBook:
             self._begin(number, moment, module, self._me, is_command=is_command and not moment.cause)
 
     def due(self, now_ms: int) -> Iterator[Draft]:
-        """Yield the stories that are over, or have gone on long enough for a first report. Those over are removed."""
+        """Yield the drafts of the stories that are over, or have gone on long enough for a first report.
+
+        Those that are over are removed. The others are marked `is_told`, and come again only when they are over.
+        """
         for draft in list(self._open):
             open_ms = now_ms - draft.began_ms - draft.late_ms
             if draft.is_over or (now_ms - draft.last_ms >= QUIET_MS and not draft.awaits) or open_ms >= LONGEST_MS:
@@ -213,9 +216,10 @@ class StoryBook:
         return tuple(self._open)
 
     def _is_part_of_first_start(self, moment: Moment) -> bool:
-        """Track a module's first start, and return whether `moment` is only a port that is not open yet.
+        """Return whether the event `moment` only says that a port is closed while its module starts for the first time.
 
-        That is no failure: the module reports those itself.
+        That is no failure: the module reports those itself. Also tracks which modules are in their first start, and
+        drops the stories that such a closed port has begun.
         """
         module = moment.module
         if moment.kind == ModuleEventType.SHARE or (moment.kind in FAILURES and moment.kind.startswith("module.")):
@@ -232,9 +236,10 @@ class StoryBook:
         return moment.kind == EventType.SERVICE_LOST and self._is_starting.get(module, False)
 
     def _on_share_adjusted(self, number: int, moment: Moment) -> None:
-        """Begin or extend the story of a lowered share, which lasts until the share is whole again.
+        """Begin or extend the story of a node that has lowered its share of clients, which lasts until the share is
+        whole.
 
-        A mild relapse soon after begins no new story.
+        `moment` is the `SHARE_ADJUSTED` event, and `number` its id. A mild relapse soon after begins no new story.
         """
         group = str(moment.data["group"])
         group_drafts = [
@@ -248,9 +253,10 @@ class StoryBook:
             draft.awaits = moment.kind if moment.data["percent"] < 100 else ""
 
     def _on_member_failed(self, number: int, moment: Moment) -> None:
-        """Begin the story of the lost node in `moment`, or add it to that of nodes lost just before.
+        """Begin the story of the lost node in the event `moment`, or add that node to the story of nodes lost just
+        before.
 
-        Only the first node of the view writes these stories.
+        `number` is the event's id. Does nothing unless this node is the first of the view, which writes these stories.
         """
         node = moment.member
         if not self._first or not node:
@@ -263,7 +269,10 @@ class StoryBook:
         self._begin(number, moment, "", node, is_command=False)
 
     def _begin(self, number: int, moment: Moment, module: str, node: str, *, is_command: bool) -> None:
-        """Open a story about `module` on `node`, which begins with the event `moment` with the id `number`."""
+        """Open a story about `module` on `node`, which begins with the event `moment` with the id `number`.
+
+        `module` is "" for a story about the node itself. `is_command` says that an operator's command began it.
+        """
         ident = f"{self._me}-{number}"
         draft = Draft(ident, module, (node,), moment.at_ms, moment.at_ms + moment.late_ms, is_command, moment.kind)
         draft.awaits, draft.late_ms = _awaited(draft, moment), moment.late_ms
@@ -287,7 +296,10 @@ def has_gone_again(moments: Iterable[Moment]) -> bool:
 
 
 def _awaited(draft: Draft, moment: Moment) -> str:
-    """Return the kind of event that `draft` must await after `moment`; "" if that event calls for no other."""
+    """Return the kind of event that must follow `moment` before the story `draft` can be over; "" if none must.
+
+    The result may be only the beginning of a kind, such as "module.".
+    """
     if bool(draft.module) is not moment.kind.startswith("module."):
         return ""
     if moment.kind == ModuleEventType.SHARE and not moment.serves:

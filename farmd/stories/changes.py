@@ -155,7 +155,7 @@ class VerdictWatch:
         return VerdictChange(record, sentences, causes, is_news=bool(begun or ended))
 
     def _update_sightings(self, present: set[FaultKey], told: ToldFaults, now_s: float) -> None:
-        """Update for how long each fault has been `present`, and forget untold faults that have stayed away."""
+        """Update for how long each fault has been `present`, and forget those not in `told` that have stayed away."""
         for fault in present | told.faults:
             self._seen.setdefault(fault, _Sighting(now_s, now_s))
         for fault, seen in list(self._seen.items()):
@@ -171,7 +171,10 @@ class VerdictWatch:
     def _covered(
         self, present: Mapping[FaultKey, ProblemCause], diagnosis: ClusterDiagnosis, now_s: float
     ) -> set[FaultKey]:
-        """Return the `present` faults that have a story of their own, and record whose story is still open."""
+        """Return the `present` faults that a recent failover story already tells, so that they need no second message.
+
+        Also records for each fault whether that story is still open.
+        """
         stories = [story for status in diagnosis.statuses.values() for story in status.get("stories", ())]
         covered = set()
         for fault in present:
@@ -187,7 +190,8 @@ class VerdictWatch:
     def _over(self, gone: Iterable[FaultKey], told: ToldFaults, now_s: float) -> set[FaultKey]:
         """Return those faults in `gone` that have stayed away long enough to be over.
 
-        Faults that end at nearly the same time wait for each other.
+        Each recent recovery of the same code in `told` makes that time four times as long. Faults that end at nearly
+        the same time wait for each other.
         """
         left_s = {}
         for fault in gone:
@@ -272,7 +276,8 @@ def _sentences(
 ) -> list[str]:
     """Return the sentences that say which services are down or back, what is `over`, and which `causes` remain.
 
-    The first sentence is the subject of a mail.
+    A service is named as down only if its outage is among the told `faults`. Without `is_worse`, each cause begins with
+    "Still wrong". The first sentence is the subject of a mail.
     """
     down = [name for name in diagnosis.named(ServiceState.DOWN) if FaultKey(SERVICE_DOWN.code, service=name) in faults]
     back = sorted(fault.service for fault in over if fault.is_outage and diagnosis.of(fault.service).nodes)

@@ -24,9 +24,9 @@ def mirror_end(draft: Draft, at_ms: int, moments: Sequence[Moment]) -> Moment | 
 
 
 def is_noticed_late(end: Moment | None) -> bool:
-    """Return whether clients may have waited before the mirror's event `end`.
+    """Return whether clients may already have waited before `end`, the event that took a mirror's files away.
 
-    That is so if the agent hung or held writes, or no farmd saw it end.
+    That is so if the agent hung or held writes, or no farmd saw it end. False if `end` is None.
     """
     after_a_wait = (MirrorEventType.PROCESS_HANGS, MirrorEventType.STEPPED_DOWN)
     return end is not None and (end.kind in after_a_wait or bool(end.data.get(UNWATCHED)))
@@ -55,9 +55,9 @@ def silent_since(draft: Draft, moments: Sequence[Moment]) -> int | None:
 
 
 def left_before_asked(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> list[int]:
-    """Return, in a list, when one of `owners` dropped out of the cluster before the story's node asked for the module.
+    """Return when the last of a module's former `owners` dropped out of the cluster, as a list of one time in ms.
 
-    The list is empty if none did.
+    The list is empty unless that was before the story's node asked for the module, and the owner had not joined again.
     """
     earlier = [moment for moment in moments if moment.node == draft.nodes[0] and moment.at_ms <= draft.began_ms]
     asked_ms = max(

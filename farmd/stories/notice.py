@@ -31,7 +31,8 @@ _WORKFLOW_HOSTS = (".logic.azure.com", ".logic.azure.us", ".api.powerplatform.co
 def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
     """Send `story` to all mail addresses and webhooks in `notify`, and yield an error for each failure.
 
-    One failure does not keep the others from getting it.
+    `farm` is the cluster's name. Private parts of the text are hidden. One failure does not keep the others from
+    getting it, and nothing is sent unless the result is iterated.
     """
     story = hide_private(story)
     if notify.mail:
@@ -55,7 +56,10 @@ def send(notify: Notify, farm: str, story: StoryData) -> Iterator[FarmError]:
 
 
 def _send_mail(notify: Notify, farm: str, story: StoryData) -> list[str]:
-    """Send `story` by SMTP to the addresses in `notify`, and return those that were refused, with the answers."""
+    """Mail `story` of the cluster `farm` by SMTP to the addresses in `notify`.
+
+    Return the addresses that the server has refused, each with its answer. Raises OSError if nothing was sent.
+    """
     message = EmailMessage()
     first = re.sub(r"\s+", " ", story["sentences"][0]).strip()
     message["Subject"] = f"[{farm}] {first}"[:200]

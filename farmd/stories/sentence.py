@@ -99,7 +99,10 @@ def codes_of(draft: Draft, moments: Sequence[Moment]) -> list[str]:
 
 
 def news(draft: Draft, story: StoryData) -> StoryData | None:
-    """Return `story` with only the sentences that people have not been sent yet; None if they know all of it."""
+    """Return `story` with only the sentences that are not in `draft.known`; None if people know all of them.
+
+    If its first sentence is new, the whole story is returned.
+    """
     if story["sentences"][0] not in draft.known:
         return story
     if not (new := [sentence for sentence in story["sentences"] if sentence not in draft.known]):
@@ -111,7 +114,11 @@ def news(draft: Draft, story: StoryData) -> StoryData | None:
 
 
 def after_start(story: StoryData, author: str) -> StoryData:
-    """Return a `story` from before the last start of the server `author` as over, without its sentences on "now"."""
+    """Return a `story` from before the last start of the server `author`, marked as over.
+
+    Its sentences about the present are dropped. One that says that it was before that start is added, unless the story
+    is about that reboot.
+    """
     story = completed_story(story)
     is_said = story["was_rebooted"] and story["departed"] == author
     end = [] if is_said else [f"That was before {author} last started"]
@@ -157,7 +164,10 @@ _FOR_GOOD = (ModuleEventType.GAVE_UP, ModuleEventType.STOPPED, ModuleEventType.F
 
 
 def _module_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    """Write the story of a module that failed or got a command on its node: the cause, the outcome, and the wait."""
+    """Write the story of a module that failed or got a command on its node: the cause, the outcome, and the wait.
+
+    `moments` are all nodes' events, and `down` are the services that no node serves.
+    """
     node = draft.nodes[0]
     own = draft.own_events(moments)
     kinds = {moment.kind for moment in own}
@@ -240,9 +250,9 @@ def _handover_gap_ms(draft: Draft, moments: Sequence[Moment]) -> int | None:
 
 
 def _cause(own: Sequence[Moment], moments: Sequence[Moment]) -> str:
-    """Return why the module with the events `own` was stopped for good, or else why it first failed.
+    """Return why a module was stopped for good, or else why it first failed. `own` are its events on its node.
 
-    The cause in another module that it needs, found among all `moments`, is added in brackets.
+    If it waited for another module, that module's cause is found among all `moments` and added in brackets.
     """
     first = _gravest([moment for moment in own if moment.cause and not moment.serves])
     if first is None:
@@ -365,9 +375,10 @@ def _starts_since_served(draft: Draft, moments: Sequence[Moment]) -> dict[str, i
 
 
 def _unserved_since(draft: Draft, moments: Sequence[Moment]) -> int:
-    """Return when the module's last node gave its clients away; the story's beginning if no event says so.
+    """Return the time in ms at which a taken-over module's last node stopped serving it.
 
-    That may be long before another node begins to take over.
+    That may be long before another node begins to take over. If no event in `moments` says so, it is the beginning of
+    the story `draft`.
     """
     since_ms = draft.began_ms
     for moment in reversed(moments):
@@ -398,7 +409,10 @@ def _cold_start(draft: Draft, starts: Mapping[str, int], served: Moment | None) 
 
 
 def _departure(draft: Draft, moments: Sequence[Moment], owners: Container[str]) -> PlannedDeparture | None:
-    """Return which of `owners` gave its clients away as planned, and whether it rebooted; None if none did."""
+    """Return which of a module's former `owners` was drained or left as planned, and whether it then rebooted.
+
+    Return None if `moments` show no such departure.
+    """
     left = next((moment.member for moment in moments if moment.kind in LEAVES and moment.member in owners), "")
     starts = (moment.at_ms for moment in moments if (moment.node, moment.kind) == (left, "server.started"))
     return PlannedDeparture(left, any(at_ms - draft.began_ms < LONGEST_MS for at_ms in starts)) if left else None
@@ -529,7 +543,10 @@ _CONFESSIONS = {
 
 
 def _host_story(draft: Draft, moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    """Write the story of trouble on this node itself, such as a lost lease or a port without a listener."""
+    """Write the story of trouble on this node itself, such as a lost lease or a port without a listener.
+
+    `moments` are all nodes' events, and `down` are the services that no node serves.
+    """
     node = draft.nodes[0]
     own = draft.own_events(moments)
     kinds = [moment.kind for moment in own]
@@ -567,7 +584,11 @@ def _lowered_share_story(draft: Draft, moments: Sequence[Moment]) -> StoryText:
 
 
 def _listener_story(draft: Draft, own: Sequence[Moment], moments: Sequence[Moment], down: Sequence[str]) -> StoryText:
-    """Write the story of an application, not a module, that stopped listening on this node. `own` are its events."""
+    """Write the story of an application, not a module, that stopped listening on this node.
+
+    `own` are this node's events in the story, `moments` those of all nodes, and `down` the services that no node
+    serves.
+    """
     missed = {str(moment.data["rule"]): str(moment.data.get("group")) for moment in own if moment.kind in _MISSED}
     # After a restart farmd hears of loss and return at once, and late: so prefer the engine's `gone_ms`.
     returned = {

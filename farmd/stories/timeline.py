@@ -64,9 +64,9 @@ def timeline(
 
 
 def silence(draft: Draft, moments: Sequence[Moment]) -> Moment | None:
-    """Return the moment at which the lost nodes were last heard, as the failover measured it; None if unknown.
+    """Return a made-up event for the time at which a story's lost nodes were last heard; None if that is unknown.
 
-    The `draft` is moved back to begin no later than that.
+    The time is the one that the failover measured. This also moves `draft.began_ms` back to no later than that.
     """
     since_ms = draft.began_ms - 1000
     if draft.kind == ModuleEventType.TAKES_OVER:  # The takeover may have come long after its former owner was lost.
@@ -125,7 +125,10 @@ def _state_changes(moment: Moment) -> dict[str, tuple[str, str]]:
 
 
 def _initial_owner_states(draft: Draft, moments: Sequence[Moment]) -> dict[str, tuple[str, str]]:
-    """Return the states of a module's owner and standby at the beginning of its story, as far as they are known."""
+    """Return the states of a module's owner and standby at the beginning of its story, as far as they are known.
+
+    The result maps each node's name to its style in the console and a word.
+    """
     node = draft.nodes[0]
     if draft.kind != ModuleEventType.TAKES_OVER:
         return {} if draft.kind in _NOT_YET else {node: _SERVES}
@@ -139,7 +142,10 @@ def _initial_owner_states(draft: Draft, moments: Sequence[Moment]) -> dict[str, 
 def _owner_state_changes(
     module: str, moment: Moment, states: Mapping[str, tuple[str, str]]
 ) -> dict[str, tuple[str, str]]:
-    """Return the new state of each node that `moment` changes, for a `module` that runs on one node at a time."""
+    """Return the new state of each node that `moment` changes, for a `module` that runs on one node at a time.
+
+    `states` are the nodes' states before. A state is a style in the console and a word.
+    """
     if moment.kind in ("node.silent", EventType.MEMBER_FAILED):
         return _state_changes(moment)
     if moment.kind == EventType.MEMBER_JOINED:
@@ -158,7 +164,11 @@ def _owner_state_changes(
 
 
 def _cell(history: Sequence[dict[str, tuple[str, str]]], row: int, column: str) -> StoryCell | None:
-    """Return the timeline's cell that begins at `row` in `column`, or None if a cell from above goes on there."""
+    """Return the timeline's cell that begins at `row` for the node `column`, or None if a cell from above goes on
+    there.
+
+    `history` has all nodes' states for each row.
+    """
     state = history[row].get(column, ("none", ""))
     if row and history[row - 1].get(column, ("none", "")) == state:
         return None

@@ -66,7 +66,10 @@ class SyncAgent:
         self._stop = asyncio.Event()
 
     async def run(self) -> None:
-        """Serve until farmd says `end`, or SIGTERM comes. Raises OSError and FarmError."""
+        """Answer farmd and the other nodes' agents until farmd says `end`, or SIGTERM comes.
+
+        Also starts the background upkeep of the shared paths. Raises OSError and FarmError.
+        """
         address = self._settings.addresses[self._settings.me]
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         listener = socket.create_server((address, self._settings.port), family=family)
@@ -90,7 +93,10 @@ class SyncAgent:
         return []
 
     def _go_back_alone(self, roll: str, paths: Sequence[str], revert: Callable[[], None] | None) -> None:
-        """End this node's part in the dead rolling operation `roll`, and call `revert` while the node is drained."""
+        """End this node's part in the dead rolling operation `roll`, and call `revert` while the node is drained.
+
+        `paths` are the shared paths that it was deploying. With `revert` None, only the operation's lease is ended.
+        """
         from farmd.operations.clients import Clients  # Seldom needed, and this process stays small.
         from farmd.operations.orphan import go_back_alone
 
@@ -98,7 +104,7 @@ class SyncAgent:
 
     @contextmanager
     def _keeping_turn(self, roll: str) -> Iterator[None]:
-        """Renew this node's lease in the rolling operation `roll` for the duration of the block.
+        """Renew this node's lease in the rolling operation `roll` for the duration of the block; not if `roll` is "".
 
         That keeps clients from a half-loaded release, even if the operation dies during a long command.
         """
@@ -171,7 +177,11 @@ class SyncAgent:
         }
 
     def _begin_job(self, verb: str, request: calls.SyncRequest) -> Message:
-        """Start the sync job `verb` in a thread, and return its initial state."""
+        """Start a sync job in a thread, and return its initial state, which has the job's name.
+
+        `verb` is `publish`, `deploy`, `compare`, `rollback` or `discard`. Of the finished jobs, only the last
+        `_KEPT_JOBS` are kept.
+        """
         job = SyncJob(job=secrets.token_hex(8), steps=[], is_over=False)
 
         def on_step(step: str, node: str, values: Message) -> None:
@@ -219,7 +229,11 @@ class SyncAgent:
         return job
 
     async def _poll_job(self, name: str, after: int) -> Message:
-        """Return the sync job `name` without its first `after` steps, waiting a moment if it has no newer ones."""
+        """Return the sync job `name` without its first `after` steps, waiting a moment if it has no newer ones.
+
+        The call also tells the job that the operation which steers it is alive. Raises FarmError if there is no such
+        job.
+        """
         job = self._find_job(name)
         if turns := self._turns.get(name):
             turns.asked_s = time.monotonic()

@@ -22,9 +22,10 @@ _LOCK_S = 1.0
 
 
 def ask_others(node: SyncNode) -> tuple[dict[str, PeerVersions], dict[str, str]]:
-    """Exchange version numbers with the view's other members.
+    """Exchange version numbers with the view's other members, and record the newest versions in the node's ledger.
 
-    Return their answers by node, and for each silent node the reason.
+    Return their answers by node, and for each silent node the reason. If enough have answered, `node.sure_ns` is set to
+    the time of asking.
     """
     began_ns, members = boot_ns(), node.members
     running = {name: in_thread(partial(_exchange_versions, node, name)) for name in members - {node.me}}
@@ -47,9 +48,11 @@ def _exchange_versions(node: SyncNode, peer: str) -> PeerVersions:
 
 
 def catch_up(node: SyncNode, answers: Mapping[str, PeerVersions]) -> None:
-    """Take each path that is behind to its newest version, from the first peer that has a sound copy.
+    """Fetch and install the newest version of each shared path that `node` lacks, from the first peer with a sound
+    copy.
 
-    If that fails, the cause is noted in the paths.
+    `answers` are the peers' versions from `ask_others`. A FarmError is not raised, but noted in the `cause` of the
+    paths' trees.
     """
     holders: dict[str, list[str]] = {}
     for path, tree in node.trees.items():
@@ -129,7 +132,10 @@ def _fetch(node: SyncNode, sources: Mapping[str, str]) -> None:
 
 
 def _receive(node: SyncNode, transaction: Transaction, tree: SharedTree, channel: SyncChannel) -> list[Version]:
-    """Fetch the newest version of `tree` over `channel` into `transaction`, and return the peer's history of it."""
+    """Fetch the newest version of `tree` over `channel` into `transaction`, and return the peer's history of it.
+
+    Nothing is fetched unless the peer's version is newer. Raises FarmError if the path's file system is not mounted.
+    """
     record = node.ledger[tree.path]
     if record.version and tree.live.loss(record) == "unmounted":
         raise SYNC_FAILED.error(path=tree.path, me=node.me, cause=f"nothing is mounted at {record.mount}")
