@@ -69,7 +69,11 @@ class LogResync:
         freeze_s: float,
         excluded: tuple[str, ...],
     ) -> None:
-        """Set up a resync over `link`. `rate_bytes_s` returns the limit while applications write; 0 means none."""
+        """Set up a resync of the replica below the descriptor `root`, to the peer on `link`.
+
+        `rate_bytes_s` returns the limit while applications write; 0 means none. `freeze_s` limits how long writes are
+        frozen for the last round. Paths that match the patterns in `excluded` are not sent.
+        """
         self._log_manager, self._root, self._link = log_manager, root, link
         self._rate_bytes_s, self._freeze_s, self._excluded = rate_bytes_s, freeze_s, excluded
         self._limiter = RateLimiter(time.monotonic_ns())
@@ -83,7 +87,11 @@ class LogResync:
         self.result = LogResyncResult()
 
     def run(self, attach: Callable[[], None]) -> LogResyncResult:
-        """Make the target equal and call `attach`. Raises MustCompareAll, FarmError."""
+        """Make the peer's replica equal to this node's, and return the resync's counters. Blocks.
+
+        `attach` is called while changes are frozen and both replicas are equal; it must start the replication stream.
+        Raises MustCompareAll if the activity logs do not suffice, or another FarmError.
+        """
         began = time.monotonic()
         actions: dict[ResyncStep, Callable[[], None]] = {
             ResyncStep.RECEIVE_BITMAP: self._receive_bitmap,
@@ -125,7 +133,9 @@ class LogResync:
         return self._log_manager.everything
 
     def has_little(self) -> bool:
-        """Return whether so little is left that the last round can follow: at most `_FEW_EXTENTS` and `_FEW_BYTES`.
+        """Return whether so little is left to send that the resync's last round, which freezes writes, can follow.
+
+        That is at most `_FEW_EXTENTS` entries of the activity log, and `_FEW_BYTES`.
 
         The answer is always no while `_work` is not empty, or while the log has an extent that is suspect, WHOLE or
         NAME (see `ActivityLog.has_little`).
@@ -139,15 +149,17 @@ class LogResync:
         return self._work.empty and self._log_manager.has_little(_FEW_EXTENTS, few_bytes // BLOCK_BYTES)
 
     def was_quick(self) -> bool:
-        """Return whether the previous round took so little time (`_QUICK_S`) that the last round can follow."""
+        """Return whether the resync's previous round of sending took under 0.25 s, so that the last
+        round can follow.
+        """
         return time.monotonic() - self._round_began < _QUICK_S
 
     def sent_much(self) -> bool:
-        """Return whether the previous round sent so much (`_SYNC_BYTES`) that both disks should be synced."""
+        """Return whether the resync's previous round sent over 512 MiB, so that both disks should be synced."""
         return self._sender.content_bytes > _SYNC_BYTES
 
     def is_complete(self) -> bool:
-        """Return whether the previous round has left nothing for the next round."""
+        """Return whether the resync's previous round of sending has left no file for the next round."""
         return self._work.empty
 
     # ---- the steps ----
@@ -165,7 +177,11 @@ class LogResync:
             self._work = RoundWork(_paths(meta["paths"]), _paths(meta["folders"]), files)
 
     def _find_names(self) -> None:
-        """Search the tree for the unknown names of hard-linked files, and mark the next round's paths in the log."""
+        """Search the tree for the unknown names of hard-linked files, and mark the next round's paths in the activity
+        log.
+
+        Raises PATHS_NOT_FOUND if the search misses a file's names.
+        """
         work = self._work
         if work.unknown_names:
             paths, missing = names_of(self._root, work.unknown_names, lambda path: excludes(self._excluded, path))
@@ -188,7 +204,9 @@ class LogResync:
                     log.note_coarse(extent)
 
     def _begin_round(self) -> None:
-        """Begin a round: take the differences out of the activity log, and make a sender for them."""
+        """Begin one round of sending: take the current differences out of the activity log, and
+        make a sender for them.
+        """
         self._round_began = time.monotonic()
         frozen = self._frozen_at is not None
         self._sender = RoundSender(
@@ -196,7 +214,9 @@ class LogResync:
         )
 
     def _send(self) -> None:
-        """Send the current round's batch, and the work that the previous round has left."""
+        """Send the peer the differences taken from the activity log for this round, and what the previous round has
+        left.
+        """
         self._sender.send(self._work)
 
     def _await_applied(self) -> None:
@@ -212,7 +232,10 @@ class LogResync:
         self._sender.make_durable()
 
     def _forget_sent(self) -> None:
-        """Wait until both nodes have raised their tally, then remove the sent blocks from the activity log."""
+        """Remove the sent blocks from the activity log, once both nodes have recorded that their disks are synced.
+
+        They record that by raising their tally (see `farmd.mirror.protocol.tally`).
+        """
         self._log_manager.await_tally(lambda: not self._link.is_aborted)
         with self._log_manager.changing_for("the resync") as log:
             log.forget_sent()
@@ -241,7 +264,10 @@ class LogResync:
 
 
 def differences_by_path(root: int, bitmap: Bitmap) -> Meta:
-    """Translate the target's `bitmap` into paths for the primary, because a file handle is valid on one node only.
+    """Translate the standby's activity log `bitmap` into a message of changed `paths`, `folders` and `files`.
+
+    The log has file handles, which are valid on one node only; they are looked up below the descriptor `root`. The
+    result is `{"everything": True}` if the log says so, or a path cannot be found.
 
     Files that are gone are left out: the log has the directory that they were in. A file that is marked as a whole is
     listed with all its names, because the primary may have another file under any of them. Raises OSError.

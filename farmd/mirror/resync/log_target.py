@@ -58,12 +58,11 @@ class LogResyncTarget:
         excluded: tuple[str, ...] = (),
         keeper: Keeper | None = None,
     ) -> None:
-        """Set up the target below `root`. The primary must not name a path that the patterns in `excluded` match.
+        """Prepare to apply a resync from `link` to the replica below the descriptor `root`.
 
-        The target deletes an excluded path only together with a directory above it.
-        The target calls `on_first_change` before it first changes the replica.
-
-        An equal replica is not changed, except that stored zeros may become a hole.
+        The primary must not name a path that the patterns in `excluded` match; such a path is deleted only together
+        with a directory above it. `on_first_change` is called before the replica first changes. `keeper` saves the old
+        state in the undo log. An equal replica is not changed, except that stored zeros may become a hole.
         """
         self._on_first_change, self._has_changed = on_first_change, False
         self._root, self._link, self._excluded = root, link, excluded
@@ -90,7 +89,12 @@ class LogResyncTarget:
         }
 
     def run(self, differences: Meta) -> None:
-        """Send `differences`, from this node's own log, then apply frames until the primary ends. Raises PeerError."""
+        """Send the primary `differences`, from this node's own activity log, then apply its frames until the resync
+        ends.
+
+        Raises PeerError if the connection fails. Any other failure is sent to the primary, and raised as
+        CHANGE_NOT_APPLIED.
+        """
         self._link.send(Op.BITMAP, differences)
         self._link.flush()
         try:
@@ -130,7 +134,7 @@ class LogResyncTarget:
     # ---- names ----
 
     def _expect_parent_of(self, path: bytes) -> bool:
-        """Return whether the directory of `path` exists. If it does not, report it as missing."""
+        """Return whether the directory of `path` exists. If not, note that directory as missing, for the primary."""
         with beneath.SuppressGone():
             self._parent(path)
             return True
@@ -142,7 +146,10 @@ class LogResyncTarget:
         self._clear(self._path(meta["p"]))
 
     def _keep_ahead(self, folder: bytes, names: list[str] | None) -> None:
-        """Save the state of `names` in `folder` (None: all of it) in the undo log, ahead of the changes to them."""
+        """Save the state of the hexadecimal `names` in `folder` in the undo log, ahead of the changes to them.
+
+        If `names` is None, save the whole folder. A missing folder is skipped.
+        """
         with beneath.opened(self._root, folder, _DIRECTORY, also=(errno.EXDEV, errno.ENAMETOOLONG)) as fd:
             if fd is not None and names is None:
                 self._keeper.keep(UndoLog.keep_folder, fd)
@@ -150,8 +157,10 @@ class LogResyncTarget:
                 self._keeper.keep(UndoLog.keep_only_names, fd, [basename(path_from(name)) for name in names])
 
     def _make_folder(self, meta: Meta, _: bytes) -> None:
-        """Apply a FOLDER frame: create the directory, or report it if it was expected, and delete
-        surplus names in it.
+        """Apply the FOLDER frame `meta`: create its directory, and delete the names in it that the frame does not list.
+
+        A directory that the frame calls `expected` is reported as missing instead of created. The frame's hints in
+        `soon` are saved in the undo log first.
         """
         for folder, names in meta.get("soon", ()):
             self._keep_ahead(path_from(folder, root=True), names)
@@ -195,7 +204,11 @@ class LogResyncTarget:
         self._set_attributes(meta, b"")
 
     def _unlink_if_other_file(self, meta: Meta, _: bytes) -> None:
-        """Apply an ALL_LINKS frame: unlink its path if the file here has further names, and so is another file."""
+        """Apply the ALL_LINKS frame `meta`: unlink its path if the local file has hard links that the frame does not
+        list.
+
+        It is then not the same file as the primary's.
+        """
         path = self._path(meta["p"])
         names = {path, *map(self._path, meta["names"])}
         st = self._stat(path)
@@ -263,7 +276,10 @@ class LogResyncTarget:
         self._resize(fd, int(meta["size"]))
 
     def _resize(self, fd: int, size: int) -> None:
-        """Set the size of the file `fd`, after saving in the undo log what that cuts off."""
+        """Set the size of the file `fd`, after saving in the undo log what that cuts off.
+
+        The change may be queued until the undo log is synced. Raises ValueError for a negative `size`.
+        """
         if size < 0:
             raise ValueError("a file's size is out of range")
         if os.fstat(fd).st_size != size or self._deferred.has(fd):
@@ -272,7 +288,10 @@ class LogResyncTarget:
             self._deferred.make(fd, partial(attributes.give_size, size=size), is_kept=is_kept)
 
     def _write_data(self, meta: Meta, data: bytes) -> None:
-        """Apply a DATA frame: write `data` into the current file, after saving the old bytes in the undo log."""
+        """Apply a DATA frame: write `data` at the offset in `meta`, after saving the old bytes in the undo log.
+
+        The file is the one that the last FILE frame has opened; without one, nothing happens. The write may be queued.
+        """
         if self._file is None:
             return
         fd, offset = self._file[0], int(meta["o"])
@@ -285,7 +304,10 @@ class LogResyncTarget:
             self._deferred.make(fd, write, is_kept=is_kept, size=len(data))
 
     def _make_hole(self, meta: Meta, _: bytes) -> None:
-        """Apply a ZERO frame: punch a hole into the current file, after saving the old bytes in the undo log."""
+        """Apply a ZERO frame: punch a hole at the range in `meta`, after saving the old bytes in the undo log.
+
+        The file is the one that the last FILE frame has opened; without one, nothing happens. The change may be queued.
+        """
         if self._file is None:
             return
         fd, offset, length = self._file[0], int(meta["o"]), int(meta["l"])
@@ -314,7 +336,10 @@ class LogResyncTarget:
                     self._deferred.flush()
 
     def _give_attributes(self, fd: int, meta: Meta) -> None:
-        """Set the attributes in `meta` on the inode `fd`, after saving the old ones in the undo log."""
+        """Set the attributes in `meta` on the inode `fd`, after saving the old ones in the undo log.
+
+        The change may be queued until the undo log is synced.
+        """
         if self._has_changed or attributes.read(fd, os.fstat(fd)) != meta["a"]:
             self._begin_change()
             is_kept = self._keeper.keep(UndoLog.keep_attributes, fd)
@@ -338,8 +363,9 @@ class LogResyncTarget:
             self._has_changed = True
 
     def _path(self, text: str, *, root: bool = False) -> bytes:
-        """Decode a hexadecimal path from the primary. Raises ValueError if it is excluded or leads
-        out of the mirror.
+        """Decode the primary's hexadecimal path `text`. Raises ValueError if it is excluded or leads out of the mirror.
+
+        `root` allows the empty path, which means the replicated directory itself.
         """
         path = path_from(text, root=root)
         if excludes(self._excluded, path):
@@ -405,8 +431,9 @@ class LogResyncTarget:
                 self._forget_parent()
 
     def _open(self, meta: Meta) -> int | None:
-        """Open the regular file that the frame `meta` names, creating it if `whole` is set. Return None if it is
-        missing.
+        """Open the regular file that the frame `meta` names, and return its descriptor, or None if it is missing.
+
+        If `meta["whole"]` is set, a missing file is created, and one with too many hard links is replaced.
 
         Without `whole`, a file with another link count than the primary's counts as missing: it is not the same file.
         """
@@ -420,7 +447,10 @@ class LogResyncTarget:
         return None
 
     def _open_existing(self, path: bytes) -> int:
-        """Open a regular file. Raises EIO if the page cache may show other contents than the disk has."""
+        """Open the replica's regular file `path` for reading and writing, and return its descriptor.
+
+        Raises OSError with EIO if the page cache may show other contents than the disk has.
+        """
         fd = beneath.open_below(self._root, path, os.O_RDWR)
         if lost_a_write(fd):
             os.close(fd)
@@ -428,7 +458,11 @@ class LogResyncTarget:
         return fd
 
     def _open_or_make(self, path: bytes, link_count: int) -> int:
-        """Open the regular file at `path`, or make it. A file with more than `link_count` links is replaced."""
+        """Open the regular file at `path`, or create it, and return a writable descriptor.
+
+        A file with more than `link_count` hard links, or anything that is no regular file, is replaced by an empty
+        file.
+        """
         st = self._stat(path)
         if st is not None and stat.S_ISREG(st.st_mode) and st.st_nlink <= link_count:
             return self._open_existing(path)

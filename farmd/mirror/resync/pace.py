@@ -110,8 +110,10 @@ class RateController:
 
     @classmethod
     def start(cls, pace: Pace, changes_ns: float | None, syncs_ns: float | None) -> RateController:
-        """Return the controller for a new resync, from the latencies before it (None if there was
-        no such operation).
+        """Return the rate controller for a new resync within the limits `pace`.
+
+        `changes_ns` and `syncs_ns` are the applications' mean latencies before the resync; None if there was no such
+        operation.
         """
         return cls(pace, _clamp_rate(pace, START_BYTES_S), Latency(changes_ns), Latency(syncs_ns))
 
@@ -161,7 +163,9 @@ class RateLimiter:
     burst_s: float = 0.1
 
     def take(self, length: int, now_ns: int, rate_bytes_s: float) -> int:
-        """Count `length` bytes as sent. Returns how many nanoseconds the next bytes must wait."""
+        """Count `length` bytes as sent, and return how many nanoseconds the next bytes must wait to keep
+        `rate_bytes_s`.
+        """
         earned = rate_bytes_s * max(now_ns - self.at_ns, 0) / 1e9
         self.at_ns = now_ns
         self.allowed_bytes = min(self.allowed_bytes + earned, rate_bytes_s * self.burst_s) - length

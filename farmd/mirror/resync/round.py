@@ -83,6 +83,12 @@ class RoundSender:
         paced: Callable[[int], None],
         excluded: tuple[str, ...] = (),
     ) -> None:
+        """Prepare to send `batch`, the activity log's entries for one round, from below the descriptor `root` over
+        `link`.
+
+        `frozen` says that applications cannot write meanwhile. `paced` is called with the size of each piece sent, and
+        may wait. Paths that match the patterns in `excluded` are left out.
+        """
         self._root, self._link, self._batch, self._frozen = root, link, batch, frozen
         self._excluded = excluded
         self._paths = InodePaths(root, batch.last_seen)
@@ -101,7 +107,9 @@ class RoundSender:
         """How many symlinks, FIFOs, sockets and devices were sent."""
 
     def send(self, work: RoundWork) -> None:
-        """Send the batch and `work`: names, hard links, contents, then attributes of directories.
+        """Send the peer the changes in this round's batch and in `work`: names, hard links, contents, then attributes.
+
+        What cannot be sent yet is collected in `left`.
 
         Raises MustCompareAll, PeerError or OSError.
         """
@@ -128,16 +136,26 @@ class RoundSender:
         return self._files.content_bytes
 
     def await_applied(self) -> None:
-        """Wait until the target has applied everything. Raises MustCompareAll, PeerError."""
+        """Wait until the peer has applied all that was sent. Paths that it reports as missing are added to `left`.
+
+        Raises MustCompareAll or PeerError.
+        """
         self._wait_for_target(durable=False)
 
     def make_durable(self) -> None:
-        """Sync both disks. Raises PeerError, OSError."""
+        """Sync this node's file system, then wait until the peer has applied and synced everything.
+
+        Raises PeerError or OSError.
+        """
         sync_file_system(self._root)
         self._wait_for_target(durable=True)
 
     def _wait_for_target(self, *, durable: bool) -> None:
-        """Wait until the target has applied everything, and with `durable` synced its disk."""
+        """Wait until the peer has applied everything, and with `durable` synced its disk.
+
+        Paths that the peer reports as missing are left to the next round. Raises MustCompareAll if there are too many,
+        or they prove the activity log wrong.
+        """
         self._link.send(Op.CONFIRM, {"durable": durable})
         answer, _ = self._link.answer()
         with FieldsOf("an answer"):
@@ -171,7 +189,9 @@ class RoundSender:
         self._files.finish()  # Learn which files the target lacks, before their changed blocks are sent.
 
     def _announce(self, paths: set[bytes], folders: set[bytes]) -> None:
-        """Say which names may change, so that the target's undo log keeps them all with one sync."""
+        """Tell the peer which `paths` and whole `folders` may change, so that its undo log saves them all with one
+        sync.
+        """
         soon: list[tuple[str, list[str] | None]] = [(folder.hex(), None) for folder in sorted(folders)]
         for folder, some in groupby(sorted(map(os.path.split, paths - {b""})), itemgetter(0)):
             names = [name.hex() for _, name in some]
@@ -184,7 +204,11 @@ class RoundSender:
         return self._batch.fine.keys() | self._batch.suspect.keys()
 
     def _send_path(self, path: bytes) -> None:
-        """Make the target equal at this path and below it."""
+        """Send what makes the peer's replica equal at `path` and below it, or remove `path` there if it is gone here.
+
+        A path that is excluded, already sent or a mount point is skipped. A hard-linked file is only noted for
+        `_send_linked`.
+        """
         if path in self._done or excludes(self._excluded, path):
             return
         self._done.add(path)
@@ -220,7 +244,10 @@ class RoundSender:
             self._send_path(join(path, name))
 
     def _send_suspect_folder(self, path: bytes) -> None:
-        """Send the names in a directory and its small files. Subdirectories and large files have their own extents.
+        """Send the list of names in the directory `path`, and its small files: the log does not know what changed in
+        it.
+
+        Subdirectories and large files have their own entries in the log.
 
         If a large file has several names, `_send_linked` deals with it. If it has one, the nodes compare only its size.
         If the target lacks that file, or has it in another size, it is left to the next round. Before that round, the
@@ -274,7 +301,10 @@ class RoundSender:
     # ---- files with several names ----
 
     def _note_link(self, path: bytes, fd: int, st: os.stat_result) -> None:
-        """Collect `path` as one name of a hard-linked file, which `_send_linked` sends later."""
+        """Collect `path` as one name of a hard-linked file, which `_send_linked` sends later.
+
+        `fd` and `st` are the file's descriptor and status. The name that the activity log last saw is collected too.
+        """
         handle = beneath.handle_of(fd, beneath.part_of(self._root, path))
         _, paths = self._linked.setdefault(handle, (st.st_nlink, set()))
         paths.add(path)
@@ -283,7 +313,9 @@ class RoundSender:
             paths.add(named)
 
     def _send_linked(self, found_by_search: set[bytes]) -> None:
-        """Send each file with several names, if all of them are known. Otherwise leave it to the next round.
+        """Send each collected hard-linked file whose names are all known, and leave the others to the next round.
+
+        The contents go under a name from `found_by_search` if possible: the peer probably has the file there.
 
         The target needs all names. Otherwise: 1. on the target, `a` and `b` are links to one file, while on the primary
         they are two files; 2. the target writes the contents of `a`, and so changes `b`, too.
@@ -305,7 +337,10 @@ class RoundSender:
                 self._link.send(Op.LINK, {"p": path.hex(), "to": first.hex()})
 
     def _send_first_name(self, path: bytes) -> bool:
-        """Send the file under one of its names, so that the target can link the others. False: that name is gone."""
+        """Send a hard-linked file under its name `path`, so that the peer can link the other names to it.
+
+        Return whether the file was sent; False if that name is gone.
+        """
         with beneath.opened(self._root, path, os.O_PATH) as fd:
             if fd is None or stat.S_ISDIR((st := os.fstat(fd)).st_mode):
                 return False

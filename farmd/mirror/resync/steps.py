@@ -80,16 +80,18 @@ class ResyncProgress(Protocol):
         """Return whether the activity log has stopped tracking extents, so that everything must be compared."""
 
     def has_little(self) -> bool:
-        """Return whether so little is left to send that the last round can follow."""
+        """Return whether so little is left to send that the resync's last round, which freezes writes, can follow."""
 
     def was_quick(self) -> bool:
-        """Return whether the previous round took so little time that the last round can follow."""
+        """Return whether the resync's previous round of sending was so short that the last round can follow."""
 
     def sent_much(self) -> bool:
-        """Return whether the previous round sent so much that another resync should not have to send it again."""
+        """Return whether the resync's previous round sent so much that both disks should be synced to keep that
+        progress.
+        """
 
     def is_complete(self) -> bool:
-        """Return whether the previous round has left nothing for the next round."""
+        """Return whether the resync's previous round of sending has left no file for the next round."""
 
 
 def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
@@ -118,7 +120,10 @@ def resync_steps(progress: ResyncProgress) -> Iterator[ResyncStep]:
 
 
 def _round(progress: ResyncProgress) -> Iterator[ResyncStep]:
-    """Yield the steps of one round: take, send, wait. Raises MustCompareAll if the log says "everything"."""
+    """Yield the steps of one round of a resync: take the activity log's entries, send them, and wait for the peer.
+
+    Raises MustCompareAll if `progress` says that the log no longer lists the changes.
+    """
     yield ResyncStep.TAKE
     if progress.log_says_everything():
         raise LOG_SAYS_EVERYTHING.error()
