@@ -94,7 +94,7 @@ def read_attributes(table: BaseModel, value_class: type, **derived: object) -> d
 def written_keys(table: type[BaseModel], value: object, **usual: object) -> dict[str, Any]:
     """Return the keys of `table` that describe the dataclass `value`, with TOML values. Defaults are left out.
 
-    `usual` replaces the defaults of some attributes.
+    `usual` gives, by attribute name, values that count as the default in place of the table's own.
     """
     keys = declared_keys(table)
     written = {}

@@ -52,7 +52,10 @@ class VrrpInstances:
     """Translates the instances of one node's file, and marks their statements."""
 
     def __init__(self, top: ConfStatement, scripts: NodeScripts, farmed: Collection[Address]) -> None:
-        """Prepare to translate the parsed file `top`. The VIPs in `farmed` go to modules of mode `farm` instead."""
+        """Prepare to translate the parsed file `top`, whose commands and users `scripts` translates.
+
+        The VIPs in `farmed` are left out: they go to modules of mode `farm` instead.
+        """
         self._top = top
         self._scripts = scripts
         self._farmed = farmed
@@ -60,9 +63,9 @@ class VrrpInstances:
         self._routing = VirtualRouting(top)
 
     def translate(self, *, is_node: bool) -> list[NodeInstance]:
-        """Translate the sync groups and instances that have a VIP which farmd can float. Raises ConfigError.
+        """Translate the sync groups and instances that have a VIP which farmd can float, and mark all for the report.
 
-        `is_node` says whether the file's server is in the cluster.
+        `is_node` says whether the file's server is in the cluster; if not, the result is empty. Raises ConfigError.
         """
         waiting: dict[str, ConfStatement] = {}
         for instance in self._top.all("vrrp_instance"):
@@ -91,8 +94,9 @@ class VrrpInstances:
         return translated
 
     def _translate_group(self, group: ConfStatement, members: list[ConfStatement]) -> NodeInstance:
-        """Merge the `members` of the sync group `group` into one instance, with the first member's priority and
-        preemption.
+        """Translate the sync group `group` and its `members` into one instance, and mark their statements.
+
+        It has the VIPs, checks, hooks and routes of all, and the first member's priority and preemption.
         """
         group.mark_claimed(Carried.SYNC_GROUP)
         weighted = group.all("sync_group_tracking_weight", "global_tracking")
@@ -122,7 +126,9 @@ class VrrpInstances:
         )
 
     def _translate_instance(self, instance: ConfStatement, tracker: Tracker = Tracker.INSTANCE) -> NodeInstance:
-        """Translate a `vrrp_instance` block, and mark its statements. `tracker` decides how the weights of its checks
+        """Translate a `vrrp_instance` block, and mark its statements for the import's report.
+
+        `tracker` says whether the instance stands alone or in a sync group, which decides how its checks' weights
         count.
         """
         instance.mark_claimed(Carried.INSTANCE)
@@ -156,7 +162,10 @@ class VrrpInstances:
         )
 
     def _preemption(self, instance: ConfStatement, *, is_owner: bool) -> tuple[bool, float]:
-        """Return whether `instance` takes the VIP back from a node of lower priority, and after how many seconds."""
+        """Return whether `instance` takes the VIP back from a node of lower priority, and after how many seconds.
+
+        An address owner (`is_owner`, priority 255) always does so at once. Marks the statements that it reads.
+        """
         switch = instance.last("preempt", "nopreempt")
         delay = instance.last("preempt_delay")
         strict = [setting for block in self._top.all("global_defs") for setting in block.all("vrrp_strict")]
@@ -177,8 +186,8 @@ class VrrpInstances:
         return preempts, 0.0
 
     def _vip_lines(self, instance: ConfStatement) -> Iterator[ConfStatement]:
-        """Yield the address lines of `instance` that become floating VIPs, and mark the outcome of
-        every address line.
+        """Yield the address lines of `instance` that become floating VIPs, and mark every address
+        line for the report.
         """
         for block in instance.all(*_VIP_BLOCKS):
             block.mark_claimed(Carried.VIP)
@@ -227,9 +236,9 @@ def _take_members(group: ConfStatement, waiting: dict[str, ConfStatement]) -> li
 
 
 def _drop_director(holder: ConfStatement) -> None:
-    """Mark an instance or sync group whose VIPs all go to farms as unneeded, since it only chose the LVS director.
+    """Mark `holder`, an instance or sync group whose VIPs all go to farms, as unneeded: it only chose the director.
 
-    Only its notify scripts, VIPs and routes stay in the report.
+    Removes all statements from its block but its notify scripts, VIPs and routes, which are marked as differing.
     """
     holder.mark_claimed(Unneeded.DIRECTOR)
     holder.block = [
@@ -277,8 +286,9 @@ def _priority(instance: ConfStatement) -> int:
 
 
 def _deduplicate_checks(checks: Iterable[ModuleCheck]) -> tuple[ModuleCheck, ...]:
-    """Return `checks` with each target only once: without a weight if any duplicate has none, else with the last
-    weight.
+    """Return `checks` with only one check for each name and target.
+
+    Of duplicates, the first without a weight is kept, or else the last.
     """
     by_target: dict[tuple[str, str], ModuleCheck] = {}
     for check in checks:

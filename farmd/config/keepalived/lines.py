@@ -39,6 +39,10 @@ class ConfLines:
     """Reads one node's file. It may be a copy: its folder stands for `home`, the folder that it has on its node."""
 
     def __init__(self, path: Path, config_id: str, home: Path = USUAL_FOLDER) -> None:
+        """Prepare to read the keepalived.conf at `path`, whose folder stands for the folder `home` on its node.
+
+        `config_id` is the name with which `@name` conditions are compared.
+        """
         self._path, self._id, self._home = path, config_id, home
         self._values: dict[str, str | list[ConfLine]] = {"_INSTANCE": config_id}
         self._open_files: list[Path] = []
@@ -73,6 +77,8 @@ class ConfLines:
 
     def _expand_line(self, line: ConfLine, rest: Iterator[ConfLine], depth: int) -> Iterator[ConfLine]:
         """Yield what `line` expands to, after its condition, parameters, loop or include. Raises ConfigError.
+
+        `depth` is the level of nesting, which is limited.
 
         A parameter's definition yields nothing, and takes its continuation lines from `rest`.
         """
@@ -118,7 +124,10 @@ class ConfLines:
         return value if isinstance(value, str) else use[0]
 
     def _expand_loop(self, line: ConfLine, depth: int) -> Iterator[ConfLine]:
-        """Yield the body of the `~SEQ` or `~LST` loop in `line`, expanded once for each value. Raises ConfigError."""
+        """Yield the body of the `~SEQ` or `~LST` loop in `line`, expanded once for each value. Raises ConfigError.
+
+        `depth` is the level of nesting.
+        """
         try:
             if not (loop := _LOOP.fullmatch(line.code)):
                 raise ValueError
@@ -177,9 +186,9 @@ def _definition_body(first: ConfLine, rest: Iterator[ConfLine]) -> list[ConfLine
 
 
 def _sequence_values(text: str, *, is_hex: bool) -> Iterator[dict[str, str]]:
-    """Yield the variable's value for each round of a `~SEQ` with the arguments `N, [start, [step,]] end`.
+    """Yield `{name: value}` for each round of a `~SEQ` whose arguments `text` are `N, [start, [step,]] end`.
 
-    Raises ValueError if `text` is malformed.
+    With `is_hex` the values are hexadecimal. Raises ValueError if `text` is malformed.
     """
     name, *words = (word.strip() for word in text.split(","))
     *before, end = (int(word, 8 if re.fullmatch("-?0[0-7]+", word) else 0) for word in words)

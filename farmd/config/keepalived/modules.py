@@ -76,8 +76,9 @@ def import_files(
 ) -> Imported:
     """Translate the nodes' keepalived.conf `files` into modules, with a note for each line. Raises ConfigError.
 
-    `nodes`: those of the cluster, if it is known; a file of another server is that of an LVS director. `user` runs
-    scripts by default. `real_servers` has the nodes' addresses that `cluster` does not know.
+    `nodes` are the names of the cluster's nodes, if known; a file of another server is that of an LVS director. `home`
+    is the folder that the files have on their nodes, and `user` runs scripts by default. The modules must fit beside
+    what `cluster` has. `real_servers` maps addresses that `cluster` does not know to node names.
     """
     members = cluster.nodes if cluster else ()
     by_address = {address: node.name for node in members for address in node.addresses} | dict(real_servers or {})
@@ -127,8 +128,10 @@ def import_files(
 
 
 def _parse_node_file(file: NodeFile, home: Path, ids: Collection[str]) -> ConfStatement:
-    """Parse one node's keepalived.conf. Includes that match no file, and `@` names not in `ids`, become lost
-    statements.
+    """Parse one node's keepalived.conf, whose folder is `home` on that node, and return its root statement.
+
+    Includes that match no file, and `@name` conditions that name none of the nodes' `ids`, are added as statements that
+    are marked as lost.
     """
     reader = ConfLines(file.path, file.config_id, home)
     top = parse(reader.read(), ConfLine(file.path, 0, ""))
@@ -142,7 +145,10 @@ def _parse_node_file(file: NodeFile, home: Path, ids: Collection[str]) -> ConfSt
 
 
 def _node_scripts(top: ConfStatement, file: NodeFile, home: Path, user: str) -> NodeScripts:
-    """Return the `NodeScripts` of the parsed file `top`. A `script_user` in global_defs replaces the default `user`."""
+    """Return the translator for the scripts of the parsed file `top`, whose folder is `home` on its node.
+
+    Scripts run as `user`, unless global_defs has a `script_user`. Marks those statements.
+    """
     scripts = NodeScripts(file.path.parent, home, user, frozenset(map(str, vips_in(top))))
     for block in top.all("global_defs"):
         block.mark_claimed(Unneeded.OWN_SETTING)
@@ -165,8 +171,9 @@ def _nothing_to_import(path: Path, notes: Sequence[LineNote]) -> ConfigError:
 
 
 def _group_by_pool(services: Iterable[VirtualService]) -> list[list[VirtualService]]:
-    """Group virtual services that have the same pool of real servers. If directors define one differently, the first
-    wins.
+    """Group the virtual `services` that have the same pool of real servers; each group becomes one module.
+
+    Of services with the same VIP, port and protocol only the first is kept. A later one that differs is marked.
     """
     known: dict[object, VirtualService] = {}
     farms: list[list[VirtualService]] = []
@@ -278,8 +285,9 @@ def _merge_checks(by_node: Mapping[str, Sequence[ModuleCheck]]) -> tuple[ModuleC
 
 
 def _merge_across_nodes(by_node: Mapping[str, Sequence[T]]) -> Iterator[T]:
-    """Yield each distinct check, hook or route in `by_node` once. If only some nodes have it, its
-    `nodes` names them.
+    """Yield each distinct check, hook or route in `by_node` once.
+
+    If only some nodes have an entry, its `nodes` is set to them.
     """
     for entry in dict.fromkeys(entry for entries in by_node.values() for entry in entries):
         having = tuple(node for node, entries in by_node.items() if entry in entries)

@@ -47,14 +47,19 @@ class NodeScripts:
     vips: frozenset[str]
 
     def user(self, words: Sequence[str]) -> str:
-        """Convert keepalived's `NAME [GROUP]` to a module's `NAME[:GROUP]`; the default user if
-        empty, and "" for root.
+        """Convert keepalived's `words` `NAME [GROUP]` to a module's `NAME[:GROUP]`.
+
+        Without words, takes the default user. Returns "" for root.
         """
         user = ":".join(filter(None, (word.strip(":") for word in words[:2]))) or self.default_user
         return "" if user in ("root", "root:root") else user
 
     def command(self, statement: ConfStatement, claim: Carried) -> str:
-        """Return the script that `statement` names as a line for the shell, and mark the statement."""
+        """Return the script that `statement` names as a line for the shell, and mark the statement for the report.
+
+        The usual mark is `claim`. The script is also read, and marked as lost or differing if it relies on keepalived.
+        Raises ConfigError if the script is missing from the line, or the line has a control character.
+        """
         words = statement.arguments((*statement.arguments(), "")[1])
         if not words or not words[0]:
             raise statement.line.error(f"{statement.keyword} names no script", "Add one, or remove the line.")
@@ -98,8 +103,9 @@ class NodeScripts:
         return self.copy / Path(path).relative_to(self.home) if Path(path).is_relative_to(self.home) else Path(path)
 
     def _code_lines(self, command: str) -> Iterator[tuple[str, str]]:
-        """Yield (place, code) for `command` and each line of the scripts that it calls, without
-        comments and messages.
+        """Yield (place, code) for `command` and for each line of the scripts that it calls, directly or not.
+
+        The place is `path:line`. The code lacks comments and the text of messages.
         """
         yield "the command", _COMMENT_OR_MESSAGE.sub("", command)
         paths = list(dict.fromkeys(_PATH.findall(command)))

@@ -62,7 +62,10 @@ class ConfStatement:
         return self.words[1]
 
     def number(self, least: float, most: float, word: str | None = None, *, is_whole: bool = True) -> float:
-        """Parse `word`, by default the statement's value, as a number from `least` to `most`. Raises ConfigError."""
+        """Parse `word`, by default the statement's value, as a number from `least` to `most`. Raises ConfigError.
+
+        With `is_whole` it must be an integer; otherwise it may have a fraction, but no sign.
+        """
         word = self.value if word is None else word
         number = float(word) if re.fullmatch(r"[-+]?[0-9]+" if is_whole else r"[0-9]*\.?[0-9]+", word) else math.nan
         if not least <= number <= most:
@@ -77,8 +80,9 @@ class ConfStatement:
             raise self.line.error(f'"{self.value[:60]}" is not an IP address', "Write one such as 192.0.2.1.") from None
 
     def arguments(self, text: str | None = None) -> list[str]:
-        """Split `text`, by default this line, as keepalived splits a script's command: with both quotes, and with
-        escapes.
+        """Split `text`, by default this line, into words as keepalived splits a script's command.
+
+        Both kinds of quotes and backslash escapes count. Raises ConfigError for a quote that is not closed.
         """
         text = self.line.code if text is None else text
         words: list[str] = []
@@ -99,23 +103,22 @@ class ConfStatement:
         return words
 
     def all(self, *keywords: str) -> list[ConfStatement]:
-        """Return the statements directly in this block that have one of `keywords`, except those that keepalived
-        ignores.
+        """Return the statements directly in this block that have one of `keywords`, and that keepalived does not
+        ignore.
         """
         return [statement for statement in self.block if statement.keyword in keywords and not statement.is_ignored]
 
     def last(self, *keywords: str) -> ConfStatement | None:
-        """Return the last statement in this block with one of `keywords`, or None. Mark the earlier
-        ones as overridden.
-        """
+        """Return the last statement in this block with one of `keywords`, or None; mark earlier ones as overridden."""
         matches = self.all(*keywords)
         for earlier in matches[:-1]:
             earlier.mark_claimed(Unneeded.OVERRIDDEN, line=matches[-1].line.number)
         return matches[-1] if matches else None
 
     def first(self, keyword: str) -> ConfStatement | None:
-        """Return the first statement in this block with `keyword`, or None. Mark the later ones as
-        ignored repetitions.
+        """Return the first statement in this block with `keyword`, or None.
+
+        Marks the later ones as ignored repetitions, and empties their blocks.
         """
         matches = self.all(keyword)
         for later in matches[1:]:

@@ -46,7 +46,10 @@ class Tracker(Enum):
 
 
 def waiting_check(kind: CheckKind, name: str, target: str) -> ModuleCheck:
-    """Return a check that keeps clients off a node while it fails, and restarts nothing."""
+    """Return a check of `target` that keeps clients off a node while it fails, and restarts nothing.
+
+    It runs each second, and one failure counts. `name` is turned into a valid name for a check.
+    """
     name = re.sub(r"[^A-Za-z0-9_-]+", "-", name).strip("-_")[:24] or "check"
     return ModuleCheck(kind, name, target, CheckPhase.BEFORE, ModuleAction.WAIT, interval_s=1.0, timeout_s=1.0, fall=1)
 
@@ -65,8 +68,10 @@ class TrackedThings:
         self._places = {statement: place for place, statement in enumerate(top.walk())}
 
     def checks(self, holder: ConfStatement, tracker: Tracker, own_interface: str = "") -> Iterator[ModuleCheck]:
-        """Yield the checks for the `track_` blocks of `holder`, an instance or a sync group, and
-        mark their statements.
+        """Yield the checks for the `track_` blocks of `holder`, an instance or a sync group, and mark their statements.
+
+        `tracker` says which kind of block `holder` is, and so how weights count. An entry for the instance's
+        `own_interface` yields no check.
         """
         seen: dict[tuple[str, str], ConfStatement] = {}
         for block in holder.all(*_DEFINED_BY):
@@ -83,8 +88,10 @@ class TrackedThings:
                     yield replace(check, action=ModuleAction.NONE if check.weight else ModuleAction.WAIT)
 
     def _translate_entry(self, kind: str, entry: ConfStatement, tracker: Tracker) -> ModuleCheck | None:
-        """Translate one `entry` of the `track_` block `kind` into a check; None if it is ignored or farmd has no such
-        check.
+        """Translate one `entry` of a `track_` block into a check, and mark the entry and its definition.
+
+        `kind` is the block's keyword, and `tracker` decides how the weight counts. Returns None if keepalived ignores
+        the entry, or farmd has no such check.
         """
         name = entry.keyword
         definitions = [candidate for candidate in self._top.all(*_DEFINED_BY[kind]) if candidate.words[1:2] == [name]]
@@ -163,8 +170,10 @@ def _inverted_check(check: ModuleCheck) -> ModuleCheck:
 def _numeric_setting(
     definition: ConfStatement, keyword: str, claim: Carried, most: float, key: str = ""
 ) -> float | None:
-    """Return the number, at most `most`, that `keyword` sets in `definition`, and mark it with
-    `claim`; None if unset.
+    """Return the number that `keyword` sets in the block `definition`; None if it is not set.
+
+    Marks that statement with `claim`, whose text names the module's key `key` (by default `keyword`). Raises
+    ConfigError unless the number is from 0 to `most`.
     """
     if (statement := definition.last(keyword)) is None:
         return None
@@ -173,8 +182,9 @@ def _numeric_setting(
 
 
 def _weight(entry: ConfStatement, own: ConfStatement | None, default: int) -> tuple[int, bool]:
-    """Return the weight of a tracked `entry`, and whether it is reversed. The entry overrides its definition's line
-    `own`.
+    """Return the weight of a tracked `entry`, and whether it is reversed.
+
+    The entry's own words override `own`, the `weight` line of its definition. Without either, the weight is `default`.
     """
     weight = int(own.number(-MAX_PRIORITY, MAX_PRIORITY)) if own else default
     if entry.words[1:]:
@@ -184,7 +194,11 @@ def _weight(entry: ConfStatement, own: ConfStatement | None, default: int) -> tu
 
 
 def _counted_weight(kind: str, entry: ConfStatement, weight: int, tracker: Tracker) -> int | None:
-    """Return the weight that keepalived goes by; None if it ignores the entry."""
+    """Return the weight that keepalived goes by for `entry`: the written `weight`, or 0; None if it ignores the entry.
+
+    That depends on the keyword `kind` of the `track_` block, and on `tracker`, the kind of block around it. Marks the
+    entry where a sync group or priority 255 matters.
+    """
     # keepalived logs that it ignores the weight of a member's interface, but goes by it.
     if not weight or tracker is Tracker.INSTANCE or (tracker is Tracker.MEMBER and kind in (_PROCESS, _INTERFACE)):
         return weight
@@ -226,9 +240,10 @@ def _process_check(definition: ConfStatement) -> ModuleCheck:
 def _file_check(
     entry: ConfStatement, definition: ConfStatement, weight: int, *, is_reversed: bool
 ) -> ModuleCheck | None:
-    """Translate a tracked file into a `command` check; None for a `weight` that needs the file's actual number.
+    """Translate the tracked file that `entry` names and `definition` defines into a `command` check, and mark both.
 
-    keepalived multiplies the file's number by the weight. A check only knows whether that number is 0.
+    `is_reversed` negates `weight`. Returns None for a weight that needs the file's actual number: keepalived multiplies
+    that number by the weight, but a check only knows whether it is 0. Raises ConfigError if no file is named.
     """
     if (file := definition.first("file")) is None:
         raise definition.line.error("this track_file has no file", 'Add file "...".')

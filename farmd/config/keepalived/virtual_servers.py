@@ -113,8 +113,9 @@ class VirtualServers:
         return ""
 
     def _node_name(self, server: ConfStatement) -> str:
-        """Return the name of the node that is the real `server`; "" if none is. Outside of a
-        cluster, make a name up.
+        """Return the name of the node that is the real `server`; "" if none is.
+
+        Outside a cluster, makes a name up from the server's address.
         """
         if self._nodes:
             return self._nodes.get(server.address(), "")
@@ -139,8 +140,10 @@ class VirtualServers:
                 yield from ((vip, _port(entry, 1)) for vip in _address_range(entry))
 
     def _pool(self, service: ConfStatement, port: int) -> ServerPool:
-        """Build the pool of the real servers of `service`: their weights scaled to at most 100, and their checks by
-        node.
+        """Build the pool of the real servers of `service`: their weights, scaled to at most 100, and their checks.
+
+        Checks go to `port` if a real server names none. Marks the statements; a real server that is no node is left
+        out.
         """
         scheduler = _last_value(service, "wlc", *_SCHEDULER)
         weights: dict[str, int] = {}
@@ -181,8 +184,9 @@ def _weight(server: ConfStatement, service: ConfStatement) -> int:
 
 
 def _affinity(service: ConfStatement) -> Affinity:
-    """Choose the affinity that matches the scheduler and persistence of the virtual server `service`, and mark those
-    lines.
+    """Return the affinity that matches the scheduler and persistence of the virtual server `service`.
+
+    Marks those statements for the import's report.
     """
     scheduler = _last_value(service, "wlc", *_SCHEDULER)
     with_port = service.all("sh-port", "mh-port", "flag-2")
