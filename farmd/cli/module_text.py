@@ -24,9 +24,10 @@ _PATH_COLOURS = {"current": "green", "unpublished": "yellow"} | dict.fromkeys(
 def modules_table(
     placed: Iterable[tuple[str, str, ModuleData | str]], now: str, style: Style, *, with_steps: bool = True
 ) -> str:
-    """Format a table with one row for each (module name, node, the module's status there) in `placed`.
+    """Format a table with one row for each (module name, node, the module's status there) in `placed`; "" if none.
 
-    A text in place of the status says why a mirror module's state is unknown. `with_steps` includes remedies.
+    A text in place of the status says why a mirror module's state is unknown. Ages are counted up to `now` (RFC 3339).
+    `with_steps` includes remedies.
     """
     rows = []
     for name, node, data in placed:

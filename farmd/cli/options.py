@@ -63,11 +63,11 @@ YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for con
 
 
 def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[str] = (), **listing: Any) -> None:
-    """Add a verb to `app`, with the global options beside its own.
+    """Register `function` as a command of the Typer `app`, with the global options beside its own.
 
-    `implied`: options that it always gets. `listing`: its name and the like, for Typer.
-    A parameter of the function (such as `timeout`) replaces the global option of that name. Everyday verbs name `typer`
-    in their annotations without importing it, so this function supplies that name.
+    `implied` are options that the command always gets, and `listing` its name and the like, for Typer. A parameter of
+    the function (such as `timeout`) replaces the global option of that name. Everyday commands name `typer` in their
+    annotations without importing it, so this function supplies that name.
     """
     own_parameters = list(inspect.signature(function, locals={"typer": typer}, eval_str=True).parameters.values())[1:]
     taken = {parameter.name for parameter in own_parameters}
@@ -114,9 +114,10 @@ def add_verb(app: typer.Typer, function: Callable[..., None], implied: Sequence[
 
 
 def confirm_accept_first(session: Session, accept: str, what: str, *, yes: bool) -> None:
-    """At a terminal, ask the user to confirm `--accept first`.
+    """Ask the user to confirm `--accept first` for the module or mirror `what`, and raise typer.Abort on no.
 
-    On the wrong node that option replaces the only data by an empty replica.
+    On the wrong node that option replaces the only data by an empty replica. Nothing is asked for another value of
+    `accept`, with `yes`, or without a terminal.
     """
     if accept == "first" and not yes and sys.stdin.isatty():
         node = session.node or platform.node()
@@ -124,12 +125,15 @@ def confirm_accept_first(session: Session, accept: str, what: str, *, yes: bool)
 
 
 def promotion_body(accept: str, *, force: bool) -> dict[str, Any]:
-    """Return the body of the API request that promotes a node to primary."""
+    """Return the body of the API request that promotes a node to primary.
+
+    `accept` is the loss that the user accepts, such as `stale`. `force` lets an empty replica replace the peer's files.
+    """
     return {"accept": accept, "force": True} if force else {"accept": accept}
 
 
 def require_consent(question: str, *, default: bool = False) -> None:
-    """Ask the yes/no `question`, and return only if the user says yes.
+    """Ask the yes/no `question`, and return only if the user says yes. `default` is the answer for a bare Enter.
 
     Raises typer.Abort on no, and BadRequest if nobody can answer, as in a script.
     """

@@ -54,7 +54,10 @@ _captured: ContextVar[HeldLines | None] = ContextVar("captured", default=None)
 
 @contextlib.contextmanager
 def captured() -> Iterator[HeldLines]:
-    """Capture what this thread passes to `say` and `print_note`, instead of printing it."""
+    """Hold back what this thread passes to `say` and `print_note` during the `with` block.
+
+    Yields a list that gains a function for each line; calling that function prints the line.
+    """
     held: HeldLines = []
     token = _captured.set(held)
     try:
@@ -132,5 +135,7 @@ def age(at: str | None, now: str) -> str:
 
 
 def local_clock(at: str, form: str = "%H:%M:%S") -> str:
-    """Format `at` (RFC 3339) in this machine's time zone; by default only the time of day."""
+    """Format `at` (RFC 3339) in this machine's time zone with the strftime pattern `form`; by
+    default the time of day.
+    """
     return datetime.fromisoformat(at).astimezone().strftime(form)

@@ -181,9 +181,10 @@ def swap(session: Session, module: ModuleArgument, wait: float = 120) -> None:
 
 
 def _peer_client(session: Session, data: ModuleData) -> Client | None:
-    """Return a client for the other node of a mirror module.
+    """Return a client for the other node of the mirror module whose status is `data`.
 
-    Returns None if the module has no peer or the peer cannot be asked, as in a cluster without farm-web.
+    Returns None if the module has no peer. Also returns None, and prints a note, if the peer does not answer a test
+    request, as in a cluster without farm-web.
     """
     if "peer" not in data:
         return None
@@ -229,9 +230,10 @@ def waitstate(
 
 
 def _wait_for_state(session: Session, module: str, target: str, wait_s: float, *, ends_early: bool) -> ModuleData:
-    """Wait until `module` is in the state `target` or, with `ends_early`, until its start fails.
+    """Wait until `module` has the state or readiness `target`, and return its last status.
 
-    Returns the module's last status. Raises TimedOut after `wait_s`.
+    With `ends_early` the wait also ends when the module's start fails, and what a slow start waits for is printed.
+    Raises TimedOut after `wait_s`.
     """
     client = session.client()
     data = client.module(module).data
@@ -268,7 +270,8 @@ def _send_module_command(
 ) -> None:
     """Send the command `verb_` to `module`, wait up to `wait_s` for the state `target`, and print the outcome.
 
-    With a `wait_s` of 0 it does not wait. Raises FarmError if the module fails to start, or the time is up.
+    `body` has the command's options. With a `wait_s` of 0 it does not wait. Raises FarmError if the module fails to
+    start, or the time is up.
     """
     patient = session.patient(_PROMOTION_S) if verb_ in ("swap", "prim") else session
     answer = patient.client().order_module(module, verb_, body)

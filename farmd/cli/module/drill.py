@@ -58,7 +58,10 @@ def drill(
 
 
 def _print_result(session: Session, module: str, last: int) -> None:
-    """Wait for the drill's result among the events after `last`, and print it. Raises FarmError if the drill failed."""
+    """Wait for the result of the drill of `module` among the events after the id `last`, and print it.
+
+    The wait has no time limit, and skips automatic drills. Raises FarmError if the drill failed.
+    """
     client = session.client()
     while True:
         for event in client.events(last, wait_s=_WAIT_S).data["events"]:

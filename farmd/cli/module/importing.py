@@ -175,7 +175,10 @@ def _parse_ports(texts: Sequence[str] | None) -> Ports:
 
 
 def _parse_real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
-    """Parse `NODE=ADDRESS` into the address and the node. Raise FarmError if it is malformed or the node is unknown."""
+    """Parse `NODE=ADDRESS` into the address and the node. Raise FarmError if it is malformed or the node is unknown.
+
+    `nodes` names the cluster's nodes. It is empty outside a cluster, and any node is then accepted.
+    """
     node, _, address = text.partition("=")
     with suppress(ValueError):
         if node in nodes or (node and not nodes):
@@ -184,7 +187,7 @@ def _parse_real_server(text: str, nodes: Sequence[str]) -> tuple[Address, str]:
 
 
 def _refuse_foreign_networks(folder: Path) -> None:
-    """Raise FarmError if this node has no address of its own in a network of the imported VIPs.
+    """Raise FarmError if this node has no address of its own in a network of the VIPs imported into `folder`.
 
     keepalived's address brings a route to its network, but a VIP of farmd does not.
     """

@@ -80,7 +80,10 @@ ImageOption = Annotated[
 
 
 def terminal_operator(session: Session, yes: bool) -> Operator:
-    """Return the `Operator` through which an operation asks its questions of the user at this terminal."""
+    """Return the `Operator` through which an operation asks its questions of the user at this terminal.
+
+    `yes` is the option --yes: go on, and open firewall ports, without asking.
+    """
     return Operator(
         yes=yes,
         is_present=sys.stdin is not None and sys.stdin.isatty(),

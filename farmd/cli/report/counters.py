@@ -58,7 +58,10 @@ def _limit_text(limit: LimitData) -> str:
 
 
 def _traffic_row(name: str, traffic: TrafficData | ServiceTrafficData, answers: int) -> tuple[str, ...]:
-    """Return the table cells for the traffic counters of the rule or service `name`, with the mean response time."""
+    """Return the table cells for the traffic counters of the rule or service `name`, with the mean response time.
+
+    `answers` is the number of answered requests, over which the mean is taken.
+    """
     counts = (
         traffic["connections"],
         traffic["bytes_in"],

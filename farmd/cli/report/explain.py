@@ -120,7 +120,10 @@ def parse_endpoint(text: str) -> Endpoint:
 
 
 def parse_service(text: str, *, portless: bool = False) -> tuple[Endpoint, str | None]:
-    """Parse VIP:PORT with an optional /tcp or /udp. With `portless` the port may be missing. Raises BadRequest."""
+    """Parse VIP:PORT with an optional /tcp or /udp into the endpoint and the protocol, which is None if not given.
+
+    With `portless` the port may be missing. Raises BadRequest.
+    """
     place, slash, name = text.partition("/")
     endpoint = parse_endpoint(place)
     if endpoint.port is None and not portless:
@@ -176,8 +179,9 @@ def render_explanation(data: Explanation, node: str, style: Style) -> str:
 
 
 def _refusal_lines(data: Explanation, node: str, style: Style) -> Iterator[str]:
-    """Yield the lines of an explanation that tell which blocks, allowances and connection limits
-    apply to the client.
+    """Yield the lines of an explanation that tell which blocks, allowances and connection limits apply to the client.
+
+    `node` is the node that gave the explanation `data`.
     """
     block = data.get("block")
     for hold in data.get("holds", [block] if block else []):

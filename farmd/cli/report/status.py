@@ -119,7 +119,8 @@ def _fetch_status(session: Session) -> StatusText:
 def _print_status(session: Session, text: StatusText, *, stream: bool = False) -> dict[str, Any]:
     """Print the status `text`, with the details of the module or mirror that it names, if any.
 
-    Returns this node's data for that name under the keys `module` and `mirror`, as far as they exist.
+    Returns this node's data for that name under the keys `module` and `mirror`, as far as they exist. With `stream`,
+    JSON is printed on one line. Raises FarmError if the name is unknown.
     """
     details: dict[str, Any] = {}
     blocks, answer = [str(text)], text.answer

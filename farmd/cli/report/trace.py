@@ -115,7 +115,10 @@ def _tracer(arguments: list[str]) -> Iterator[Iterator[str]]:
 
 
 def _output_lines(process: subprocess.Popen[str], output: IO[str], complaints: IO[str]) -> Iterator[str]:
-    """Yield each line of `output`. If the tracer fails without an error event, print its stderr and raise FarmError."""
+    """Yield each line of the tracer's `output`, and raise FarmError at the end if its `process` has failed.
+
+    `complaints` is the file with the tracer's stderr. Its end is printed before an error event, and after a failure.
+    """
     for line in output:
         if json.loads(line)["type"] == "error":
             _print_stderr(complaints)
