@@ -89,7 +89,11 @@ class DaemonBackend(ServerBackend):
         ledger: TrafficLedger | None = None,
         blocks: BlockReplica | None = None,
     ) -> None:
-        """Store the parts that answer the API. `check_modules` raises Refused if this node's modules must not move."""
+        """Store the parts of the daemon from which a cluster member answers the API.
+
+        `check_modules` raises Refused if this node's modules must not move. `filter_`, `balancing` and `ledger` are
+        None on a node without a filter.
+        """
         super().__init__(daemon)
         self._configs = configs
         self._config = config
@@ -161,7 +165,11 @@ class DaemonBackend(ServerBackend):
         ]
 
     async def drain(self, member: str, force: bool, reason: str | None) -> Operation:
-        """Give `member` no new clients. Refused without `force` if nobody would serve them, or data would be lost."""
+        """Give the node `member` no new clients, and log the request with the user's `reason`.
+
+        Without `force`, raise Refused if nobody would serve its clients, or data would be lost. The result's `accepted`
+        is False while the command still waits for a view.
+        """
         target = self._serving_member(member)
         if target.id == self._config.me.id and self._check_modules and not force:
             await self._check_modules()
@@ -212,8 +220,9 @@ class DaemonBackend(ServerBackend):
             raise CANNOT_CALL_BACK.error(node=member, cause=error.cause) from error
 
     async def _forward_command(self, target: Member, command: str, body: dict[str, Any]) -> Operation:
-        """Forward `command` about the node `target` to that node's own farmd, and return its
-        answer. Raises FarmError.
+        """Post `command`, such as "drain", with `body` to the farmd of the node `target` that it concerns.
+
+        Return that node's answer. Raises FarmError.
         """
         path = f"/v1/members/{quote(target.name, safe='')}/{command}"
         return cast(Operation, (await self._nodes.call(target.name, "POST", path, body)).data)
@@ -235,7 +244,8 @@ class DaemonBackend(ServerBackend):
     async def _submit_command(self, text: str, request: MemberRequest) -> Operation:
         """Submit an administrator's `request` to the engine, and return the API's answer with the message `text`.
 
-        The answer says so if the command still waits, or if this server's disk may not keep it.
+        If no view has carried the command out yet, `accepted` is False and the message says so. It also warns if this
+        server's disk may not keep the command.
         """
         if not (is_done := await self._engine.submit(request, is_lasting=True) is not None):
             advice = (
@@ -253,8 +263,9 @@ class DaemonBackend(ServerBackend):
     async def _recheck_or_undo(
         self, check: Callable[[Snapshot], None], before: Snapshot, undo: Sequence[MemberRequest]
     ) -> None:
-        """Run a command's `check` again after a view has carried it out. If it fails now, submit `undo` and raise
-        Refused.
+        """Repeat a command's safety `check` after the command; if it fails now, submit `undo` and raise Refused.
+
+        `before` is the snapshot that passed the check; it is checked again with the engine's present report.
 
         Several nodes may get such a command at the same moment. Each node then expects that the others go on serving.
         """
@@ -279,7 +290,11 @@ class DaemonBackend(ServerBackend):
         return Operation(accepted=True, text=f"{text}: it serves in a few seconds")
 
     async def set_weight(self, member: str, weight: int, group: str | None) -> Operation:
-        """Set the weight of `member` in one group, or in every group whose clients the nodes share."""
+        """Set the weight of the node `member` in `group`, or for None in every group whose clients the nodes share.
+
+        Raises Refused if nobody would serve a group afterwards. The result's `accepted` is False while the command
+        still waits for a view.
+        """
         target, groups = self._serving_member(member), self._groups_for_weight(group)
         undone = await asyncio.to_thread(after_undo, self._config) if weight == 0 else None
         snapshot = Snapshot(self._config, await self._engine.report(), undone)
@@ -315,7 +330,11 @@ class DaemonBackend(ServerBackend):
         raise WEIGHT_HAS_NO_EFFECT.error(groups=[named_group.name for named_group in named])
 
     async def predict(self, member: str, change: MemberChange, weight: int) -> PredictionData:
-        """Return the weights that the nodes would have after `change` of `member`, even if it would be refused."""
+        """Return the weights by group and node that would result from `change` of the node `member`.
+
+        `weight` is the new weight, if the change sets one. Nothing is changed, and it is not checked whether the change
+        would be refused. Raises FarmError if there is no usable view yet.
+        """
         node, config = self._serving_member(member).id, self._config
         snapshot = Snapshot(config, await self._engine.report())
         match change:
@@ -366,7 +385,11 @@ class DaemonBackend(ServerBackend):
         return filter_.probe(frame)
 
     async def leave(self, force: bool, within_s: int) -> Operation:
-        """Begin to drain this node and to leave the farm. Waits only for `Departure.has_drained`, not for the end."""
+        """Begin to drain this node, and to leave the cluster when its last connection ends or after `within_s` seconds.
+
+        Without `force`, raise Refused if the cluster needs this node. Returns once it is known whether the node is
+        drained, not when it has left.
+        """
         if not force:
             undone, unreachable = await self.departure.undone(), await self.departure.unreachable()
             check_leave(Snapshot(self._config, await self._engine.report(), undone, self._movable()), unreachable)

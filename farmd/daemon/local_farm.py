@@ -96,7 +96,8 @@ class LocalFarm:
     ) -> None:
         """Create this node's engine supervisor and controllers, and add them to `daemon`.
 
-        `config` is that of `configs.current`, with the names of the interfaces filled in.
+        `config` is that of `configs.current`, with the names of the interfaces filled in, and `facts` describes those
+        interfaces. `filter_` is None on a node without a filter.
         """
         self._configs, self._config = configs, config
         self._daemon, self._hash_key = daemon, configs.current.ring.hash_key
@@ -217,7 +218,10 @@ class LocalFarm:
         return Departure(self._engine, self._config, self._emit, self._modules.movable, nodes, missed, probe_store)
 
     def _add_lone_fence(self) -> LoneFence | None:
-        """Add the controller of the fence for a node without a filter, and return that fence; None on a witness."""
+        """Add the controller of the fence for a node without a filter, and return that fence; None on a witness.
+
+        The fence is the kernel program that drops an old primary's replies.
+        """
         if self._config.me.role is not Role.NODE:
             return None
         self._daemon.add(controller := BalancerFence(self._config))
@@ -328,7 +332,10 @@ class LocalFarm:
             write_ahead(newest, self._filter, self._interfaces(), self._config)
 
     async def end(self, ending: Ending) -> None:
-        """Let the census finish, and close the ports for monitoring."""
+        """Wait for the last update of the filter with this node's sockets, then close the health and metrics ports.
+
+        If `ending` is a reload, the socket of the health URLs is passed to the restarted daemon.
+        """
         if self._last_census is not None:
             await self._last_census
         await self._ports.end(ending)
@@ -347,7 +354,11 @@ class LocalFarm:
         return self._listeners() + ([] if self._host is None else self._host.served_by_nat())
 
     def _on_event(self, event: dict[str, Any]) -> None:
-        """Record an event of the engine. That wakes the controllers that wait for it."""
+        """Append an `event` of the engine to the event log, which wakes the controllers that wait for it.
+
+        Requests for a vote or for traffic only wake them, and are not logged. An event that puts a configuration in
+        force may restart farmd.
+        """
         if event["type"] in (VOTE_WANTED, TRAFFIC_WANTED):  # Not for people.
             self._daemon.notify(event["type"], {})
             return
@@ -358,13 +369,20 @@ class LocalFarm:
             self._on_config_in_force(ConfigId(int(event["data"]["file"], 16)))
 
     def when_in_force(self, action: Callable[[], None]) -> None:
-        """Run `action` as soon as the loaded farm.toml is in force, which may be now. It may run again later."""
+        """Run `action` as soon as the loaded farm.toml is in force, which may be now. It may run again later.
+
+        It replaces the action of an earlier call.
+        """
         self._on_in_force = action
         if self._configs.store.in_force() == self._configs.newest.id:
             action()
 
     def _on_config_in_force(self, config_id: ConfigId) -> None:
-        """Handle a view that puts the configuration `config_id` in force: restart farmd if it is the staged one."""
+        """Record that a view has put the configuration `config_id` in force, and act on it.
+
+        If farmd runs with that configuration, call the action of `when_in_force`. If it is the staged, newer one,
+        restart farmd.
+        """
         configs = self._configs
         if config_id in (configs.current.id, configs.newest.id):
             with suppress(OSError):  # If the disk refuses, that was already reported at the start.

@@ -120,7 +120,10 @@ def main() -> None:
 
 
 def _record_start_failure(arguments: argparse.Namespace, why: str) -> None:
-    """Write `why` farmd failed to start into a file beside its socket, where farmctl looks if no farmd answers."""
+    """Write `why` farmd failed to start into a file beside its socket, where farmctl looks if no farmd answers.
+
+    Does nothing with `--check` or `--purge`, or if the socket's path is unknown.
+    """
     if arguments.check or arguments.purge:
         return
     socket = DEFAULT_SOCKET if arguments.systemd else None
@@ -132,9 +135,9 @@ def _record_start_failure(arguments: argparse.Namespace, why: str) -> None:
 
 
 def _check_config(path: Path, server: ServerConfig | None) -> None:
-    """Validate the configuration at `path`, and print this server's name and cluster. Raises ConfigError.
+    """Print that the configuration at `path` is valid, with this server's name and cluster, or raise ConfigError.
 
-    `server` is None unless this server is in no cluster.
+    `server` is the already parsed configuration of a server that is in no cluster; for None, `path` is loaded.
     """
     if server is None:
         config = KeyedConfig.load(path).config
@@ -210,7 +213,10 @@ def _make_daemon(
     nodes: ClusterNodes | None = None,
     members: tuple[Member, ...] = (),
 ) -> Daemon:
-    """Create the daemon with the controllers that every server has, whether or not it is in a cluster."""
+    """Create the daemon with the controllers that every server has, whether or not it is in a cluster.
+
+    `nodes` calls the cluster's other nodes and `members` lists them all; outside a cluster leave both out.
+    """
     daemon = Daemon(server, arguments.config, SystemdUnits() if arguments.systemd else PlainProcesses())
     daemon.add(PackageUpgrade(server.state_dir, daemon.launcher, daemon.emit))
     daemon.add(SupportRoutes(server.api_socket, arguments.config, server.name, nodes))
@@ -227,7 +233,10 @@ def _make_daemon(
 
 
 def _run(daemon: Daemon, on_left: Callable[[], None] = lambda: None) -> None:
-    """Run the daemon, then exec its successor if it has one. Calls `on_left` if the node has left its farm."""
+    """Run `daemon` until it ends; if it is to restart, replace this process with a new farmd and never return.
+
+    `on_left` is called first if the node has left its cluster.
+    """
     libc.call("malloc_trim", 0)  # Loading the filter has used many megabytes, which malloc would keep.
     with suppress(OSError):
         start_failure_file(daemon.server.api_socket).unlink()

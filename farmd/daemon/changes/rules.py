@@ -86,7 +86,7 @@ def _takes_no_foreign_vip(change: Proposal) -> None:
 
 
 def _adds_no_idle_key(change: Proposal) -> None:
-    """Refuse a module setting that would have no effect behind a proxy. One that is in force already may stay."""
+    """Refuse a change that adds a module setting which has no effect behind a proxy. Existing ones may stay."""
     old_findings = list(idle_keys(change.before.modules))
     for finding in idle_keys(change.after.modules):
         if finding not in old_findings:
@@ -118,7 +118,10 @@ def _restarts_only_a_spare_engine(change: Proposal) -> None:
 
 
 def _keeps_the_engine(change: Proposal) -> None:
-    """Refuse an edit that changes the engine's fingerprint, which would take this node out of its cluster."""
+    """Refuse an edit of the settings that all engines must share (their fingerprint).
+
+    Starting with it would take this node out of its cluster.
+    """
     if fingerprint(change.after) != fingerprint(change.before):
         raise EDIT_LEAVES_FARM.error(path=change.after.path)
 
@@ -246,9 +249,10 @@ def _rolls_back_to_no_untested_port(change: Proposal) -> None:
 def _refuse_new_port(
     used: FarmConfig, after: FarmConfig, subject: str = "the new heartbeat port", step: str = _PORT_APART
 ) -> None:
-    """Raise Refused if `after`, which needs new engines, has another heartbeat port than `used`.
+    """Raise Refused if the new configuration `after` has another heartbeat port than `used`, the one in force.
 
-    New engines cannot test the port first. `subject` and the remedy `step` go into the message.
+    Call it for a change that needs new engines, which cannot test the port first. A cluster of one node is exempt.
+    `subject` and the remedy `step` go into the message.
     """
     if after.port != used.port and len(after.members) > 1:
         raise PORT_UNTESTED.error(subject=subject, port=after.port, remedy=step)

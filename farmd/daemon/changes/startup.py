@@ -27,13 +27,14 @@ from farmd.revisions.files import FARM_KEY, ClusterFiles, shared
 
 
 def load_at_start(path: Path, *, as_ordered: bool) -> tuple[KeyedConfig, ClusterFiles | None, str]:
-    """Load the configuration at `path`, and return it with its files and a note on any edit that was set aside.
+    """Load the configuration at `path`, and return it, its files, and a note on any edit that was set aside.
 
-    Raises ConfigError.
+    The newest revision is installed first. If the files hold an edit that is invalid, would take this server out of its
+    cluster or would end a mirror, go back to the files with which farmd last came up; the note, otherwise "", then says
+    where the edit is. Raises ConfigError if nothing can be loaded.
 
-    If the files hold an edit that is invalid, would take this server out of its farm or would end a mirror, go back to
-    the files with which farmd last came up. The returned text then says what was done with the edit. Files that a
-    reload has just checked are no such edit; if somebody has edited them since, they are the files to go back to.
+    `as_ordered` says that farmd restarts for a reload or an applied change. The files that this has just checked are
+    then no such edit; if somebody has edited them since, they are the files to go back to.
     """
     archive = folder.archive_of(path)
     try:
@@ -70,7 +71,11 @@ def _set_aside_text(error: FarmError, edit: str) -> str:
 
 
 def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
-    """Raise Refused if starting with `newest` would put this node in a cluster of its own, or end a node's service."""
+    """Raise Refused if farmd must not start with the configuration `newest`, as it may be an unapplied edit.
+
+    It is compared with the files that farmd last used, from `archive`, and refused if it would put this node in a
+    cluster of its own, or end a node's service.
+    """
     config, used = newest.config, archive.used()
     if used is None:
         return
@@ -84,7 +89,11 @@ def _check_edit(archive: RevisionArchive, newest: KeyedConfig) -> None:
 
 
 def _keys_in_use(archive: RevisionArchive, used: ClusterFiles, stored: KeyedConfig | None, path: Path) -> list[KeyRing]:
-    """Return the key rings that the other nodes may have. Empty if this release cannot read one of them."""
+    """Return the key rings that the other nodes may have; none if this release cannot read one of them.
+
+    They are those of the files `used` at farmd's last start, of the newest revision in `archive`, and of `stored`, a
+    configuration that a reload has accepted. `path` names the key file in errors.
+    """
     file_sets = [used, *([applied.revision.files] if (applied := archive.newest()) else [])]
     with suppress(ConfigError):
         return [KeyRing.parse(files.keys[FARM_KEY], path) for files in file_sets] + ([stored.ring] if stored else [])
@@ -129,10 +138,11 @@ def undo_unfit_edit(config: FarmConfig, archive: RevisionArchive) -> str:
 def examine(
     config: FarmConfig, keeps_farmd_out: bool = True, now: FarmConfig | None = None, *, has_left: bool = False
 ) -> list[FarmError]:
-    """Return why this host could not serve with `config`: it cannot have an interface, address, VIP or directory.
+    """Return the reasons why this host could not serve with `config`, such as an unusable interface or address.
 
-    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of the other faults. The switch and
-    the services are tested only for a change from `now`. A node that `has_left` the farm may get its new address later.
+    With `keeps_farmd_out`, only the interfaces are examined: farmd starts in spite of faults of addresses, VIPs and
+    directories. The switch and the services are tested only for a change from the present configuration `now`. A node
+    that `has_left` the cluster and lacks its address has no faults, since it may get that address later.
     """
     faults: list[FarmError] = []
     if has_left and not addresses.interface_of(config.me.addresses[0]):

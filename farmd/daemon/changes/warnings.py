@@ -98,10 +98,11 @@ def weights_warnings(now: FarmConfig, after: FarmConfig, view: View | None) -> I
 
 
 def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> Iterator[Finding]:
-    """Yield a warning that names the edited keys of `[node]`, because the diff of the shared files omits that table.
+    """Yield a warning if `after` changes `interfaces`, `api_socket` or `state_dir` of the running configuration `now`.
 
-    `is_applied`: a new revision restarts farmd, which puts the edit in force.
-    A new name shows in its `[[member]]`, and `check_attachment` refuses the other keys.
+    These keys are in `[node]`, which the diff of the shared files omits. `is_applied` says that a new revision restarts
+    farmd, which puts the edit in force. A new name shows in its `[[member]]`, and `check_attachment` refuses the other
+    keys.
     """
     keys = [key for key in ("interfaces", "api_socket", "state_dir") if getattr(now, key) != getattr(after, key)]
     if keys:
@@ -109,9 +110,10 @@ def node_warnings(now: FarmConfig, after: FarmConfig, *, is_applied: bool) -> It
 
 
 def undo_warnings(applied: ClusterFiles, basis: ClusterFiles, new: ClusterFiles) -> Iterator[Finding]:
-    """Yield warnings if the timed undo of the files `new` would not restore `basis` exactly.
+    """Yield warnings if the timed undo of a change to the files `new` would not restore the present files exactly.
 
-    `applied` are the files of the newest revision.
+    `applied` are the files of the newest revision, and `basis` the present ones, which include later reloads. An undo
+    keeps changes of the nodes, and drops those reloads.
     """
     if new.undone_to(applied).farm_toml != applied.farm_toml:
         yield UNDO_KEEPS_MEMBERS()

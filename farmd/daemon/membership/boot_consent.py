@@ -29,8 +29,10 @@ class BootConsent:
         return self._valid_for in (_ANY_BOOT, boot_id())
 
     def observe(self, *, meets_peer: bool, has_lease: bool) -> None:
-        """Update the consent: for this boot if the node `meets_peer`, for any boot if it
-        `has_lease` without its peer.
+        """Record whether this node may serve alone, from what it observes now.
+
+        If it `meets_peer`, it may during this boot. If it `has_lease` without its peer, and so serves alone already, it
+        may after a reboot too. Otherwise nothing changes.
         """
         self._store(boot_id() if meets_peer else _ANY_BOOT if has_lease else self._valid_for)
 
@@ -39,7 +41,10 @@ class BootConsent:
         self._store("")
 
     def _store(self, valid_for: str) -> None:
-        """Store the boot id for which the consent is valid, if it has changed."""
+        """Store `valid_for` on the disk if it has changed: the boot id during which this node may serve alone.
+
+        `_ANY_BOOT` means every boot, and "" none.
+        """
         if valid_for != self._valid_for:
             self._valid_for = valid_for
             self._file.try_write(valid_for)
