@@ -166,9 +166,10 @@ def _verdict(health: ClusterDiagnosis) -> Samples:
 
 
 def _cause_labels(causes: Sequence[ProblemCause]) -> Iterator[tuple[str, ...]]:
-    """Yield the labels of each cause. The same fault of some nodes in several services is one series, so one alert.
+    """Yield the labels of the `farm_cause` series for `causes`: (impact, code, nodes, service, runbook).
 
-    But each service that is down has its own, so that no outage hides another.
+    The same fault of some nodes in several services gets an empty service, so that it is one series and one alert; such
+    labels may come more than once. But each service that is down has its own series, so that no outage hides another.
     """
     for cause in causes:
         same = (cause.impact, cause.code, cause.nodes)
@@ -295,7 +296,11 @@ def _event_samples(counts: Counter[str]) -> Samples:
 
 
 def _histogram(name: str, common: tuple[str, str], bounds_ms: Sequence[int], series: Mapping[str, Durations]) -> Metric:
-    """Build the histogram family `name`, with one series for each label in `series`, and buckets up to `bounds_ms`."""
+    """Build the histogram family `name`, with one series for each label value in `series`.
+
+    `common` has the values of the labels `farm` and `node`. `bounds_ms` are the upper bounds of the buckets, which are
+    exported in seconds.
+    """
     spec = CATALOGUE[name]
     family = HistogramMetricFamily(spec.name, spec.help, labels=(*COMMON_LABELS, *spec.labels))
     bounds = [*(f"{bound / 1000:g}" for bound in bounds_ms), "+Inf"]
@@ -306,7 +311,10 @@ def _histogram(name: str, common: tuple[str, str], bounds_ms: Sequence[int], ser
 
 
 def _one_of(name: str, labels: tuple[str, ...], choices: Iterable[str], current: str) -> Samples:
-    """Return a sample of the metric `name` for each of `choices`: 1 for the `current` one, and 0 for the others."""
+    """Return a sample of the metric `name` for each of `choices`: 1 for the `current` one, and 0 for the others.
+
+    Each sample has the label values `labels`, followed by its choice.
+    """
     return ((name, (*labels, str(choice)), choice == current) for choice in choices)
 
 

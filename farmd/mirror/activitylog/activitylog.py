@@ -93,7 +93,7 @@ class JournalWriter(Protocol):
         """Whether the journal is filling up, so that the next write should be a dump (`begin`)."""
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Replace all lines by a *dump*: the fewest lines that give `bitmap`."""
+        """Replace all lines of the journal by the fewest lines that give `bitmap`. Return False if they do not fit."""
 
     def append(self, lines: Sequence[JournalLine]) -> bool:
         """Append `lines` to the journal. Return False if the file has no room."""
@@ -152,7 +152,10 @@ class ActivityLog:
             self._recover(bitmap)
 
     def _recover(self, bitmap: Bitmap) -> None:
-        """Load the marks that an earlier run left in the journal."""
+        """Fill the empty log from `bitmap`, the marks that an earlier run left in the journal.
+
+        Only fine marks of file data stay exact. Every other extent must be compared in full.
+        """
         self._written.apply(bitmap.lines())
         self._last_seen = dict(self._written.last_seen)
         if bitmap.everything:
@@ -170,7 +173,11 @@ class ActivityLog:
         self._number = max(number, self._number)
 
     def note_coarse(self, extent: Extent, where: NameInFolder | None = None) -> None:
-        """Mark `extent` as hot, because it is about to change. The change waits until the journal has this event."""
+        """Mark `extent` as hot, because it is about to change, and queue a journal line for that if it has none.
+
+        The change waits until the journal has the line. `where` is the directory and name of the file, if known.
+        Nothing is marked while the log says "everything" and the peer is away.
+        """
         if self._ignores_event():
             return
         self._track_extent(extent, where)
@@ -182,7 +189,11 @@ class ActivityLog:
             self._queue_line(Mark(extent, self._marked_blocks(extent), True))
 
     def note_fine(self, extent: Extent, mask: int, where: NameInFolder | None = None) -> None:
-        """Note a fine event: the blocks `mask` of `extent` change. The extent, or its directory, is hot already."""
+        """Record in memory that exactly the blocks `mask` of `extent` change. `cool` brings that into the journal.
+
+        The extent, or its directory, is hot already. `where` is the directory and name of the file, if known. Nothing
+        is marked while the log says "everything" and the peer is away.
+        """
         if self._ignores_event():
             return
         self._track_extent(extent, where)
@@ -238,9 +249,9 @@ class ActivityLog:
     # ---- a resync ----
 
     def take(self) -> Batch:
-        """Hand all differences to one round of a resync. Call `cool` first.
+        """Return all known differences as the batch for one round of a resync, and count them as being sent.
 
-        The journal keeps them until `forget_sent`.
+        Call `cool` first. The journal keeps them until `forget_sent`, and `give_back` returns them to the log.
         """
         batch = Batch(self._fine, self._suspect, dict(self._last_seen))
         self._sending.add(batch)
@@ -280,7 +291,11 @@ class ActivityLog:
         self._not_in_journal.clear()
 
     def write_to(self, journal: JournalWriter) -> None:
-        """Write the new lines, or a dump, to the journal. Then the waiting changes may begin. Raises OSError."""
+        """Write the queued lines to `journal`, or rewrite it if that is due or they do not fit. Raises OSError.
+
+        Then the waiting changes may begin. If the log is too large for the journal, or the write fails, the log says
+        "everything" from then on.
+        """
         try:
             if not self.wants_dump and not journal.wants_dump:
                 lines = self.take_lines()
@@ -330,7 +345,9 @@ class ActivityLog:
 
     @property
     def is_quiet(self) -> bool:
-        """Whether the journal has all fine events, and no extent waits for a checkpoint."""
+        """Whether the journal has all exact block marks, and no extent waits for a checkpoint with
+        the attached peer.
+        """
         return not self._not_in_journal and not (self._paired and (self._last_event or self.everything))
 
     @property

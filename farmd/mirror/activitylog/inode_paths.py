@@ -47,6 +47,10 @@ class InodePaths:
     """
 
     def __init__(self, root: int, last_seen: dict[bytes, NameInFolder]) -> None:
+        """Resolve paths below the directory descriptor `root`.
+
+        `last_seen` maps a file's handle to the directory's handle and the name under which the log last saw it.
+        """
         self._root, self._last_seen = root, last_seen
         self._prefix = handles.path_of(root).rstrip(b"/")
         """The root's path without a final slash. It is empty if the mirror has several directories: their common root
@@ -60,7 +64,9 @@ class InodePaths:
         return self._folders[handle]
 
     def paths_and_folders(self, extents: Iterable[Extent]) -> tuple[set[bytes], set[bytes]]:
-        """Return the paths of the NAME extents, and the directories of the NAMES extents. Raises Unfindable.
+        """Return two sets of paths: the names that the NAME `extents` cover, and the directories of the NAMES ones.
+
+        Raises Unfindable if a directory is outside the root.
 
         Leaves out an extent whose directory is gone. The path of a NAME extent itself need not exist.
         """
@@ -89,7 +95,11 @@ class InodePaths:
             raise
 
     def last_seen_path(self, handle: bytes, st: os.stat_result) -> bytes | None:
-        """Return the path under which the log last saw a file, or None if it is no longer there. Raises Unfindable."""
+        """Return the path under which the log last saw the file `handle`, if that still names the inode `st`.
+
+        Otherwise, or if the log has no name for it, the result is None. Raises Unfindable if its directory is outside
+        the root.
+        """
         if handle not in self._last_seen:
             return None
         parent, name = self._last_seen[handle]
@@ -98,7 +108,10 @@ class InodePaths:
         return path if path is not None and self._leads_to(path, st) else None
 
     def _path(self, handle: bytes, fd: int, st: os.stat_result) -> bytes:
-        """Return an inode's path: where the log last saw it, or else the kernel's path. Raises Unfindable."""
+        """Return the path of the inode `handle`: where the log last saw it, or else the kernel's. Raises Unfindable.
+
+        `fd` is the open inode and `st` its status, by which a path is verified.
+        """
         path = self.last_seen_path(handle, st)
         if path is None:
             path = self._path_from_kernel(fd, st)
@@ -163,10 +176,13 @@ def extents_of_names(root: int, paths: Iterable[bytes]) -> Iterator[Extent]:
 def hides_unreadable(root: int, extents: Iterable[Extent], last_seen: Mapping[bytes, NameInFolder]) -> bool:
     """Return whether an inode in `extents` only seems to be deleted, because the disk cannot read it.
 
+    `root` is the descriptor of the replicated directory. `last_seen` maps a file's handle to the directory and name
+    under which it was last seen.
+
     Asked by handle, the kernel says ESTALE both for a deleted inode and for an unreadable inode. Asked by name, the
-    kernel gives different errors. So this function asks for a file by the name under which the file was last seen. The
-    log keeps no such name for the directory of a NAME or NAMES extent, or for a file's directory. If such a directory
-    seems to be gone, this function opens all directories.
+    kernel gives different errors. So this function asks for a file by its last name. The log keeps no such name for the
+    directory of a NAME or NAMES extent, or for a file's directory. If such a directory seems to be gone, this function
+    opens all directories.
     """
     files, folders = set[bytes](), set[bytes]()
     for extent in extents:
@@ -229,7 +245,10 @@ def _open_all_folders(root: int) -> None:
 
 
 def _paths_of_inodes(root: int, numbers: Collection[int], skips: Callable[[bytes], bool]) -> Iterator[bytes]:
-    """Yield the paths of all non-directories whose inode number is in `numbers`. Does not enter other mounts."""
+    """Yield the paths below the descriptor `root` of all non-directories whose inode number is in `numbers`.
+
+    Paths for which `skips` is true are left out, with all below them, and other mounts are not entered. Raises OSError.
+    """
     folders = [b""]
     while folders:
         folder = folders.pop()

@@ -77,7 +77,10 @@ class Block:
 
 
 def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], BlockPosition]:
-    """Encode `bitmap` as the first blocks of a new edition of the journal. Return them and the next position."""
+    """Encode `bitmap` as the first blocks of the journal's new `edition`. Return them and the next position.
+
+    `mirror` is the mirror's 16-byte identity, which each block carries.
+    """
     chunks = list(_chunks(bitmap.lines())) or [b""]
     blocks = [
         _build_block(mirror, BlockPosition(edition, number, len(chunks)), chunk) for number, chunk in enumerate(chunks)
@@ -86,7 +89,10 @@ def begin(mirror: bytes, edition: int, bitmap: Bitmap) -> tuple[list[Block], Blo
 
 
 def append(mirror: bytes, position: BlockPosition, lines: Sequence[JournalLine]) -> tuple[list[Block], BlockPosition]:
-    """Encode `lines` as journal blocks that start at `position`. Return the blocks and the next position."""
+    """Encode `lines` as journal blocks that start at `position`. Return the blocks and the next position.
+
+    `mirror` is the mirror's 16-byte identity, which each block carries.
+    """
     blocks = []
     for chunk in _chunks(lines):
         blocks.append(_build_block(mirror, position, chunk))
@@ -121,7 +127,10 @@ def blocks_of(half: bytes) -> Half:
 
 
 def _build_block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
-    """Build a journal block from the packed lines `chunk`: add the header, the padding and the checksum."""
+    """Build the journal block at `position` from the packed lines `chunk`, with header, padding and checksum.
+
+    `mirror` is the mirror's identity, which goes into the header.
+    """
     head = _HEAD.pack(_MAGIC, 0, mirror, position.edition, position.number, position.dump_blocks, len(chunk))
     data = (head + chunk).ljust(JOURNAL_BLOCK_BYTES, b"\0")
     crc = zlib.crc32(data[_CRC_END:])
@@ -129,7 +138,10 @@ def _build_block(mirror: bytes, position: BlockPosition, chunk: bytes) -> Block:
 
 
 def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
-    """Return the edition number of the first good block in `half`, or -1 if too many bad blocks come first."""
+    """Return the edition number of the first good block in the journal's `half`; -1 if its first nine are all bad.
+
+    A good block is intact, and carries the identity `mirror`.
+    """
     for number, data in enumerate(itertools.islice(half, _MOST_BAD_BLOCKS + 1)):
         if block := _read_block(mirror, number, data):
             return block[0].edition
@@ -137,7 +149,10 @@ def _edition(mirror: bytes, half: Iterator[bytes]) -> int:
 
 
 def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitmap, BlockPosition] | None:
-    """Parse one half of the journal. Return its bitmap and end position, or None if its dump is incomplete.
+    """Parse the blocks of `edition` in one `half` of the journal, and return their bitmap and the position after them.
+
+    The result is None if the dump at the start of the edition is incomplete. `mirror` is the identity that each block
+    must carry.
 
     Raises JournalDamaged if appended lines follow a bad block.
     """
@@ -159,7 +174,10 @@ def _read_half(mirror: bytes, edition: int, half: Iterator[bytes]) -> tuple[Bitm
 
 
 def _read_block(mirror: bytes, number: int, data: bytes) -> tuple[BlockPosition, bytes] | None:
-    """Verify journal block `number`. Return the position after it and its packed lines, or None if it is bad."""
+    """Verify `data` as journal block `number`, and return the position after it and its packed lines.
+
+    The result is None if it is short, has a wrong checksum or number, or carries another identity than `mirror`.
+    """
     if len(data) < JOURNAL_BLOCK_BYTES:
         return None
     magic, crc, owner, edition, stored_number, dump_blocks, length = _HEAD.unpack_from(data)

@@ -55,7 +55,9 @@ class JournalFile:
         return self._position.number > _HALF_BLOCKS * 3 // 4
 
     def begin(self, bitmap: Bitmap) -> bool:
-        """Begin a new edition with a dump of `bitmap`. False: the dump is too large, and nothing was written."""
+        """Rewrite the journal as `bitmap`, in the file's other half. Return False, having written nothing, if it is too
+        large.
+        """
         # The other half may hold blocks of a dump that a crash has torn. If this edition got that dump's number, a
         # reader would take those blocks for part of this edition. That number may be unreadable, so the new number
         # rises by a random step. The step is odd, because the edition must go into the other half.
@@ -85,7 +87,9 @@ class JournalFile:
 
 
 def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | None]:
-    """Open the journal, and return it with its bitmap, which is None for a new or damaged file. Raises OSError.
+    """Open the journal at `path` of the mirror with the identity `mirror`, and return it with its bitmap.
+
+    The bitmap is None for a new or damaged file. Raises OSError.
 
     A damaged file is replaced, because the writer then counts editions from 0 again. If the file were kept, a reader
     could take one of its old editions for the newest.
@@ -101,9 +105,9 @@ def open_for_writing(path: Path, mirror: bytes) -> tuple[JournalFile, Bitmap | N
 
 
 def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> bool:
-    """Begin an empty journal, or one that holds `bitmap`. Raises OSError.
+    """Reset the journal at `path` to `bitmap`, or to no marks at all, and return whether `bitmap` has fitted.
 
-    False: `bitmap` is too large for a dump, so the journal says only "everything".
+    If it is too large, the journal says only "everything". `mirror` is the mirror's identity. Raises OSError.
     """
     with closing(open_for_writing(path, mirror)[0]) as file:
         if not (fits := file.begin(bitmap or Bitmap())):
@@ -112,7 +116,10 @@ def clear(path: Path, mirror: bytes, bitmap: Bitmap | None = None) -> bool:
 
 
 def load(path: Path, mirror: bytes) -> Bitmap:
-    """Read the journal at `path` and return its bitmap. Raises OSError, or JournalDamaged if damaged or missing."""
+    """Read the journal at `path` of the mirror with the identity `mirror`, and return its bitmap.
+
+    Raises OSError, or JournalDamaged if it is damaged, missing or another mirror's.
+    """
     if not path.exists():
         raise JournalDamaged("there is no journal")
     with closing(JournalFile(path, mirror)) as file:

@@ -163,7 +163,10 @@ class LogManager:
             self._log.write_to(self._file)
 
     def take(self) -> Batch:
-        """Return the blocks for the next round of a resync, taken between two changes. Raises KernelError."""
+        """Take all known differences out of the log, between two changes, as the batch for one round of a resync.
+
+        The journal keeps them until both disks have them. Raises KernelError if the log's thread hangs or has ended.
+        """
         batches: list[Batch] = []
 
         def take() -> None:
@@ -215,9 +218,10 @@ class LogManager:
             raise ACTIVITY_LOG_UNWRITABLE.error(what=what) from error
 
     def await_tally(self, has_peer: Callable[[], bool]) -> None:
-        """Report a sync of both disks, and wait until both nodes have recorded it (`farmd.mirror.protocol.tally`).
+        """Tell the agent of a sync of both disks, and block until both nodes have counted it in their records.
 
-        Raises KernelError if the peer is lost first, or if `close` is called.
+        That count is the tally of `farmd.mirror.protocol.tally`. `has_peer` returns whether the peer is still attached.
+        Raises KernelError if it turns False first, or if `close` is called.
         """
         number = next(self._sync_numbers)
         if has_peer():
@@ -301,7 +305,10 @@ class LogManager:
         return True
 
     def _mark(self, event: DataEvent, extents: dict[Extent, int], where: NameInFolder | None) -> None:
-        """Mark `extents` in the log: as hot if the change waits for `event`, otherwise with their exact blocks."""
+        """Mark `extents` in the log: as hot if the change waits for `event`, otherwise with their exact block masks.
+
+        `where` is the directory and name of the file, if known.
+        """
         for extent, mask in extents.items():
             if event.waits:
                 self._log.note_coarse(extent, where)

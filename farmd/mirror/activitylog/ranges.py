@@ -42,8 +42,10 @@ def split_data_and_holes(
 
 
 def _next_data(file: int, offset: int, end: int, block_bytes: int) -> tuple[int, int]:
-    """Return start and end of the next data between `offset` and `end`, in whole blocks; (end, end)
-    if there is none.
+    """Return the start and end of the next data in the open `file` between `offset` and `end`, skipping holes.
+
+    Both are rounded out to `block_bytes`, but stay within those limits. The result is (end, end) if only a hole
+    follows.
     """
     try:
         start = os.lseek(file, offset, os.SEEK_DATA)
