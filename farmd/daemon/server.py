@@ -95,7 +95,7 @@ class Daemon:
             controller.on_event(kind, data)
 
     def stop(self) -> None:
-        """End this process; filter, VIPs, engine and mirrors stay as they are."""
+        """Make `run` return, so that this process ends. Filter, VIPs, engine and mirrors stay as they are."""
         if self.farm is not None:
             self.farm.stop_soon()
         self.is_stopped = True
@@ -123,13 +123,14 @@ class Daemon:
         return warning_text
 
     def edits_aside(self) -> list[Path]:
-        """Return the edited files that farmd has set aside. A reload does not read them, though its caller may mean
-        them.
+        """Return the edited configuration files that farmd has moved into its own folder.
+
+        A reload does not read them, though the person who reloads may expect that.
         """
         return edits_aside(self._config_path)
 
     def reload_revision(self) -> None:
-        """Reload after a revision was installed.
+        """Check the files of a configuration revision that was just installed, and restart farmd with them.
 
         If the sockets' folder is read-only, raise FarmError, and reload by itself once the folder is writable.
         """
@@ -149,8 +150,9 @@ class Daemon:
         return f"{self.server.api_socket.parent} is read-only" if waits else ""
 
     async def _reload_when_writable(self, files: ClusterFiles | None) -> None:
-        """Wait until the sockets' folder is writable, then reload unless the configuration differs from `files` by
-        then.
+        """Wait until the folder of the API's socket is writable, then reload.
+
+        There is no reload if the cluster's files on disk no longer equal `files` by then.
         """
         while self._is_read_only():  # noqa: ASYNC110
             await asyncio.sleep(_WRITABLE_S)
@@ -172,7 +174,10 @@ class Daemon:
         return RUN_DIRECTORY_READ_ONLY.error(folder=self.server.api_socket.parent, remedy=step)
 
     async def heard(self) -> Mapping[NodeId, ConfigId | None]:
-        """Return the nodes that send heartbeats, as `LocalFarm.heard` does; empty on a server that is in no cluster."""
+        """Return the ids of the nodes that send heartbeats, each with a configuration's id, as `LocalFarm.heard` does.
+
+        Empty on a server that is in no cluster.
+        """
         return {} if self.farm is None else await self.farm.heard()
 
     async def view(self) -> View | None:
@@ -180,9 +185,10 @@ class Daemon:
         return None if self.farm is None else await self.farm.view()
 
     def reload(self, there: Mapping[NodeId, int] | None = None, view: View | None = None) -> None:
-        """Check the configuration files, and restart farmd with them.
+        """Check the configuration files, and have farmd restart with them.
 
-        `there` and `view` are the `heard` and `view` of `Reloader.check`.
+        `there` has the ids of the other nodes that are heard, and `view` is the current view. Both go to
+        `Reloader.check`.
 
         If all nodes must agree on the change, this process ends with `Ending.RELOAD` when a view puts it in force;
         otherwise at once. A reload is simply a restart whose files were checked first. Restarts are safe under traffic,
@@ -206,8 +212,9 @@ class Daemon:
         self._reload = asyncio.create_task(self._stage_or_restart(newest), name="reload")
 
     async def _stage_or_restart(self, newest: KeyedConfig | None) -> None:
-        """Stage the configuration `newest` for a view to put in force, or restart farmd at once if that is not
-        possible.
+        """Stage the configuration `newest`, so that a view can put it in force.
+
+        If that is not possible, as with None or outside a cluster, restart farmd at once.
         """
         if newest is None or self.farm is None or not await self.farm.reloader.stage(newest):
             self.start_again()
@@ -219,14 +226,17 @@ class Daemon:
         return (self.farm is not None and await self.farm.reloader.is_change_due()) or self._ending is Ending.RELOAD
 
     def start_again(self) -> None:
-        """End this daemon soon, and replace it with a new one that reads the configuration again."""
+        """End this daemon soon, and replace it with a new one that reads the configuration again.
+
+        Does nothing while this node is leaving its cluster.
+        """
         if self.farm is not None and self.farm.is_leaving:
             return  # This daemon ends in a moment, and the next one must stay out of the farm.
         self._ending = Ending.RELOAD
         asyncio.get_running_loop().call_later(_ANSWER_FIRST_S, self._stop.set)
 
     async def run(self) -> Ending:
-        """Serve until stopped, until a reload, or until this node has left the farm.
+        """Serve until stopped, until a reload, or until this node has left the cluster. Return which it was.
 
         Raises:
             FarmError: the API's socket cannot be opened.

@@ -42,8 +42,9 @@ class CauseFinder:
                 alike.setdefault((self._subject(observation), observation.is_error), observation)
 
     def stand_in(self, effect: ObservedFinding) -> ObservedFinding:
-        """Return the finding that makes `effect` redundant: an outage, or what it only repeats.
-        Else `effect` itself.
+        """Return the finding that makes `effect` redundant, or `effect` itself if there is none.
+
+        That is an outage, or a finding that `effect` only repeats, on each of the nodes of `effect`.
         """
         causes = [self._cause(effect, node, only_repeated=True) for node in self._subject(effect).nodes]
         return self.stand_in(causes[0]) if causes and causes[0] and all(causes) else effect
@@ -53,7 +54,8 @@ class CauseFinder:
     ) -> list[Fault]:
         """Group `observations` under their root causes, and return those, the gravest first.
 
-        Each service that is `down` gets a cause. If only warnings remain, the first of `reasons` is added as a risk.
+        Each service named in `down` gets a cause. `reasons` are findings that say why the cluster is unhealthy: if only
+        warnings remain, the first of them is added as a risk.
         """
         roots: dict[ObservedFinding, Subject] = {}
         following: dict[ObservedFinding, list[ObservedFinding]] = {}

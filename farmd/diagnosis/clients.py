@@ -78,8 +78,9 @@ class ServiceClients:
         return errors.bad >= PROOF.clients and errors.fraction >= _NEARLY_ALL
 
     def findings(self) -> Iterator[Finding]:
-        """Yield findings about the service's clients that no node reports itself: errors, slowness, overload,
-        imbalance.
+        """Yield the findings about the service's clients that no node reports itself.
+
+        They cover errors, slow nodes, overload and imbalance.
         """
         nodes = [node for node in self._votes if self.all_fail or not self._reports_itself(node)]
         failing = [node for node in nodes if self._errors([node]).fraction >= _MOST]
@@ -94,9 +95,7 @@ class ServiceClients:
         yield from filter(None, (self._overload(), self._imbalance()))
 
     def _overload(self) -> Finding | None:
-        """Return a finding if one client slows a node down, or all serving nodes are much slower
-        than usual; else None.
-        """
+        """Return a finding if one client slows a node down, or all serving nodes are unusually slow; else None."""
         slow = {}
         for node, status in sorted(self._statuses.items()):
             for traffic in status.get("traffic", ()):
@@ -158,10 +157,10 @@ class ServiceClients:
         )
 
     def _slow_for_few(self, node: str) -> str:
-        """Return a phrase on how slow `node` is, if it has too few clients to count them and is far slower than its
-        peers.
+        """Return a phrase with the mean answer time of `node`, if that is far above its peers'; else "".
 
-        Otherwise return "". Few clients are usual behind proxies.
+        This applies only to a node with too few clients for the usual comparison by clients, which is common behind
+        proxies.
         """
         clients = self._votes[node][Symptom.LATE_32_MS]
         own = [self._traffic[node]]

@@ -30,7 +30,10 @@ class ObservedFinding:
 
     @classmethod
     def of(cls, finding: Finding, *nodes: str, reach: Subject | None = None) -> ObservedFinding:
-        """Wrap a `finding` that a diagnosis rule has made. It is about `nodes`, unless it names nodes itself."""
+        """Wrap a `finding` that a diagnosis rule has made. It is about `nodes`, unless it names nodes itself.
+
+        `reach` is only for an outage that needs a person: the nodes and services whose symptoms it stands for.
+        """
         subject = finding.subject
         return cls(finding.as_problem(), replace(subject, nodes=subject.nodes or nodes), reach=reach)
 
@@ -79,8 +82,9 @@ class AskedCluster:
         return list(self.view.get("pairs", {}).get(service.name, service.replicas)) if service else []
 
     def reported(self) -> Iterator[ObservedFinding]:
-        """Yield the problems from all nodes' statuses. A problem that names no node is about the
-        node that reports it.
+        """Yield the problems from all nodes' statuses.
+
+        A problem that names no node is about the node that reports it.
         """
         for node, status in self.statuses.items():
             for problem in status["problems"]:
@@ -92,6 +96,8 @@ class AskedCluster:
 
 def read_cluster(status: FarmStatus, others: Mapping[str, FarmStatus | str]) -> AskedCluster:
     """Combine one node's `status` and those of the `others` into one picture of the cluster and its services.
+
+    If `status` has a problem that explains all others, the result has only that node, and no services.
 
     A text in `others` stands for a node that gave no status.
     """

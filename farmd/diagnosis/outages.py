@@ -28,7 +28,10 @@ def silent_voters(view: FarmStatus) -> list[str]:
 
 
 def lacks_quorum(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
-    """Return whether no node has a lease, nor will get one while the silent voters stay away."""
+    """Return whether no node has a lease, nor will get one while the silent voters stay away.
+
+    `statuses` are those of all nodes that answered, and `view` is the most authoritative of them.
+    """
     away = silent_voters(view)
     if view["lease"]["valid"] or not away or any(vote["answers"] for vote in view.get("third_vote", ())):
         return False
@@ -37,15 +40,20 @@ def lacks_quorum(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
 
 
 def record_needs_all(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> bool:
-    """Return whether too few voters remember the registers, while a voter that a new record needs is away."""
+    """Return whether the mirrors' primary records can be neither read nor made anew, for lack of voters.
+
+    That is so if half of the voters or more are silent or new (without records), with at least one of each: a new
+    record needs all voters. `view` is the most authoritative of the nodes' `statuses`.
+    """
     new = sum(any(map(VOTER_IS_NEW.matches, status["problems"])) for status in statuses.values())
     away = len(silent_voters(view))
     return bool(new and away) and 2 * (new + away) >= sum(member["voter"] for member in view["members"])
 
 
 def lasting_outages(cluster: AskedCluster, problems: Sequence[ObservedFinding]) -> Iterator[ObservedFinding]:
-    """Yield the outages that only an administrator can end, such as a lost quorum. `problems` are
-    those of all nodes.
+    """Yield the outages that only an administrator can end, such as a lost quorum or a split brain.
+
+    `problems` are those that all nodes of `cluster` report.
     """
     view, statuses = cluster.view, cluster.statuses
     away = silent_voters(view)
@@ -89,7 +97,10 @@ def _of_pair(pair: PairLeft, cluster: AskedCluster, problems: Sequence[ObservedF
 
 
 def _voters_without_records(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
-    """Return the voters that have lost their state and take the cluster for new, if they block a quorum; else none."""
+    """Return the names of the voters that have lost their state and take the cluster for new.
+
+    Empty unless they, with the silent voters, block a quorum, and some other node remembers the cluster.
+    """
     unstarted = [node for node, status in statuses.items() if any(map(FARM_NOT_STARTED.matches, status["problems"]))]
     voters = [member["name"] for member in view["members"] if member["voter"]]
     new = [node for node in voters if node in unstarted]

@@ -38,7 +38,10 @@ class ServiceFate(StrEnum):
 
 
 def needed_voters(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[str]:
-    """Return the members whose failure would stop all nodes. A store counts only if every node reaches it."""
+    """Return the names of the members whose failure alone would cost the quorum, and so stop all nodes.
+
+    `view` is the most authoritative of the nodes' `statuses`. A tiebreaker counts only if every node reaches it.
+    """
     is_store_reached = all(
         tiebreaker["answers"] for status in statuses.values() for tiebreaker in status.get("third_vote", ())
     )
@@ -47,14 +50,15 @@ def needed_voters(view: FarmStatus, statuses: Mapping[str, FarmStatus]) -> list[
 
 
 def takes_over(module: ModuleData | None) -> bool:
-    """Return whether the standby with this `module` status would become primary without a command."""
+    """Return whether the standby with this `module` status would become primary by itself. False for None."""
     return module is not None and module["wanted"] and module.get("takeover") != "manual"
 
 
 def fates(service: Serving, view: FarmStatus, voters: list[str], *, has_fault: bool) -> dict[str, ServiceFate]:
-    """Predict what happens to `service` if a node fails, for each node that serves it or is ready to.
+    """Predict what happens to `service` if a node fails, by the name of each node that serves it or is ready to.
 
-    `voters` are the `needed_voters`. `has_fault`: the service already has a problem that makes a takeover doubtful.
+    `view` is the most authoritative node's status, and `voters` are the nodes whose failure would cost the quorum.
+    `has_fault` says that the service already has a problem that makes a takeover doubtful.
     """
     living = [member for member in view["members"] if member["role"] == Role.NODE and member["state"] not in SILENT]
     up = {member["name"] for member in living if member["state"] == MemberState.UP}

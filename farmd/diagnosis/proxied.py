@@ -45,9 +45,7 @@ class ProxiedRequests:
         return self._fail(_NEARLY_ALL)
 
     def findings(self) -> Iterator[Finding]:
-        """Yield findings for an application whose requests fail overall, or that is unreachable or
-        failing on a node.
-        """
+        """Yield findings if most requests fail, or if the application is unreachable, hangs or fails on a node."""
         if self._fail(_MOST):
             serving = [node for node in self._seen if self._counts([node]).failed]
             requests = self._whole.answered + self._whole.lost

@@ -67,7 +67,10 @@ def command_context(by: str) -> Iterator[GivenCommand]:
 
 
 def commanded_by() -> str | None:
-    """x"""
+    """Return the user who gave the command that is being carried out; None outside a command.
+
+    Also marks that command as having logged an event.
+    """
     command = _current.get()
     if command is None or command.is_answered:
         return None

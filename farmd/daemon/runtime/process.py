@@ -68,10 +68,12 @@ class KeptProcess:
         why_slow: Callable[[], str] = lambda: "",
         slack: int = 1,
     ) -> None:
-        """Describe the process to keep. `name` is its name in messages; `next_step` is the advice when it does not run.
+        """Describe the process to keep, which `launcher` starts from `program`, and which answers at `socket`.
 
-        `check` runs before each start, and raises FarmError if the process could not work. `why_slow` names what may
-        have delayed a start. `slack`: see `Timing.slack`.
+        `name` is its name in messages, and `next_step` the advice when it does not run. `on_event` gets the events that
+        it sends, and `emit` the changes in its life. `check` runs before each start, and raises FarmError if the
+        process could not work. `why_slow` names what may have delayed a start. `slack` multiplies the missed answers
+        after which it counts as hung.
         """
         self.failure: FarmError | None = None
         """Why the process does not run although it is wanted."""
@@ -124,7 +126,10 @@ class KeptProcess:
             self.hang_up()
 
     async def emit_if_missed(self) -> None:
-        """Emit `MISSED` if the last process did not end in order. Call this before the first start."""
+        """Emit `MISSED` if a process has died since the boot while no farmd watched it, and none runs now.
+
+        Call this before the first start.
+        """
         if self._has_run_since_boot() and await self._connect() is None:
             cause = f"the process of {self._name} ended while no farmd watched it"
             self._emit(ProcessEvent(MISSED, cause, "starting another"))
@@ -143,8 +148,9 @@ class KeptProcess:
             task.cancel()
 
     async def try_to_start(self) -> Line | None:
-        """Start the process if needed and return the connection to it, or None on failure. Each new cause is logged
-        once.
+        """Start the process if needed, and return the connection to it; None if the start fails.
+
+        The error is kept in `failure`, and each new cause is emitted once.
         """
         try:
             return await self.start()
@@ -155,7 +161,10 @@ class KeptProcess:
             return None
 
     async def start(self) -> Line:
-        """Return the connection to the process, starting it if needed. Raises FarmError if the process ends at once."""
+        """Return the connection to the process, starting the process if none runs.
+
+        Raises FarmError if the check before the start fails, or the process ends at once or does not answer in time.
+        """
         async with self._starting:
             if (line := await self._connect()) is not None:
                 return line
@@ -233,8 +242,9 @@ class KeptProcess:
             return self._line
 
     async def _end_if_it_hangs(self, line: Line) -> None:
-        """Ping the process at `line` each second, and kill it after several missed answers, unless it waits for its
-        disk.
+        """Ping the process at `line` each second until it ends, and kill it after several missed answers.
+
+        A process that waits for its disk is not killed.
         """
         missed, answers = 0, line.answers
         while not await is_set_within(line.lost, to_next(_EVERY_S)):

@@ -64,7 +64,10 @@ class Query:
         return self.number(name, int, 0, low=0, high=65535) if name in self._values else None
 
     def parsed(self, name: str, parse: Callable[[str], _T], refusal: FindingKind, /, **values: object) -> _T | None:
-        """Return the parameter `name`, if given. Raises `refusal` with its text and `values` if `parse` rejects it."""
+        """Return the parameter `name` as converted by `parse`, or None if it is not given.
+
+        If `parse` raises ValueError, raises the error of `refusal`, filled in with the parameter's text and `values`.
+        """
         text = self._values.get(name)
         try:
             return None if text is None else parse(text)
@@ -111,9 +114,7 @@ async def read_body(request: Request, shape: type[_T], only: Collection[str] | N
 
 
 def _checked(field: BodyField, value: object) -> object:
-    """Return `value` if it has the type of the body's `field`. Raises BadRequest if it is missing
-    or of another type.
-    """
+    """Return `value` if it has the type of the body's `field`. Raises BadRequest if it is missing or mistyped."""
     if value is None and field.default is None:
         return None
     if value is None or value is MISSING:
@@ -168,9 +169,7 @@ class ApiRoute:
         return _body_of(getattr(self.answer, "__func__", self.answer))
 
     async def call(self, request: Request) -> Mapping[str, Any] | Response:
-        """Check the body of `request`, call the route's handler with the arguments it declares, and
-        return its result.
-        """
+        """Check the body of `request`, call the route's handler with its declared arguments, and return the result."""
         body: Any = None if self.body is None else await read_body(request, self.body)
         named = {**request.path_params, "body": body}
         arguments = {}

@@ -27,14 +27,18 @@ class StateFile(Generic[T]):
     def __init__(
         self, path: Path, default: T, decode: Callable[[str], T] = json.loads, encode: Callable[[T], str] = json.dumps
     ) -> None:
-        """Describe the file at `path`. `decode` may raise any error that a text of the wrong shape leads to."""
+        """Describe the file at `path`, without reading it. `default` stands for a missing or damaged file.
+
+        `decode` and `encode` convert between the file's text and the value. `decode` may raise any error that a text of
+        the wrong shape leads to.
+        """
         self.path = path
         self._default, self._decode, self._encode = default, decode, encode
         self._writing, self._disk = asyncio.Lock(), PatientWriter()
 
     @classmethod
     def of_type(cls, hint: type[T], path: Path, default: T) -> StateFile[T]:
-        """Return a file whose JSON follows from the type of its value: see `farmd.base.net.codec`."""
+        """Return a state file at `path` whose value has the type `hint`, stored as JSON by `farmd.base.net.codec`."""
         return cls(
             path, default, lambda text: from_json(hint, json.loads(text)), lambda new: json.dumps(to_json(new, hint))
         )
@@ -53,7 +57,7 @@ class StateFile(Generic[T]):
             await asyncio.to_thread(replace_file, self.path, data)
 
     def try_write(self, value: T) -> None:
-        """Store a `value` that may get lost: never raise, and do not wait for a disk that hangs."""
+        """Write `value` to the file as a best effort: ignore errors, and do not wait for a disk that hangs."""
         with suppress(OSError):
             self._disk.do(partial(replace_file, self.path, self._encode(value).encode()))
 

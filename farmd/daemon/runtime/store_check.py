@@ -27,7 +27,10 @@ _ANSWER_S = 8.0
 
 
 def make_store_folder(place: str) -> None:
-    """Make the folder of a `file:` store. This is done only once: later, a missing folder means a missing disk."""
+    """Create the folder of the tiebreaker's store `place` if it is a `file:` store; otherwise do nothing.
+
+    Call this only at the setup: later, a missing folder means a missing disk.
+    """
     if place.startswith("file:"):
         with writing(place, "Mount it, or name another folder"):
             Path(place.removeprefix("file:")).mkdir(mode=0o700, exist_ok=True)

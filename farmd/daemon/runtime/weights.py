@@ -75,12 +75,15 @@ class OwnWeights(Controller):
             self.wake()
 
     def ceiling(self, group: int, in_view: int) -> int:
-        """Return the weight that administrators have set for this node in `group`, given its weight `in_view`."""
+        """Return the weight that administrators have set for this node in `group`.
+
+        `in_view` is the node's weight in the view. It is the result, unless farmd itself has lowered the weight to it.
+        """
         lowered = self._lowered.get(self._config.groups[group].name)
         return lowered.full if lowered is not None and in_view in (lowered.before, lowered.weight) else in_view
 
     async def step(self) -> StepResult:
-        """Request from the engine each weight that the limits make differ from the view's."""
+        """Ask the engine to lower or restore this node's weight in each group where the limits call for that."""
         if not self._lowered and not any(self._limits.values()):
             return StepResult(again_s=UNTIL_WOKEN)
         report = await self._engine.report()
@@ -93,7 +96,7 @@ class OwnWeights(Controller):
         return StepResult(again_s=pause_s if pause_s > 0 else None)
 
     async def show(self) -> ControllerStatus:
-        """Return the limit that counts in each group whose weight is lowered."""
+        """Return this controller's status: for each group with a lowered weight, the weight, ceiling and reason."""
         data: list[WeightLimitData] = []
         for group, limits in self._limits.items():
             name = self._config.groups[group].name
@@ -103,7 +106,9 @@ class OwnWeights(Controller):
         return ControllerStatus(data)
 
     async def _apply_limits(self, group: Group, now: int) -> None:
-        """Request this node's limited weight in `group` if it differs from `now`, its weight in the view.
+        """Ask the engine for the weight that the limits allow this node in `group`, if that differs from `now`.
+
+        `now` is the node's weight in the view. A weight of 0 stays while the node is unhealthy in the group.
 
         A weight that farmd has not requested is an administrator's, and becomes the new ceiling after a short pause.
         """
