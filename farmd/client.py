@@ -599,9 +599,8 @@ class Client:
     ) -> tuple[int, bytes]:
         """Send one HTTP request over the unix socket, and return the status and the body of the response.
 
-        Raises OSError, also if the response breaks off or is not HTTP.
-
-        `http.client` would do this as well, but importing it takes longer than running most commands.
+        `within_s` is the timeout of each socket operation. Raises OSError, also if the response breaks off or is not
+        HTTP. `http.client` would do this as well, but importing it takes longer than running most commands.
         """
         fields = {"Host": "farmd", "Connection": "close", "Content-Length": str(len(payload))} | dict(headers)
         lines = [f"{method} {target} HTTP/1.1", *(f"{name}: {value}" for name, value in fields.items()), "", ""]
@@ -641,6 +640,11 @@ class _HttpsNode:
     """The HTTPS transport to a node's API. It imports lazily, so that clients of the socket do not pay for TLS."""
 
     def __init__(self, url: str, token: str, ca_file: Path | str | None) -> None:
+        """Prepare to call the API at `url` with the bearer `token`, trusting `ca_file` or else the system's
+        authorities.
+
+        Raises FarmError if the URL or the token is malformed, or `ca_file` cannot be read.
+        """
         from farmd.base.net import tls
         from farmd.findings.catalogue.https_client import CA_FILE_UNREADABLE, NOT_A_TOKEN, NOT_AN_API_URL
 

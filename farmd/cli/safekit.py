@@ -37,6 +37,10 @@ class _Call:
     """A parsed `safekit` command line: its options, its other words, and the module that it is about."""
 
     def __init__(self, arguments: Sequence[str]) -> None:
+        """Split the `arguments` into options and words, and take the module from `-m` or `$SAFEMODULE`.
+
+        Raises FarmError if an option lacks its value, or if a command other than `xpath-get` has no module.
+        """
         self.options: dict[str, str] = {}
         self.words: list[str] = []
         rest = list(arguments)
@@ -114,7 +118,10 @@ def _print_resource(call: _Call) -> int:
 
 
 def _report_state(call: _Call) -> int:
-    """Run `safekit state`: print the module's state, or with `-q` or `-lq` return it as the exit status."""
+    """Run `safekit state`: print the module's state, and return the exit status 0.
+
+    With `-q` or `-lq` nothing is printed, and the exit status is SafeKit's number for the state.
+    """
     data = _client().module(call.module).data
     if "-lq" in call.options or "-q" in call.options:
         return _STATUS[data["state"]]
@@ -123,7 +130,10 @@ def _report_state(call: _Call) -> int:
 
 
 def _print_xpath_matches(call: _Call) -> int:
-    """Print each match of an XPath such as `//a/b[@name='X']/@value` in a file. Returns 1 if no element matches."""
+    """Run `safekit xpath-get XPATH FILE`: print each match of an XPath such as `//a/b[@name='X']/@value`.
+
+    Returns the exit status: 0, or 1 if no element matches.
+    """
     from xml.etree import ElementTree  # The file is `safeconf.xml`, which farmd wrote.
 
     if len(call.words) != 3:

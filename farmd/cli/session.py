@@ -89,8 +89,9 @@ class Session(Clients):
         return run(steps, print_progress)
 
     def print_answer(self, answer: Answer[Any], text: str | None = None, *, stream: bool = False) -> None:
-        """Print the warnings of `answer`, then `text` or else the answer's own text. With --json,
-        print the raw answer.
+        """Print the warnings of `answer`, then `text` or else the answer's own text.
+
+        With --json, print only the raw answer: on one line if it is part of a `stream`.
         """
         if self.json:
             say_json(answer.raw, stream=stream)
@@ -99,14 +100,19 @@ class Session(Clients):
             say(answer.data["text"] if text is None else text)
 
     def emit(self, kind: str, data: Mapping[str, Any], text: str, node: str = "") -> None:
-        """Print `text`, or with --json print `data` wrapped like an API answer of the given `kind`."""
+        """Print `text`, or with --json print `data` wrapped like an API answer of the given `kind`.
+
+        `node` is the name of the node that the JSON gives as the one that answered.
+        """
         if self.json:
             say_json(envelope(kind, data, node=node))
         else:
             say(text)
 
     def done(self, text: str, node: str = "") -> None:
-        """Print `text` as the report of a finished command; with --json, as an accepted `Operation`."""
+        """Print `text` as the report of a finished command; with --json, as an accepted `Operation`
+        answered by `node`.
+        """
         self.emit("Operation", {"accepted": True, "text": text}, text, node)
 
 
@@ -129,7 +135,8 @@ def with_json_data(answer: Answer[T], **data: Any) -> Answer[T]:
 def wait_for_start(socket: Path) -> None:
     """Wait for the socket of a farmd that systemd has just started: `systemctl start` returns seconds earlier.
 
-    Only the first call in a run of farmctl waits. If the socket is missing later, the command must notice at once.
+    Waits at most `_START_S`, only for the default socket, and only at the first call in a run of farmctl. If the socket
+    is missing later, the command must notice at once.
     """
     from farmd.client import why_not_started
 
@@ -149,12 +156,14 @@ def _is_farmd_unit_active() -> bool:
 
 
 def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
-    """Mark a function as a verb. Its first parameter is a Session. `command_table` names and lists it.
+    """Return a decorator that marks a function as a farmctl command (a verb), whose first parameter is a Session.
 
-    `any_node`: the verb takes `--node`. Verbs without it need files or rights of this node.
-    `one_node`: it refuses `--node all`. `one_node_without`: it does so unless this argument is given.
-    `in_turn`: it carries `--node all` out itself.
-    A parameter `wait` becomes the options of `farmd.cli.waiting`. `bare_s`: the value of an option that has none.
+    `command_table` names and lists it. With `any_node` the verb takes `--node`; verbs without it need files or rights
+    of this node. A parameter `wait` becomes the options of `farmd.cli.waiting`.
+
+    Among the `settings`, `one_node` refuses `--node all`, and `one_node_without` does so unless the argument of that
+    name is given. With `in_turn` the verb carries `--node all` out itself. `bare_s` has the values of options that are
+    given without one. Other settings go to Typer.
     """
 
     def register(function: V) -> V:
@@ -166,10 +175,10 @@ def verb(*, any_node: bool = False, **settings: Any) -> Callable[[V], V]:
 
 
 def run_on_all_nodes(session: Session, verb: Callable[[Session], None]) -> None:
-    """Run `verb` for every node at once, and print the outputs in the order of the members.
+    """Call `verb` with a session for each node, all in parallel, and print the outputs in the order of the nodes.
 
-    Raises the first FarmError when all members are done. Further errors are printed. A member that lacks a module, as a
-    witness does, fails the command only if all members lack it.
+    Raises the first FarmError when all nodes are done. Further errors are printed. A node that lacks a module, as a
+    witness does, fails the command only if all nodes lack it.
     """
     from concurrent.futures import ThreadPoolExecutor
 

@@ -105,8 +105,10 @@ def rollback(
 def roll_back_release(
     session: Session, version: int = 0, paths: Sequence[str] = (), note: str = "", accept: Sequence[str] = ()
 ) -> None:
-    """Deploy an earlier `version` of the shared `paths` node by node, with checks. 0 means the one
-    before the newest.
+    """Deploy an earlier `version` of the shared `paths` node by node, with checks, and print the progress.
+
+    Version 0 means the one before the newest, and no `paths` means all. `note` goes into the history, and `accept`
+    lists the losses that the user accepts, as for `--accept`.
     """
     order = ReleaseOrder("rollback", _resolve_dot_paths(list(paths)), version=version, note=note, accept=list(accept))
     session.follow(publish_or_roll_back(session, order))

@@ -58,9 +58,10 @@ class Waiting:
 
 
 def normalize_durations(context: Any, words: Sequence[str], bare_s: Mapping[str, float]) -> list[str]:
-    """Rewrite a command's `words` so that Typer can parse them: it knows neither units nor optional values.
+    """Return a command's `words` rewritten so that Typer can parse them: it knows neither units nor optional values.
 
-    An option of SECONDS may have a unit, as in `--within 5m`. Those in `bare_s` get that value if they have none.
+    A value of SECONDS with a unit, as in `--within 5m`, becomes a number, and `--no-wait` becomes `--wait=0`. An option
+    in `bare_s` that has no value gets the one from there. `context` is Typer's context of the command.
     """
     options = (option for option in context.command.params if not getattr(option, "is_flag", True))
     metavars = {name: option.metavar or "" for option in options for name in option.opts}

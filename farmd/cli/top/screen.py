@@ -87,7 +87,10 @@ def screen_lines(reading: TopReading, choices: TopChoices, width: int, height: i
 
 
 def as_text(lines: Sequence[Text], *, is_ascii: bool = False) -> Text:
-    """Join `lines` into one text whose lines are cut at the console's width. `is_ascii` replaces other characters."""
+    """Join `lines` into one text whose lines are cut at the console's width.
+
+    With `is_ascii`, bars, arrows and other non-ASCII characters are replaced by ASCII ones.
+    """
     text = Text("\n", no_wrap=True, overflow="crop" if is_ascii else "ellipsis").join(lines)
     if is_ascii:
         text.plain = text.plain.translate(_ASCII).encode("ascii", "replace").decode()
@@ -95,7 +98,10 @@ def as_text(lines: Sequence[Text], *, is_ascii: bool = False) -> Text:
 
 
 def _headline(reading: TopReading, width: int, *, is_old: bool = False) -> Text:
-    """Return the top line: a health badge, the cluster's name, counts of nodes and services, and the time."""
+    """Return the top line: a health badge, the cluster's name, counts of nodes and services, and the time.
+
+    With `is_old` the last poll has failed: the badge says NO ANSWER, and the counts are left out.
+    """
     seen = reading.seen
     badge = ("HEALTHY", "green") if seen.health.is_healthy else ("NOT HEALTHY", "red")
     word, colour = ("NO ANSWER", "red") if is_old else badge
@@ -117,9 +123,10 @@ def _services_by_urgency(reading: TopReading) -> list[ServiceRow]:
 
 
 def _visible_nodes(services: Sequence[ServiceRow], choices: TopChoices, room: int) -> dict[str, Sequence[NodeRow]]:
-    """Return the nodes to show for each service: those in trouble, then all nodes of as many services as fit `room`.
+    """Return, by service name, the nodes to show: those in trouble, then all nodes of the services that fit.
 
-    The user's choice in `choices.shows_nodes` overrides that.
+    `room` is the number of screen lines for the table's rows. The user's choice in `choices.shows_nodes` overrides
+    that.
     """
     if choices.shows_nodes is not None:
         return {service.name: service.nodes if choices.shows_nodes else () for service in services}
