@@ -67,16 +67,20 @@ CLOSED = Bitmaps()
 
 
 def release(bitmaps: Bitmaps, share: int) -> Bitmaps:
-    """Close the buckets that are not in `share`, before this node promises the new view. They become `held`."""
+    """Return `bitmaps` with the owned buckets that are not in the bitmap `share` moved from `own` to `held`.
+
+    Those buckets then take no new clients, but keep their connections. A node does this before it promises a new view.
+    """
     own = bitmaps.own & share
     lost = bitmaps.own ^ own  # as `& ~share`, without a negative number, which takes Python far longer
     return Bitmaps(own=own, held=bitmaps.held | lost, fresh=bitmaps.fresh & own, bereft=bitmaps.bereft & own)
 
 
 def acquire(bitmaps: Bitmaps, share: int, claimed_elsewhere: int, *, bereft: bool = False) -> Bitmaps:
-    """Open this node's share of a started view. `claimed_elsewhere`: other live nodes may have connections of these.
+    """Return `bitmaps` with the bitmap `share` as the buckets that this node owns, now that a new view has started.
 
-    `bereft`: so may a node that is dead.
+    `claimed_elsewhere` is the bitmap of buckets in which other live nodes may still have connections; the owned ones
+    among them are marked `fresh`. `bereft` says that a dead node may have had connections in them, too.
     """
     held, fresh = bitmaps.held ^ (bitmaps.held & share), share & claimed_elsewhere
     return Bitmaps(own=share, held=held, fresh=fresh, bereft=fresh if bereft else bitmaps.bereft & fresh)
@@ -85,19 +89,21 @@ def acquire(bitmaps: Bitmaps, share: int, claimed_elsewhere: int, *, bereft: boo
 def closed_anew(used: bool) -> Bitmaps:
     """Return the bitmaps that refuse all new clients, for a group that a new configuration hashes differently.
 
-    New clients are refused; connections that have a socket here go on. `used`: there may be such connections, of this
-    group or of one whose clients come to it.
+    `used` says that this node may have connections of this group, or of one whose clients come to it. All buckets are
+    then marked `held`, so that connections with a socket here go on.
     """
     return Bitmaps(held=ALL_BUCKETS if used else 0)
 
 
 def forget_held(bitmaps: Bitmaps, buckets: int) -> Bitmaps:
-    """Drop `buckets` from `held`, because none of their connections is left here."""
+    """Return `bitmaps` without the bitmap `buckets` in `held`: none of their connections is left on this node."""
     return Bitmaps(own=bitmaps.own, held=bitmaps.held & ~buckets, fresh=bitmaps.fresh, bereft=bitmaps.bereft)
 
 
 def settle(bitmaps: Bitmaps, claimed_elsewhere: int = 0) -> Bitmaps:
-    """Return `bitmaps` with only the buckets `claimed_elsewhere` left fresh.
+    """Return `bitmaps` with the marks `fresh` and `bereft` kept only for the bitmap `claimed_elsewhere`.
+
+    Only in those buckets may other live nodes still have connections.
 
     In the node's other buckets, the kernel may then reset segments of connections that it does not know.
     """

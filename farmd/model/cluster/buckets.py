@@ -78,7 +78,7 @@ def assign(previous: bytes, weights: Mapping[NodeId, int]) -> bytes:
 
 
 def _disown_last(owners: bytearray, node: NodeId, count: int) -> None:
-    """Take the `count` highest buckets of `node` away from it."""
+    """Give the `count` highest buckets of `node` to `NOBODY`, changing the owner map `owners` in place."""
     at = len(owners)
     for _ in range(count):
         at = owners.rfind(node, 0, at)

@@ -21,12 +21,12 @@ _FULL = bytes(255 * (digit == ord("1")) for digit in range(256))
 
 
 def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
-    """Return the layers of one group: maps that name each bucket's first holder, second holder, and so on.
+    """Return, for one group, maps that name each bucket's first former owner, its second, and so on.
 
-    `claims` are the bitmaps of buckets of which each node may have connections. A bucket's owner in `owners` is no
-    holder of that bucket.
+    Each map has one byte per bucket: a node's number, or `NOBODY`. `claims` are the bitmaps of buckets of which each
+    node may have connections. A bucket's present owner in `owners` is left out. The nodes are in the order of `claims`,
+    and those beyond `MAX_HOLDERS` are left out.
 
-    Holders are in the order of `claims`, and those beyond `MAX_HOLDERS` are left out.
     Whole-map operations on integers instead of a loop over buckets: a takeover waits for this.
     """
     layers: list[int] = []
@@ -44,7 +44,11 @@ def holders(owners: bytes, claims: Mapping[NodeId, int]) -> tuple[bytes, ...]:
 
 
 def following(me: NodeId, owners: bytes, layers: Sequence[bytes]) -> bytes:
-    """Return a map with, for each bucket, the next holder to which `me` passes unknown packets, or `NOBODY`."""
+    """Return a map that names, for each bucket, the node to which `me` forwards packets of unknown connections.
+
+    Such a packet goes from the bucket's owner in `owners` through its former owners in `layers`, the result of
+    `holders`. The map has `NOBODY` where `me` is last in that chain, or not in it.
+    """
     answer = int.from_bytes(NO_OWNERS, "little")
     for askers, asked in zip((owners, *layers), layers, strict=False):
         own_buckets = _marks(askers, me)
@@ -53,7 +57,10 @@ def following(me: NodeId, owners: bytes, layers: Sequence[bytes]) -> bytes:
 
 
 def spokesman(view: View) -> NodeId | None:
-    """Return the node that speaks to neighbours for the cluster: the lowest member, if possible one not drained."""
+    """Return the node that answers ARP and NDP for the cluster: the lowest member, if possible one not drained.
+
+    Return None if `view` has no members.
+    """
     return min(view.members - view.drained or view.members, default=None)
 
 

@@ -74,7 +74,10 @@ class VoterSet:
         return all(2 * len(voters - {node}) <= len(voters) for voters in self.lists)
 
     def reached(self, values: Mapping[NodeId, int]) -> int:
-        """Return the highest value that all nodes of some quorum reach. `values` must have entries for a quorum."""
+        """Return the highest value that a majority of each list of voters reaches or exceeds in `values`.
+
+        `values` must have entries for such a quorum.
+        """
         tops = []
         for voters in self.lists:
             ranked = sorted((values[node] for node in voters if node in values), reverse=True)
@@ -99,9 +102,9 @@ class VoterSet:
         return VoterSet(ballot, (*kept, *dict.fromkeys(more)), self.settled)
 
     def covering(self, ballot: Ballot, others: Iterable[VoterSet], target: Voters) -> VoterSet:
-        """Return this voter set under `ballot`, extended by the lists of `others`, so that it covers each of them.
+        """Return this voter set under `ballot`, extended by the lists of `others`, so that it may replace each of them.
 
-        The last list is `target` if any of them has that, else the same as before.
+        The last list of voters is `target` if any of the sets has that list; otherwise this set's last list stays last.
         """
         lists = dict.fromkeys(voters for voter_set in (self, *others) for voters in voter_set.lists)
         return VoterSet(ballot, tuple(lists), self.settled).adding(
@@ -190,8 +193,9 @@ class View:
         return self.drained - self.departures.drained
 
     def weight(self, group: int, node: NodeId) -> int:
-        """Return the weight that counts for `node` in `group` now: 0 while it is away, unavailable, or drained and not
-        needed.
+        """Return the weight that counts now for `node` in the group with the index `group`.
+
+        It is 0 while the node is no member, is unavailable, lacks the configuration, or is drained and not needed.
         """
         table = self.weights[group]
         unavailable = self.unavailable[group] if self.unavailable else frozenset()
@@ -199,11 +203,17 @@ class View:
         return 0 if away else table[node]
 
     def share(self, group: int, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> int:
-        """Return the bitmap of the buckets that `node` owns in `group`."""
+        """Return the bitmap of the buckets that `node` owns in the group with the index `group`.
+
+        `bitmap_of` lets the caller supply a faster conversion of the owner map.
+        """
         return bitmap_of(self.owners[group], node)
 
     def shares(self, node: NodeId, bitmap_of: BitmapOf = bitmap_of) -> tuple[int, ...]:
-        """Return the bitmap of the buckets that `node` owns, for every group."""
+        """Return the bitmap of the buckets that `node` owns, for every group in order.
+
+        `bitmap_of` lets the caller supply a faster conversion of the owner map.
+        """
         return tuple(bitmap_of(owners, node) for owners in self.owners)
 
     def owner(self, group: int, bucket: int) -> NodeId | None:
@@ -220,10 +230,11 @@ def weights_table(weights: Mapping[NodeId, int]) -> bytes:
 def _idle(
     members: frozenset[NodeId], drained: frozenset[NodeId], table: bytes, unavailable: frozenset[NodeId]
 ) -> frozenset[NodeId]:
-    """Return the nodes that should own no buckets of a group. Drained nodes serve if all others are away or
-    unavailable.
+    """Return the nodes that should own no buckets of a group: the `unavailable` ones, and usually the `drained` ones.
 
-    If only one node has a weight, a drain takes no clients away: the application itself must move to another node.
+    `table` has the group's weights, one byte per node. Drained nodes still serve if all other nodes with a weight are
+    unavailable or not among the `members`. If only one node has a weight, a drain takes no clients away: the
+    application itself must move to another node.
     """
     owners = {NodeId(node) for node, weight in enumerate(table) if weight}
     others = owners - drained
@@ -240,7 +251,11 @@ def successor(
     unavailable: tuple[frozenset[NodeId], ...] = (),
     lacking: frozenset[NodeId] = frozenset(),
 ) -> View:
-    """Return the view that follows `previous` with these `members`: the same weights, and the fewest buckets moved."""
+    """Return the view under `ballot` that follows `previous` with these `members`, with the fewest buckets moved.
+
+    The weights stay. `drained` replaces the drained nodes, unless it is None. No buckets go to the nodes that are
+    `unavailable` (one set per group), or `lacking` the configuration in force.
+    """
     drained = previous.drained if drained is None else drained
     nobody: frozenset[NodeId] = frozenset()
     per_group = zip(previous.weights, unavailable or (nobody,) * len(previous.weights), strict=True)

@@ -24,7 +24,7 @@ class StatusCounts:
 
     @property
     def logged_beyond_plain(self) -> float:
-        """The number of access log lines that answers in plain HTTP do not explain.
+        """The number of access log lines that are not explained by the plain HTTP answers which the kernel has read.
 
         A site may log only its redirects to HTTPS, or all but those.
         """

@@ -74,9 +74,10 @@ class RegisterAnswer:
 
 
 def decide(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
-    """Decide on a claim to a register that both nodes share. The caller makes the result durable before it answers.
+    """Grant or deny the `claim` of `node` to the `register` that both nodes share, and return the resulting register.
 
-    A claim that was granted before is granted again: the first answer may have been lost.
+    A claim needs a higher epoch, and must be forced or expect the register's generation. A claim that was granted
+    before is granted again: the first answer may have been lost. The caller makes the result durable before it answers.
     """
     if register.generation == claim.new:
         return RegisterAnswer(True, register)
@@ -88,7 +89,7 @@ def decide(register: Register, claim: Claim, node: NodeId) -> RegisterAnswer:
 
 
 def decide_by_operator(register: Register, claim: Claim, node: NodeId, *, requested: bool) -> RegisterAnswer:
-    """Decide on a claim of `node` by that node's own register.
+    """Grant or deny the `claim` of `node` by that node's own `register`, for a mirror without a shared arbiter.
 
     `requested`: the claim carries out a request to promote, or the peer's handover. Either says that the other node is
     not primary. Without `requested`, only a node that is primary already may change the register.
@@ -125,7 +126,10 @@ class ForeignRegister(ValueError):
 
 
 def decode_register(mirror: bytes, data: bytes) -> Register:
-    """Read the file of `mirror`'s register. Raises ValueError with the cause if the file cannot be trusted."""
+    """Parse the register of `mirror` from the bytes `data`. The inverse of `encode_register`.
+
+    Raises ValueError with the cause if `data` is damaged, and ForeignRegister if another mirror has written it.
+    """
     if len(data) != FILE_BYTES:
         raise ValueError(f"it has {len(data)} bytes, not {FILE_BYTES}")
     body, checksum = data[: _FILE.size], _CRC.unpack(data[_FILE.size :])[0]

@@ -10,7 +10,10 @@ MOVED_MS = 150
 
 
 def in_words(start_s: float, lease_ms: int) -> str:
-    """Return a sentence on how long clients wait in a failover, if the application starts in `start_s` (0: unknown)."""
+    """Return a sentence on how long clients wait in a failover, if the application starts in `start_s` (0: unknown).
+
+    `lease_ms` is the cluster's lease, after which a failover begins.
+    """
     own_s = (lease_ms + MOVED_MS) / 1000
     if start_s:
         wait = f"about {own_s + start_s:.1f} s, of which its start takes {start_s:.1f} s"

@@ -19,7 +19,10 @@ _ONE_HOST = bytes([_ALL_BITS])
 
 
 def pack_network(text: str) -> PackedNetwork:
-    """Read an address, or a network such as `192.0.2.0/24`. Raises ValueError with the end of a sentence: "is ..."."""
+    """Parse an IP address, or a network such as `192.0.2.0/24`, into 17 bytes: the address and its prefix length.
+
+    Host bits are cleared. Raises ValueError with the end of a sentence, such as "is no IP address or network".
+    """
     host, slash, prefix = text.partition("/")
     try:
         address = inet_pton(AF_INET6, host) if ":" in host else _MAPPED + inet_pton(AF_INET, host)
@@ -34,7 +37,7 @@ def pack_network(text: str) -> PackedNetwork:
 
 
 def is_network(text: str) -> bool:
-    """Return whether `pack_network` reads a text."""
+    """Return whether `text` is a valid IP address, or a network such as `192.0.2.0/24`."""
     try:
         if "/" in text or ":" in text:
             pack_network(text)
@@ -104,7 +107,7 @@ def client_network(address: str) -> PackedNetwork:
 
 
 def split_networks(joined: bytes) -> list[PackedNetwork]:
-    """Undo `b"".join(networks)`."""
+    """Split the concatenated bytes `joined` into packed networks of 17 bytes each."""
     return [joined[at : at + NETWORK_BYTES] for at in range(0, len(joined), NETWORK_BYTES)]
 
 
